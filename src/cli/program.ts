@@ -47,6 +47,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["secrets"], load: async () => (await import("./security/secrets.ts")).addSecrets },
   { names: ["audit"], load: async () => (await import("./security/audit.ts")).addAudit },
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/csi.ts")).addKubernetesCsi },
+  { names: ["kubernetes"], load: async () => (await import("./kubernetes/keeper.ts")).addKubernetesKeeper },
   { names: ["config"], load: async () => (await import("./config.ts")).addConfig },
   { names: ["bench"], load: async () => (await import("./bench/bench.ts")).addBench },
   { names: ["doctor"], load: async () => (await import("./doctor.ts")).addDoctor },

@@ -29,6 +29,7 @@ async function render(values: Values) {
       loadConfig({ file: parse(find("ConfigMap", role)?.data?.["headpond.yaml"] ?? "") }).config,
     master: find("StatefulSet", "master")?.spec?.template?.spec,
     worker: find("DaemonSet", "worker")?.spec?.template?.spec,
+    keeper: find("DaemonSet", "keeper")?.spec?.template?.spec,
   };
 }
 
@@ -48,6 +49,8 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       [{ masters: { replicas: 2 } }, /replicas/],
       [{ podLabels: { "app.kubernetes.io/name": "x" } }, /remove app\.kubernetes\.io\/name from podLabels/],
       [{ config: { worker: { files: "off" } } }, /the CSI driver needs config\.worker\.files/],
+      [{ csi: { enabled: false, lazy: { enabled: true } } }, /csi\.lazy\.enabled needs the CSI driver/],
+      [{ csi: { lazy: { mountOptions: ["live=on"] } } }, /mountOptions/],
       [{ grants: [{ serviceAccount: "vllm", right: "read", path: "/" }] }, /namespace/],
       [
         { tls: { issuerRef: { name: "a" }, existingSecrets: { master: "b", worker: "c" } } },
@@ -124,6 +127,15 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.ok(on.worker?.containers[1]?.args?.includes("--kubelet-dir=/data/kubelet"));
     assert.ok(on.worker?.volumes?.some(({ hostPath }) => hostPath?.path === "/data/kubelet/pods"));
     assert.doesNotMatch(await template({ csi: { enabled: false } }), /CSIDriver|privileged: true|\/var\/lib\/kubelet/);
+  });
+
+  test("add the keeper of lazy volumes only if asked, on the workers' nodes", async () => {
+    for (const csi of [{}, { lazy: null }]) assert.doesNotMatch(await template({ csi }), /keeper|hostPID/);
+    const { worker, keeper } = await render({ csi: { lazy: { enabled: true, mountOptions: ["timeout=1h"] } } });
+    for (const field of ["affinity", "tolerations", "priorityClassName"] as const) {
+      assert.deepEqual(keeper?.[field], worker?.[field] ?? "missing");
+    }
+    assert.ok(keeper?.containers[0]?.args?.includes("--option=timeout=1h"));
   });
 
   test("leave certificates to cert-manager or to the operator if asked", async () => {

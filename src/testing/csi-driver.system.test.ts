@@ -1,4 +1,4 @@
-/** The CSI driver beside a real worker, with this test as the kubelet. Mounts propagate from its own mount namespace. */
+/** Model volumes: the driver and a worker as processes, with this test as the kubelet. */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -6,89 +6,18 @@ import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client, credentials, type MethodDefinition, status } from "@grpc/grpc-js";
+import { status } from "@grpc/grpc-js";
 import { MiB } from "../base/units.ts";
-import { type StartedRole, startRole } from "../cli/roles/role-process.ts";
-import { nodeService } from "../kubernetes/csi/protocol.ts";
 import { type FakeHub, startFakeHub } from "./hub/fake-hub.ts";
+import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
 
 const options = { skip: whyNoMounts(), timeout: 300_000 };
 const weights = (fill: string): Buffer => Buffer.alloc(MiB, fill);
 
-type PublishOptions = {
-  readonly account?: string;
-  readonly token?: string;
-  readonly hubToken?: string;
-  readonly timeoutMs?: number;
-};
-
-class Node {
-  readonly cluster: TestCluster;
-  readonly #kubelet: string;
-  readonly #environment: Readonly<Record<string, string>>;
-  driver: StartedRole | undefined;
-
-  constructor(cluster: TestCluster, kubelet: string, environment: Readonly<Record<string, string>>) {
-    this.cluster = cluster;
-    this.#kubelet = kubelet;
-    this.#environment = environment;
-  }
-
-  async restartDriver(): Promise<void> {
-    await this.driver?.process.stop("SIGKILL");
-    const config = join(this.cluster.directory, "worker-0.yaml");
-    const args = ["kubernetes", "csi", "--config", config, "--kubelet-dir", this.#kubelet, "--http", "127.0.0.1:0"];
-    const prefix = ["unshare", "--mount", "--propagation", "unchanged"];
-    this.driver = await startRole("driver", args, { prefix, environment: { ...process.env, ...this.#environment } });
-  }
-
-  targetOf(pod: string): string {
-    return join(this.#kubelet, "pods", pod, "my volume/mount");
-  }
-
-  async publish(
-    pod: string,
-    attributes: object,
-    { account = "default", token, hubToken, timeoutMs }: PublishOptions = {},
-  ) {
-    const targetPath = this.targetOf(pod);
-    mkdirSync(dirname(targetPath), { recursive: true });
-    const fromKubelet = {
-      ...{ "pod.name": pod, "pod.namespace": "team", "pod.uid": pod, "serviceAccount.name": account },
-      ...(token === undefined ? {} : { "serviceAccount.tokens": JSON.stringify({ headpond: { token } }) }),
-    };
-    const prefixed = Object.entries(fromKubelet).map(([key, value]) => [`csi.storage.k8s.io/${key}`, value]);
-    const volumeContext: unknown = { ...attributes, ...Object.fromEntries(prefixed) };
-    const secrets = hubToken === undefined ? {} : { HF_TOKEN: hubToken };
-    const request = { volumeId: "v", targetPath, volumeCapability: { mount: {} }, volumeContext, secrets };
-    await this.#call("NodePublishVolume", request, timeoutMs);
-    return targetPath;
-  }
-
-  unpublish(pod: string): Promise<void> {
-    return this.#call("NodeUnpublishVolume", { volumeId: "v", targetPath: this.targetOf(pod) });
-  }
-
-  leaseCount(): number {
-    return readdirSync(join(this.cluster.directory, "cache/leases")).length;
-  }
-
-  #call(name: string, request: object, timeoutMs = 60_000): Promise<void> {
-    const client = new Client(this.driver?.ready.endpoints["csi"] ?? "", credentials.createInsecure());
-    const { path, requestSerialize, responseDeserialize } = nodeService[name] as MethodDefinition<object, object>;
-    const call = { deadline: Date.now() + timeoutMs };
-    return new Promise<void>((resolve, reject) => {
-      client.makeUnaryRequest(path, requestSerialize, responseDeserialize, request, call, (error) =>
-        error === null ? resolve() : reject(error),
-      );
-    }).finally(() => client.close());
-  }
-}
-
 /** The store has `acme/a`; the Hub has `acme/tiny`. */
-async function withNode(use: (node: Node, hub: FakeHub, store: string) => Promise<void>): Promise<void> {
+async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Promise<void>): Promise<void> {
   const hub = await startFakeHub();
   await using _closing = { [Symbol.asyncDispose]: () => hub.close() };
   hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights("t"), "model.onnx": weights("o") });
@@ -105,7 +34,7 @@ async function withNode(use: (node: Node, hub: FakeHub, store: string) => Promis
       const store = join(cluster.directory, "store");
       await writeModel(join(store, "acme/a"), { "config.json": "{}", "model.bin": weights("1") });
       assert.equal((await cluster.run("mount", "/models", `file://${store}`, "--option", "sync=always")).code, 0);
-      const node = new Node(cluster, kubelet, environment);
+      const node = new CsiNode(cluster, kubelet, environment);
       try {
         await node.restartDriver();
         await use(node, hub, store);
@@ -233,6 +162,8 @@ test(
       await refused("hf://acme/none", loader, status.NOT_FOUND, /acme\/none/);
       await refused("acme/huge", loader, status.RESOURCE_EXHAUSTED, /has 9 MiB/);
       await refused("/models/acme", loader, status.INVALID_ARGUMENT, /several models/);
+      const lazy = node.publish("refused", { model: "acme/a", mode: "lazy" }, loader);
+      await assert.rejects(lazy, { code: status.FAILED_PRECONDITION, details: /csi\.lazy\.enabled/ });
       await node.publish("loader", { model: "acme/a" }, loader);
       await node.publish("reader", { model: "acme/a" }, reader);
       await refused("acme/a", nobody, status.PERMISSION_DENIED, /may not read/);
@@ -243,7 +174,7 @@ test(
       await refused("hf://acme/gated", { ...loader, hubToken: hub.tokens.other }, status.PERMISSION_DENIED, /gated/);
       assert.deepEqual([node.leaseCount(), existsSync(node.targetOf("refused"))], [3, false]);
       assert.doesNotMatch(node.driver?.process.log ?? "", /hp_|hf_\w+token/);
-      const metrics = await (await fetch(`${node.driver?.ready.endpoints["http"]}/metrics`)).text();
+      const metrics = await node.metrics();
       assert.match(metrics, /headpond_csi_volumes\{state="mounted"\} 3\n/);
       assert.match(metrics, /headpond_csi_requests_total\{method="NodePublishVolume",code="PERMISSION_DENIED"\} 4\n/);
     });

@@ -98,7 +98,7 @@ const packageHomes: Readonly<Record<string, RegExp>> = {
   "hash-wasm": /^src\/io\//,
   commander: /^src\/(cli|testing\/docs)\//,
   pkijs: /^src\/io\/tls\//,
-  "@grpc/grpc-js": /^src\/kubernetes\/csi\//,
+  "@grpc/grpc-js": /^src\/(kubernetes\/csi|testing)\//,
   protobufjs: /^src\/kubernetes\/csi\//,
   jose: /^src\/io\/http\//,
 };

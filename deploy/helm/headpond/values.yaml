@@ -102,6 +102,14 @@ csi:
   port: 7085
   resources:
     requests: { cpu: 50m, memory: 256Mi }
+  # Allows volumes with `mode: lazy`, whose pods start while the model loads. Adds a privileged pod with the node's PID
+  # namespace to each worker's node, which holds their FUSE mounts.
+  lazy:
+    enabled: false
+    # Options of new mounts, e.g. [timeout=30m, passthrough=off].
+    mountOptions: []
+    resources:
+      requests: { cpu: 10m, memory: 128Mi }
 
 # The controller of CachedModel resources. It also removes startup taints, and tells the masters about deleted Nodes.
 # Only one release in a cluster can enable it.

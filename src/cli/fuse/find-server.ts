@@ -2,14 +2,14 @@
 
 import { homedir } from "node:os";
 import { join, resolve } from "node:path";
-import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { ChannelToServer, MountCredentials } from "../../gateway/fuse/messages.ts";
 import { FuseServer } from "../../gateway/fuse/server.ts";
 import { unmanagedSpace } from "../../gateway/fuse/write/spool.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { Channel, closeAll, connectSocket, socketPair } from "../../io/fuse/channel.ts";
+import { Channel, connectProblem, connectSocket, socketPair } from "../../io/fuse/channel.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -66,13 +66,13 @@ export async function findServer(parts: Parts, named: string | undefined): Promi
     configured &&
     isOwnCluster &&
     sources["worker.dirs"] !== "default" &&
-    problemOf(linux, configured) === undefined
+    connectProblem(linux, configured) === undefined
   ) {
     return linkToWorker(linux, configured);
   }
   const worker = await workerHere(parts);
   const socket = worker?.gateways["fuse"];
-  if (socket !== undefined && problemOf(linux, socket) === undefined) return linkToWorker(linux, socket);
+  if (socket !== undefined && connectProblem(linux, socket) === undefined) return linkToWorker(linux, socket);
   return serveHere(parts, worker);
 }
 
@@ -130,7 +130,7 @@ function connectAs({ context, credentials }: Pick<Parts, "context" | "credential
 async function waitForWorker({ context, linux }: Parts, socket: string): Promise<ServerLink> {
   const { clock, signal, timeoutMs } = context;
   const untilMs = clock.monotonicMs() + timeoutMs;
-  for (let problem = problemOf(linux, socket); problem !== undefined; problem = problemOf(linux, socket)) {
+  for (let problem = connectProblem(linux, socket); problem !== undefined; problem = connectProblem(linux, socket)) {
     if (problem === "EACCES") throw new HeadpondError("denied", `${socket} is open only to root and the worker's user`);
     if (clock.monotonicMs() >= untilMs) {
       throw new HeadpondError(
@@ -141,13 +141,4 @@ async function waitForWorker({ context, linux }: Parts, socket: string): Promise
     await clock.sleep(pollMs, signal);
   }
   return linkToWorker(linux, socket);
-}
-
-function problemOf(linux: Linux, socket: string): string | undefined {
-  try {
-    closeAll([connectSocket(linux, socket)]);
-    return undefined;
-  } catch (error) {
-    return errnoOf(error) ?? "EIO";
-  }
 }

@@ -212,11 +212,12 @@ function factsOf(mounted: MountStatus | UnkeptMount, nowMs: number): (readonly [
       ["state", "no keeper of this user is running: run headpond fuse mount again"],
     ];
   }
-  const { state, reason, server, keeper, passthrough, passthroughProblem, readAheadBytes } = mounted;
+  const { view, state, reason, server, keeper, passthrough, passthroughProblem, readAheadBytes } = mounted;
   const problem = ({ timeMs, operation, path, message }: Problem): string =>
     `${operation} ${path}, ${formatDuration(Math.max(0, nowMs - timeMs))} ago: ${message}`;
   const facts: (readonly [string, string] | undefined)[] = [
     ["shows", describeView(mounted)],
+    view.kind === "commit" && view.pod !== undefined ? ["pod", view.pod] : undefined,
     ["state", reason === undefined ? state : `${state}: ${reason}`],
     ["keeper", `pid ${keeper.pid}, release ${keeper.version}`],
     server && [

@@ -11,7 +11,7 @@ import { Channel, closeAll, listenOn } from "../../io/fuse/channel.ts";
 import { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import { MemoryFile } from "../../io/fuse/memory-file.ts";
-import { detachFileSystem } from "../../io/fuse/mounting.ts";
+import { abortConnection, detachFileSystem } from "../../io/fuse/mounting.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { KernelMount } from "../../io/system/mount-table.ts";
 import { version } from "../version.ts";
@@ -34,17 +34,16 @@ export class KeptMount {
   /** Resolves when the mount has ended, or was left to another process. */
   readonly ended: Promise<void>;
   readonly #parts: KeptMountParts;
+  readonly #device: LinuxFuseDevice;
   readonly #leaving = new AbortController();
+  #isClosed = false;
 
   /** Takes ownership of the descriptors and of the link. */
   constructor(parts: KeptMountParts, { device, file }: MountDescriptors, server: ServerLink) {
     this.#parts = parts;
+    this.#device = device;
     this.keeper = new Keeper({ ...parts, device, file, connect: server.connect, version });
-    const control = this.#listenForCommands();
-    this.ended = this.keeper.run(this.#leaving.signal).finally(() => {
-      control.close();
-      return server.close();
-    });
+    this.ended = this.#run(this.#listenForCommands(), server);
   }
 
   /** Throws `unavailable` unless a server attaches in time. */
@@ -71,10 +70,28 @@ export class KeptMount {
     }
   }
 
-  /** The connection ends when both the server and the keeper have closed it. */
+  async #run(control: { close(): void }, server: ServerLink): Promise<void> {
+    try {
+      await this.keeper.run(this.#leaving.signal);
+    } finally {
+      this.#isClosed = true;
+      control.close();
+      await server.close();
+    }
+  }
+
+  /** Without permission to abort it, the connection ends when both the server and the keeper have closed it. */
   async #abort(): Promise<void> {
-    await this.keeper.detachServer();
-    this.leave();
+    const { linux, keepers } = this.#parts;
+    const { device } = this.keeper.record;
+    // The number of a connection that has ended may belong to another by now.
+    const isAlive = !this.#isClosed && !this.#device.hasEnded;
+    try {
+      if (isAlive && device !== undefined) await abortConnection(linux, device, keepers.directory);
+    } finally {
+      await this.keeper.detachServer();
+      this.leave();
+    }
   }
 
   #listenForCommands(): { close(): void } {

@@ -3,18 +3,15 @@ import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
+import type { MountStatus } from "../../gateway/fuse/messages.ts";
+import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, type Reader, until } from "../../testing/fuse/mount-stage.ts";
+import { sha256, writeModel } from "../../testing/processes/cluster.ts";
 
 const options = { skip: whyNoFuse(), timeout: 600_000 };
 const step = { timeout: 180_000 };
 const ways = ["on", "off"];
-
-/** A reader with its own mount and pid namespaces, which sees the directory only as `/mnt`. */
-function inContainer(stage: MountStage, directory: string): Reader {
-  const script = 'mount --bind "$0" /mnt && umount --lazy "$0" && exec "$@"';
-  return stage.reader(["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", script, directory]);
-}
 
 const isGone = (pid: number | undefined): boolean => !existsSync(`/proc/${pid}/fd/0`);
 
@@ -29,9 +26,10 @@ test("restarts, with and without passthrough", options, (t) =>
       );
     const directories = [await stage.directory(), await stage.directory()];
     let mounts = await mountAll();
-    const readers = directories.map((directory) => inContainer(stage, directory));
+    const readers = directories.map((directory) => readerInContainer(stage, directory));
     const all = (...call: Parameters<Reader["call"]>) => Promise.all(readers.map((reader) => reader.call(...call)));
     await all("hold", "/mnt/complete");
+    const steady = await Promise.all(directories.map((each) => readSteadily(stage, each, "/mnt/complete", complete)));
     let files = 0;
 
     /** Page faults wait for the store while `disturb` runs, and must then end with the right bytes. */
@@ -49,11 +47,14 @@ test("restarts, with and without passthrough", options, (t) =>
       await all("drop_pages", "/mnt/complete");
       assert.deepEqual(await all("read_held", "/mnt/complete"), [complete, complete]);
       assert.deepEqual(await all("read", "/mnt/complete"), [complete, complete]);
+      for (const reader of steady) await reader.assertNoFailure();
     };
 
-    await t.test("a killed worker fails no call", step, () => survives(() => cluster.restartWorker(0, "SIGKILL")));
+    await t.test("must hold 16: a killed worker fails no call", step, () =>
+      survives(() => cluster.restartWorker(0, "SIGKILL")),
+    );
 
-    await t.test("a worker that is stopped and started fails no call", step, () =>
+    await t.test("must hold 16: a worker that is stopped and started fails no call", step, () =>
       survives(() => cluster.restartWorker(0, "SIGTERM")),
     );
 
@@ -65,27 +66,72 @@ test("restarts, with and without passthrough", options, (t) =>
       assert.deepEqual(await read, [digest, digest]);
     });
 
-    await t.test("a new keeper takes over without failing a call, and then outlives the worker", step, () =>
-      survives(async () => {
-        const again = await stage.fuse(["mount", directories[0] ?? "", "/models"]);
-        assert.match(again.stderr, /already mounted.*--takeover/);
-        const old = mounts;
-        mounts = await mountAll("--takeover");
-        await until("the old keepers have exited", () => old.every(({ keeper }) => isGone(keeper.pid)));
-        await cluster.restartWorker(0);
-      }),
+    await t.test(
+      "must hold 16: a new keeper takes over without failing a call, and then outlives the worker",
+      step,
+      () =>
+        survives(async () => {
+          const again = await stage.fuse(["mount", directories[0] ?? "", "/models"]);
+          assert.match(again.stderr, /already mounted.*--takeover/);
+          const old = mounts;
+          mounts = await mountAll("--takeover");
+          await until("the old keepers have exited", () => old.every(({ keeper }) => isGone(keeper.pid)));
+          await cluster.restartWorker(0);
+        }),
     );
 
-    await t.test("the worker serves on without a killed keeper, and gives the mount to the next", step, () =>
-      survives(async () => {
-        for (const { keeper } of mounts) process.kill(keeper.pid, "SIGKILL");
-        assert.equal((await stage.status(directories[0] ?? ""))?.state, "no-keeper");
-        mounts = await mountAll();
-        await cluster.restartWorker(0);
-      }),
+    await t.test(
+      "must hold 16: the worker serves on without a killed keeper, and gives the mount to the next",
+      step,
+      () =>
+        survives(async () => {
+          for (const { keeper } of mounts) process.kill(keeper.pid, "SIGKILL");
+          assert.equal((await stage.status(directories[0] ?? ""))?.state, "no-keeper");
+          mounts = await mountAll();
+          await cluster.restartWorker(0);
+        }),
     );
 
-    await t.test("a forced unmount ends waiting calls and the keeper", step, async () => {
+    await t.test("must hold 18: removing open and mapped files from elsewhere blocks nothing", step, async () => {
+      const store = join(cluster.directory, "store");
+      const [content, names] = [Buffer.alloc(5 * MiB, "x"), ["a", "b", "c", "d"]];
+      await writeModel(join(store, "gone"), Object.fromEntries(names.map((name) => [name, content])));
+      await client.mount("/scratch", `file://${store}`);
+      await (await client.load("/scratch/gone")).done();
+      const scratch = await Promise.all(ways.map((way) => stage.mount("/scratch", "-o", `passthrough=${way}`)));
+      const users = scratch.map(({ directory }) => readerInContainer(stage, directory));
+      const both = (...call: Parameters<Reader["call"]>) => Promise.all(users.map((user) => user.call(...call)));
+      for (const name of names) for (const call of ["hold", "map_file"]) await both(call, `/mnt/gone/${name}`);
+      // Lookups hold the directory's lock, which the invalidation of a removed name needs too.
+      const removal = client.remove("/scratch/gone", { recursive: true });
+      await until("the files are gone", async () => {
+        const outcomes = [...(await both("head", "/mnt/gone/a", 1)), ...(await both("list_names", "/mnt/gone"))];
+        return outcomes.every((outcome) => outcome === "ENOENT");
+      });
+      await removal;
+      const digests = ways.map(() => sha256(content));
+      assert.deepEqual(await both("read_held", "/mnt/gone/a"), digests);
+      assert.deepEqual(await both("read_map", "/mnt/gone/b"), digests);
+
+      // The containers keep the mounts alive after they are unmounted here. A stopped worker answers nothing.
+      cluster.workers[0]?.process.child.kill("SIGSTOP");
+      try {
+        const waiting = both("read", "/mnt/unknown");
+        const end = async ({ directory }: MountStatus): Promise<void> => {
+          await stage.namespace.run(["umount", "--lazy", "--no-canonicalize", directory]);
+          const { code, stderr } = await stage.fuse(["unmount", directory, "--force"]);
+          assert.equal(code, 0, stderr);
+        };
+        await Promise.all(scratch.map(end));
+        await until("the keepers have exited", () => scratch.every(({ keeper }) => isGone(keeper.pid)));
+        for (const outcome of await waiting) assert.match(outcome, /^E(NOTCONN|CONNABORTED)$/);
+      } finally {
+        cluster.workers[0]?.process.child.kill("SIGCONT");
+      }
+    });
+
+    await t.test("must hold 18: a forced unmount ends waiting calls and the keeper", step, async () => {
+      await Promise.all(steady.map((reader) => reader.stop()));
       stage.putFile("hangs", MiB);
       origin.decide = () => "silent";
       const holder = stage.reader();

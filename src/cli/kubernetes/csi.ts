@@ -11,12 +11,14 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
       "Mounts models into this node's pods as read-only volumes. It needs the configuration, certificate and cache directories of this node's worker, and the privilege to mount. Stopping it does not affect mounted volumes.",
   })
     .option("--kubelet-dir <path>", "The kubelet's root directory, at the same path as on the node", "/var/lib/kubelet")
+    .option("--keeper-dir <path>", "The directory of this node's keeper. Enables volumes with mode: lazy")
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
     .serve(signal, async (context, flags) => {
       const { serveCsi } = await import("./serve-csi.ts");
       const driver = await serveCsi(context, {
         kubeletDirectory: String(flags["kubeletDir"]).replace(/(?<!\/)\/+$/, ""),
+        keeperDirectory: flags["keeperDir"] as string | undefined,
         nodeName: String(flags["node"] ?? hostname()),
         http: String(flags["http"]),
       }).catch((error: unknown) => {

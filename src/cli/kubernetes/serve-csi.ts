@@ -8,10 +8,12 @@ import { parsePath } from "../../base/path.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { type Disk, readTextFile } from "../../io/disk/disk.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
+import { requireLinux } from "../../io/fuse/linux.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { LinuxBindMounts } from "../../io/system/bind-mounts.ts";
 import { connectToKubernetes } from "../../kubernetes/api.ts";
+import { LazyMounts } from "../../kubernetes/csi/lazy-mounts.ts";
 import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
 import { driverName } from "../../kubernetes/csi/protocol.ts";
@@ -26,7 +28,13 @@ import { loadCommandRoleConfig } from "../roles/role-config.ts";
 import { advertisedHost, makeMetrics, makeRuntime, type Runtime } from "../roles/serve.ts";
 import { version } from "../version.ts";
 
-export type CsiOptions = { readonly kubeletDirectory: string; readonly nodeName: string; readonly http: string };
+export type CsiOptions = {
+  readonly kubeletDirectory: string;
+  /** Absent: lazy volumes are refused. */
+  readonly keeperDirectory: string | undefined;
+  readonly nodeName: string;
+  readonly http: string;
+};
 
 export type RunningDriver = {
   readonly endpoints: { readonly csi: string; readonly http: string };
@@ -52,7 +60,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
       raiseFeatureLevel: false,
     });
   const node = connectAs(runtime.partToken);
-  const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, nodeName: options.nodeName });
+  const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, ...options });
   const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: statusHandler(registry, metrics) });
   const close = async (): Promise<void> => {
@@ -69,27 +77,31 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   }
 }
 
-type VolumeParts = {
+type VolumeParts = Pick<CsiOptions, "nodeName" | "keeperDirectory"> & {
   readonly node: HeadpondClient;
   readonly connectAs: (token: string) => HeadpondClient;
   readonly metrics: CsiMetrics;
-  readonly nodeName: string;
 };
 
 async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts): Promise<Volumes> {
   const { clock, disk, privateDisk, logger } = runtime;
-  const { node, connectAs, metrics, nodeName } = parts;
+  const { node, connectAs, metrics, nodeName, keeperDirectory } = parts;
   const cacheDirectories = config["worker.dirs"].map(({ path }) => path);
   const [cacheDirectory = ""] = cacheDirectories;
   await disk.makeDirectory(cacheDirectory);
   const store = new VolumeStore({ disk: privateDisk, directory: `${cacheDirectory}/csi`, logger });
   const worker = (): Promise<WorkerId> => workerIdIn(disk, cacheDirectory);
   const { host, port } = config["worker.data"];
+  const mounts = new LinuxBindMounts();
+  const lazy =
+    keeperDirectory === undefined
+      ? undefined
+      : new LazyMounts({ linux: await requireLinux(), disk: privateDisk, mounts, directory: keeperDirectory });
   return Volumes.open({
     access: new ModelAccess({ node, connectAs, worker, hubRoot: parsePath(config["gateways.hubRoot"]), clock }),
     leases: node.leases,
     workerAddress: formatAddress({ host: advertisedHost(host, undefined), port }),
-    mounts: new VolumeMounts({ disk, links: new NodeLinks(), mounts: new LinuxBindMounts(), store, cacheDirectories }),
+    mounts: new VolumeMounts({ disk, links: new NodeLinks(), mounts, lazy, store, cacheDirectories }),
     events: openEvents(nodeName, runtime),
     ...{ worker, store, metrics, clock, logger },
   });

@@ -24,6 +24,8 @@ type CommitView = {
   readonly selection?: FileSelection;
   /** The mount has no token: its creator has checked that its users may read these files, and loads them itself. */
   readonly isAdmitted?: true;
+  /** `namespace/name` of the pod whose volume this is. */
+  readonly pod?: string;
 };
 
 /** What a mount shows. */

@@ -7,7 +7,7 @@ import fs from "node:fs";
 import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { errnoOf, errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import { checked, type Linux, type Watch } from "./linux.ts";
 
@@ -23,6 +23,12 @@ export type Handlers<M extends Methods> = {
     value: M[Name]["takes"],
     descriptors: readonly number[],
   ) => Packet<M[Name]["gives"]> | Promise<Packet<M[Name]["gives"]>>;
+};
+
+export type Listener = {
+  /** False once a successor has replaced the socket file. */
+  readonly isCurrent: boolean;
+  close(): void;
 };
 
 type Message = { readonly id: number; readonly method?: string; readonly value?: unknown; readonly error?: unknown };
@@ -134,8 +140,18 @@ export function connectSocket(linux: Linux, path: string): number {
   return withSocket(linux, path, (socket, address) => checked(linux.connect(socket, address), `connect ${path}`));
 }
 
+/** The errno with which a connection to the socket fails now, if any. */
+export function connectProblem(linux: Linux, path: string): string | undefined {
+  try {
+    closeAll([connectSocket(linux, path)]);
+    return undefined;
+  } catch (error) {
+    return errnoOf(error) ?? "EIO";
+  }
+}
+
 /** Listens on a socket that only its owner and root can use. Replaces an existing socket file. */
-export function listenOn(linux: Linux, path: string, onSocket: (socket: number) => void): Watch {
+export function listenOn(linux: Linux, path: string, onSocket: (socket: number) => void): Listener {
   fs.rmSync(path, { force: true });
   const listener = withSocket(linux, path, (socket, address) => {
     checked(linux.bind(socket, address), `bind ${path}`);
@@ -147,11 +163,14 @@ export function listenOn(linux: Linux, path: string, onSocket: (socket: number) 
   const watch = linux.watch(listener, () => {
     for (let socket = linux.accept(listener); socket >= 0; socket = linux.accept(listener)) onSocket(socket);
   });
+  const isCurrent = (): boolean => fs.statSync(path, { throwIfNoEntry: false })?.ino === ino;
   return {
+    get isCurrent() {
+      return isCurrent();
+    },
     close: () => {
       watch.close();
-      // A successor may have replaced the file.
-      if (fs.statSync(path, { throwIfNoEntry: false })?.ino === ino) fs.rmSync(path, { force: true });
+      if (isCurrent()) fs.rmSync(path, { force: true });
       fs.closeSync(listener);
     },
   };

@@ -26,6 +26,7 @@ const mountFlags = 2 | 4 | 1024;
 /** MNT_FORCE, which aborts the connection, and MNT_DETACH. */
 const forceFlags = 1 | 2;
 const noFollow = 8;
+const controlDirectory = "/sys/fs/fuse/connections";
 
 /** Returns the descriptor of the connection. The kernel then waits for the reply to INIT. */
 export async function attachFileSystem(
@@ -50,7 +51,7 @@ export async function detachFileSystem(linux: Linux, mount: KernelMount, isForce
   if (result === 0) return;
   let reason = errnoName(result);
   if (result === -EPERM) {
-    if (isForced) abortConnection(mount);
+    if (isForced) abortThrough(controlDirectory, mount.device);
     const { code, message } = await runHelper(["-u", ...(isForced ? ["-z"] : []), "--", directory]);
     if (code === 0) return;
     reason = message;
@@ -78,8 +79,22 @@ export function describeThread(id: number): { readonly name: string; readonly is
   }
 }
 
-function abortConnection({ device }: KernelMount): void {
-  tryWrite(`/sys/fs/fuse/connections/${device.split(":")[1]}/abort`, "1");
+/**
+ * Fails all calls on a live connection, wherever it is mounted and whoever holds it. Where `fusectl` is not mounted,
+ * root mounts it for a moment in `scratchDirectory`. Without permission it does nothing.
+ */
+export async function abortConnection(linux: Linux, device: string, scratchDirectory: string): Promise<void> {
+  if (abortThrough(controlDirectory, device)) return;
+  const directory = fs.mkdtempSync(`${scratchDirectory}/fusectl-`);
+  if (linux.mount("fusectl", directory, "fusectl", 0, "") === 0) {
+    abortThrough(directory, device);
+    await linux.unmount(directory, noFollow | forceFlags);
+  }
+  fs.rmdirSync(directory);
+}
+
+function abortThrough(control: string, device: string): boolean {
+  return tryWrite(`${control}/${device.split(":")[1]}/abort`, "1");
 }
 
 function tryWrite(path: string, text: string): boolean {

@@ -1,4 +1,4 @@
-/** The CSI driver's metrics. They name no models, pods or paths. */
+/** The metrics of the CSI driver and of its keeper. They name no models, pods or paths. */
 
 import type { Metrics } from "../../io/metrics.ts";
 
@@ -37,4 +37,18 @@ export class CsiMetrics {
     this.request = (method, code) => count(1, { method, code });
     this.mounted = (waitedMs) => observe(waitedMs / 1000);
   }
+}
+
+/** `states` returns the state of each mount. */
+export function addKeeperMetrics(metrics: Metrics, states: () => readonly string[]): void {
+  metrics.gaugeVector(
+    "headpond_csi_lazy_mounts",
+    "FUSE mounts that the keeper of lazy volumes holds: serving, paused until the worker returns, or failing.",
+    ["state"],
+    () =>
+      ["serving", "paused", "failing"].map((state) => ({
+        labels: { state },
+        value: states().filter((each) => each === state).length,
+      })),
+  );
 }

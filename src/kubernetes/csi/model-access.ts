@@ -15,7 +15,7 @@ import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/hub-mount.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";
-import type { AdmittedModel, ExportedModel } from "./volume-store.ts";
+import type { AdmittedModel, ExportedModel, PinnedCommit } from "./volume-store.ts";
 
 const modelAccessLimits = {
   /** How long the first request for a volume waits before the masters count as unreachable. */
@@ -77,6 +77,13 @@ export class ModelAccess {
     const model = await this.#requireModel(spec, path, signal);
     const { state, directory } = model.places.find((place) => place.worker === worker) ?? {};
     return state === "READY" && directory !== undefined ? { worker, path: model.path, directory } : undefined;
+  }
+
+  /** The model's present commit. Throws `not-found` if it lacks the selected weights. */
+  async pin(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<PinnedCommit> {
+    const { node, hubRoot } = this.#deps;
+    const { path, commit: version } = await node.revision(model.path, "main", { signal, ...selectionOf(spec) });
+    return { path, version, commit: repositoryName(path, hubRoot)?.commit ?? version };
   }
 
   /** With `as: "node"`, repeats a load that the pod was allowed to start, after its token is gone. */

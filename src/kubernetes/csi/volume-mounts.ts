@@ -1,22 +1,31 @@
 /**
  * The mounts of a volume. Each is assembled privately in the volume's state directory, and then copied to the kubelet's
  * target path in one step: a mount that is made read-only afterwards would stay writable on the host.
+ *
+ * A pod that does not wait starts with an early mount: an empty placeholder, or the FUSE mount of a lazy volume. The
+ * model's directory is later mounted over it, and is seen by the containers that start after that.
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { commitPattern } from "../../base/models/hub-uri.ts";
 import { type Disk, replaceFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
+import { fileSystemType } from "../../io/fuse/mounting.ts";
 import type { BindMounts } from "../../io/system/bind-mounts.ts";
-import type { AdmittedModel, VolumeRecord, VolumeStore } from "./volume-store.ts";
+import type { LazyMounts } from "./lazy-mounts.ts";
+import type { AdmittedModel, PinnedCommit, VolumeRecord, VolumeStore } from "./volume-store.ts";
 
-type Volume = Pick<VolumeRecord, "id" | "target" | "spec">;
+type Volume = Pick<VolumeRecord, "id" | "target" | "spec" | "pod">;
+/** A directory, and where it is mounted relative to the target. */
+type Bind = readonly [source: string, at: string];
 
 type Dependencies = {
   /** Creates files that every user can read. */
   readonly disk: Disk;
   readonly links: Pick<Links, "look">;
   readonly mounts: BindMounts;
+  /** Absent unless lazy volumes are enabled. */
+  readonly lazy: LazyMounts | undefined;
   /** The worker's cache directories. Nothing outside them is mounted, whatever the cluster reports. */
   readonly cacheDirectories: readonly string[];
   readonly store: Pick<VolumeStore, "directoryOf">;
@@ -34,13 +43,46 @@ export class VolumeMounts {
     return (await this.#deps.links.look(target.slice(0, target.lastIndexOf("/")) || "/")) !== undefined;
   }
 
-  /** With the model or the placeholder. */
+  /** With the model or an early mount. */
   async isMounted(target: string): Promise<boolean> {
     return (await this.#deps.mounts.at(target)).length > 0;
   }
 
   async hasModel(target: string): Promise<boolean> {
-    return (await this.#deps.mounts.at(target)).at(-1)?.root.endsWith("/placeholder") === false;
+    const top = (await this.#deps.mounts.at(target)).at(-1);
+    return top !== undefined && top.type !== fileSystemType && !/\/(placeholder|lazy-hub)$/.test(top.root);
+  }
+
+  /** Whether the target shows a FUSE mount that has died, because its keeper and the worker were both gone. */
+  async hasDeadMount(target: string): Promise<boolean> {
+    const { mounts, lazy } = this.#deps;
+    if (lazy === undefined || (await this.hasModel(target))) return false;
+    const shown = (await mounts.below(target)).find(({ type }) => type === fileSystemType);
+    return shown !== undefined && shown.device !== (await lazy.deviceOf(target));
+  }
+
+  /** Throws `unsupported` unless lazy volumes are enabled. */
+  requireLazy(): LazyMounts {
+    if (this.#deps.lazy !== undefined) return this.#deps.lazy;
+    const remedy = "set the chart's csi.lazy.enabled to true, or remove the attribute";
+    throw new HeadpondError("unsupported", `volumes with mode: lazy are not enabled: ${remedy}`);
+  }
+
+  /** Mounts the commit through FUSE, in place of whatever the target has. */
+  async mountLazily(volume: Volume, model: AdmittedModel, pinned: PinnedCommit, signal: AbortSignal): Promise<void> {
+    const { id, target, spec, pod } = volume;
+    const view = {
+      ...{ path: pinned.path, commit: pinned.version },
+      ...(spec.selection && { selection: spec.selection }),
+      ...(pod && { pod: `${pod.namespace}/${pod.name}` }),
+    };
+    const directory = await this.requireLazy().create(target, { source: spec.model, view }, signal);
+    await this.#deps.mounts.unmount(target);
+    await this.#publish(
+      id,
+      target,
+      await this.#layOut(volume, "lazy-hub", { model, commit: pinned.commit, directory }),
+    );
   }
 
   /** Mounts an empty directory, with which the pod can start. */
@@ -57,30 +99,56 @@ export class VolumeMounts {
   /** Containers that started with the placeholder do not see the model mounted over it, but they see this file. */
   async markPlaceholder({ id, spec }: Volume): Promise<void> {
     const { disk, store } = this.#deps;
-    if (spec.waits) return;
+    if (spec.waits || spec.isLazy) return;
     await disk.makeDirectory(`${store.directoryOf(id)}/placeholder`);
     await (await disk.open(`${store.directoryOf(id)}/placeholder/ready`, "open-or-create")).close();
   }
 
   /** Throws `unsupported` if the model spans several disks. */
-  async mountModel(
-    { id, target, spec }: Volume,
-    model: AdmittedModel,
-    commit: string,
-    directory: string,
-  ): Promise<void> {
-    const { disk, store } = this.#deps;
-    await this.#requireExported(directory);
-    if (await this.#hasLinks(directory)) {
+  async mountModel(volume: Volume, model: AdmittedModel, commit: string, directory: string): Promise<void> {
+    const { id, target, spec } = volume;
+    if (await this.isSpread(directory)) {
       throw new HeadpondError(
         "unsupported",
-        `${spec.model} is spread over several cache directories of this node, and a volume can mount only one: use a cache directory that fits the model`,
+        `${spec.model} is spread over several cache directories of this node, and a volume can mount only one: use a cache directory that fits the model, or mode: lazy`,
       );
     }
-    if (spec.layout === "flat") return this.#publish(id, target, [[directory, ""]]);
-    const root = `${store.directoryOf(id)}/hub`;
+    await this.#publish(id, target, await this.#layOut(volume, "hub", { model, commit, directory }));
+  }
+
+  /** Whether some files of an exported model are on other disks. */
+  async isSpread(directory: string): Promise<boolean> {
+    await this.#requireExported(directory);
+    return this.#hasLinks(directory);
+  }
+
+  /** Unmounts and removes the target. Does nothing if it does not exist. */
+  async remove(target: string, id: string | undefined): Promise<void> {
+    const { disk, mounts, lazy, store } = this.#deps;
+    await mounts.unmount(target);
+    if (id !== undefined) await mounts.unmount(`${store.directoryOf(id)}/stage`);
+    await lazy?.remove(target);
+    await disk.removeDirectory(target).catch((error: unknown) => {
+      if (errnoOf(error) !== "ENOENT") throw error;
+    });
+  }
+
+  /** For the layout `hub`, builds a Hub client's cache around the directory, under `name` in the volume's state. */
+  async #layOut(
+    { id, spec }: Volume,
+    name: "hub" | "lazy-hub",
+    {
+      model,
+      commit,
+      directory,
+    }: { readonly model: AdmittedModel; readonly commit: string; readonly directory: string },
+  ): Promise<Bind[]> {
+    const { disk, mounts, store } = this.#deps;
+    if (spec.layout === "flat") return [[directory, ""]];
+    const root = `${store.directoryOf(id)}/${name}`;
     const repository = `models--${model.name.replaceAll("/", "--")}`;
     const snapshot = `/${repository}/snapshots/${commit}`;
+    await mounts.unmount(`${store.directoryOf(id)}/stage`);
     await disk.removeTree(root);
     await disk.makeDirectory(root + snapshot);
     for (const ref of refsOf(model)) {
@@ -88,28 +156,18 @@ export class VolumeMounts {
       await disk.makeDirectory(path.slice(0, path.lastIndexOf("/")));
       await replaceFile(disk, path, Buffer.from(commit));
     }
-    await this.#publish(id, target, [
+    return [
       [root, ""],
       [directory, snapshot],
-    ]);
+    ];
   }
 
-  /** Unmounts and removes the target. Does nothing if it does not exist. */
-  async remove(target: string, id: string | undefined): Promise<void> {
-    const { disk, mounts, store } = this.#deps;
-    await mounts.unmount(target);
-    if (id !== undefined) await mounts.unmount(`${store.directoryOf(id)}/stage`);
-    await disk.removeDirectory(target).catch((error: unknown) => {
-      if (errnoOf(error) !== "ENOENT") throw error;
-    });
-  }
-
-  async #publish(id: string, target: string, binds: readonly (readonly [source: string, at: string])[]): Promise<void> {
+  async #publish(id: string, target: string, binds: readonly Bind[]): Promise<void> {
     const { disk, mounts, store } = this.#deps;
     const stage = `${store.directoryOf(id)}/stage`;
     await mounts.unmount(stage);
     await disk.makeDirectory(stage);
-    await disk.makeDirectory(target);
+    if (!(await this.isMounted(target))) await disk.makeDirectory(target);
     try {
       for (const [source, at] of binds) await mounts.bindReadOnly(source, stage + at);
       await mounts.publish(stage, target);

@@ -34,6 +34,9 @@ test("spacing, case, order and empty attributes do not change a volume", () => {
     waits: false,
   });
   assert.deepEqual(parse({ model: "a/b" }).spec, { model: "a/b", layout: "flat", waits: true });
+  assert.deepEqual(parse({ model: "a/b", mode: "eager" }), parse({ model: "a/b" }));
+  const lazy = { model: "a/b", layout: "flat", waits: false, isLazy: true };
+  for (const wait of ["", "false"]) assert.deepEqual(parse({ model: "a/b", mode: " Lazy", wait }).spec, lazy);
 });
 
 test("a mistake in the attributes is named, with what would be right", () => {
@@ -43,6 +46,8 @@ test("a mistake in the attributes is named, with what would be right", () => {
     /unknown volume attribute "Weights": use model, include/,
   );
   assert.throws(() => parse({ model: "a/b", layout: "tree" }), /layout is "tree": use flat or hub/);
+  assert.throws(() => parse({ model: "a/b", mode: "fuse" }), /mode is "fuse": use eager or lazy/);
+  assert.throws(() => parse({ model: "a/b", mode: "lazy", wait: "true" }), /does not wait/);
   assert.throws(() => parse({ model: "a/b", weights: "best" }), /best/);
   assert.throws(() => parse({ model: "a/b" }, { password: "hf_secret" }), /HF_TOKEN; it has password$/);
 });
@@ -59,8 +64,18 @@ test("tokens are found among the attributes or the secrets, and errors never quo
 });
 
 test("any attributes give a volume or the error invalid", () => {
-  const keys = fc.constantFrom("model", "include", "exclude", "weights", "layout", "wait", "__proto__", tokensKey);
-  const values = fc.oneof(fc.string({ unit: "binary" }), fc.json(), fc.constantFrom("auto", "hub", "true"));
+  const keys = fc.constantFrom(
+    "model",
+    "include",
+    "exclude",
+    "weights",
+    "layout",
+    "wait",
+    "mode",
+    "__proto__",
+    tokensKey,
+  );
+  const values = fc.oneof(fc.string({ unit: "binary" }), fc.json(), fc.constantFrom("auto", "hub", "true", "lazy"));
   fc.assert(
     fc.property(fc.dictionary(keys, values), (attributes) => {
       try {

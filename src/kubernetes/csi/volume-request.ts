@@ -15,6 +15,8 @@ export type VolumeSpec = {
   readonly layout: "flat" | "hub";
   /** False: the pod starts at once, and the files appear in the volume later. */
   readonly waits: boolean;
+  /** The pod starts at once, on a FUSE mount whose reads wait for their bytes. Implies that it does not wait. */
+  readonly isLazy?: true;
 };
 
 /** Never stored or logged. */
@@ -33,7 +35,7 @@ export type VolumeRequest = {
   readonly credentials: Credentials;
 };
 
-const attributeNames = ["model", "include", "exclude", "weights", "layout", "wait"];
+const attributeNames = ["model", "include", "exclude", "weights", "layout", "wait", "mode"];
 /** The audience in the CSIDriver object's `tokenRequests`. */
 const audience = "headpond";
 const kubeletPrefix = "csi.storage.k8s.io/";
@@ -84,11 +86,15 @@ function parseAttributes(context: Readonly<Record<string, string>>): VolumeSpec 
     exclude: patterns("exclude"),
     weights: text("weights") ?? "all",
   });
+  const isLazy = choice("mode", "eager", "lazy") === "lazy";
+  const waits = (isLazy ? choice("wait", "false", "true") : choice("wait", "true", "false")) === "true";
+  if (isLazy && waits) throw invalid('a volume with mode: lazy does not wait for its model: remove wait: "true"');
   return {
     model,
     ...(selection === undefined ? {} : { selection }),
     layout: choice("layout", "flat", "hub"),
-    waits: choice("wait", "true", "false") === "true",
+    waits,
+    ...(isLazy ? { isLazy } : {}),
   };
 }
 

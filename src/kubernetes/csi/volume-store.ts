@@ -24,6 +24,16 @@ export type AdmittedModel = {
 /** A model's directory on this node. `path` is never an alias. */
 export type ExportedModel = { readonly worker: WorkerId; readonly path: Path; readonly directory: string };
 
+/** The commit that a lazy volume shows through FUSE. */
+export type PinnedCommit = {
+  /** Never an alias. */
+  readonly path: Path;
+  /** The commit in the namespace. */
+  readonly version: string;
+  /** The commit as Hub clients and leases name it. Differs from `version` for a model from the Hub. */
+  readonly commit: string;
+};
+
 export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly format: 1;
   readonly id: string;
@@ -37,6 +47,10 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly exported?: ExportedModel | undefined;
   /** The kubelet was told that the volume is published, although its files may still be loading. */
   readonly isPublished?: boolean;
+  /** Written before the FUSE mount is made, once the pod was allowed to read the model and to load it. */
+  readonly pinned?: PinnedCommit;
+  /** The load has ended, but its directory cannot replace the FUSE mount. */
+  readonly staysLazy?: true;
   /** It is unmounted, and only its lease remains to be released. */
   readonly isRemoved?: boolean;
 };

@@ -2,6 +2,8 @@
  * One volume of one pod. A background task admits the pod, loads the model, leases its directory and mounts it. The
  * task outlives the kubelet's calls, which only wait for it, and it records each step, so that a restarted driver or a
  * rebooted node continues with the same load and the same commit.
+ *
+ * A lazy volume takes the same steps, but once its load has started, the pod gets the commit through a FUSE mount.
  */
 
 import type { JobStatus } from "../../base/cluster.ts";
@@ -58,6 +60,7 @@ export class Volume {
   #status = "waiting for the masters";
   #progressEventMs = Number.NEGATIVE_INFINITY;
   #waitingCalls = 0;
+  #isMountingLazily = false;
 
   constructor(record: VolumeRecord, dependencies: VolumeDependencies) {
     this.#record = record;
@@ -90,6 +93,15 @@ export class Volume {
   /** After a restart, continues a volume for which the kubelet will not call again. */
   resume(): void {
     if (this.#record.isPublished === true) this.#start();
+  }
+
+  /** Starts the task again if its FUSE mount has died, so that it makes a new one. */
+  async repair(): Promise<void> {
+    if (this.#isMountingLazily || !(await this.#deps.mounts.hasDeadMount(this.#record.target))) return;
+    const credentials = this.#credentials;
+    await this.stop();
+    this.#credentials = credentials;
+    this.resume();
   }
 
   /** Ends the task. Mount, lease and load stay. */
@@ -141,14 +153,12 @@ export class Volume {
   }
 
   async #attempt(signal: AbortSignal, onPublished: () => void): Promise<void> {
-    const { mounts, access, store, clock, logger } = this.#deps;
+    const { mounts, access, store } = this.#deps;
     const { spec, target } = this.#record;
     if (await mounts.hasModel(target)) return mounts.markPlaceholder(this.#record);
     await store.save(this.#record);
-    if (this.#record.isPublished === true) {
-      await mounts.mountPlaceholder(this.#record);
-      onPublished();
-    }
+    if (this.#record.isPublished === true) await this.#publishEarly(signal, onPublished);
+    if (this.#record.staysLazy) return;
     if (this.#record.model === undefined) await this.#admit(signal);
     const model = this.#record.model as AdmittedModel;
     const exported =
@@ -157,14 +167,56 @@ export class Volume {
       (await this.#load(model, signal, onPublished));
     if (this.#record.exported === undefined) await this.#update({ exported, jobId: undefined });
     const { commit, bytes } = await this.#lease(exported, signal);
+    if (spec.isLazy && (await this.#mustStayLazy(model, exported, commit, signal))) {
+      return this.#publishEarly(signal, onPublished);
+    }
     await mounts.mountModel(this.#record, model, commit, exported.directory);
     await mounts.markPlaceholder(this.#record);
     // After a reboot the pod waits for the model again, with its own token.
     if (this.#record.isPublished === true) await this.#update({ isPublished: false });
+    if (this.#record.pinned === undefined) return this.#noteMounted(commit, `(${formatBytes(bytes)})`);
+    this.#event("Normal", "ModelLoaded", `Loaded ${spec.model} at commit ${commit} (${formatBytes(bytes)})`);
+  }
+
+  /** Lets the pod start before the model's directory is mounted. */
+  async #publishEarly(signal: AbortSignal, onPublished: () => void): Promise<void> {
+    const { mounts } = this.#deps;
+    const { target, spec, model, pinned } = this.#record;
+    if (pinned === undefined || model === undefined) {
+      await mounts.mountPlaceholder(this.#record);
+      return onPublished();
+    }
+    const isDead = await mounts.hasDeadMount(target);
+    if (isDead || !(await mounts.isMounted(target))) {
+      this.#status = "waiting for the keeper and the worker";
+      this.#isMountingLazily = true;
+      await mounts.mountLazily(this.#record, model, pinned, signal).finally(() => (this.#isMountingLazily = false));
+      const loss = "the keeper and the worker had both exited, so running containers must restart to read it";
+      if (isDead) this.#event("Warning", "ModelRemounted", `Mounted ${spec.model} again: ${loss}`);
+      else this.#noteMounted(pinned.commit, "through FUSE");
+    }
+    onPublished();
+  }
+
+  /** The directory cannot serve the pod if it is spread over several disks, or if the model changed during the load. */
+  async #mustStayLazy(model: AdmittedModel, exported: ExportedModel, commit: string, signal: AbortSignal) {
+    const { access, mounts, leases, workerAddress: address } = this.#deps;
+    const { spec, leaseKey: key, pinned: earlier } = this.#record;
+    if ((earlier?.commit ?? commit) === commit && !(await mounts.isSpread(exported.directory))) return false;
+    const pinned = earlier ?? (await access.pin(spec, model, signal));
+    const isLeased = pinned.commit === commit;
+    if (!isLeased) await leases.release({ worker: exported.worker, key, address }, { signal });
+    await this.#update({ pinned, staysLazy: true, isPublished: true, exported: isLeased ? exported : undefined });
+    return true;
+  }
+
+  #noteMounted(commit: string, detail: string): void {
+    const { clock, logger, onMounted } = this.#deps;
+    const { target, spec } = this.#record;
     const waitedMs = clock.monotonicMs() - this.#startedMs;
-    this.#deps.onMounted(waitedMs);
+    onMounted(waitedMs);
     logger.info("volume mounted", { target, model: spec.model, commit });
-    const message = `Mounted ${spec.model} at commit ${commit} (${formatBytes(bytes)}) after ${formatDuration(waitedMs)}`;
+    const message = `Mounted ${spec.model} at commit ${commit} ${detail} after ${formatDuration(waitedMs)}`;
     this.#event("Normal", "ModelMounted", message);
   }
 
@@ -181,15 +233,13 @@ export class Volume {
   }
 
   async #load(model: AdmittedModel, signal: AbortSignal, onPublished: () => void): Promise<ExportedModel> {
-    const { access, mounts } = this.#deps;
+    const { access } = this.#deps;
     const { spec, isPublished } = this.#record;
     const caller = { ...this.#credentials, as: isPublished === true ? "node" : "pod" } as const;
+    const pinned = this.#record.pinned ?? (spec.isLazy && (await access.pin(spec, model, signal)));
     const jobId = this.#record.jobId ?? (await access.startLoad(spec, model, caller, signal));
-    await this.#update(spec.waits ? { jobId } : { jobId, isPublished: true });
-    if (!spec.waits) {
-      await mounts.mountPlaceholder(this.#record);
-      onPublished();
-    }
+    await this.#update(spec.waits ? { jobId } : { jobId, isPublished: true, ...(pinned && { pinned }) });
+    if (!spec.waits) await this.#publishEarly(signal, onPublished);
     try {
       return await access.finishLoad(spec, model, jobId, { signal, onProgress: (job) => this.#noteProgress(job) });
     } catch (error) {

@@ -42,6 +42,28 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
       return items.find(({ reason, message }) => pattern.test(`${reason}: ${message}`));
     });
 
+  /** Sends SIGKILL to each container of one of Headpond's pods, and waits until they have restarted. */
+  const killContainers = async (pod: string, node: number): Promise<void> => {
+    const statuses = async () =>
+      (await cluster.get<V1Pod>("pod", pod, "-n", "headpond")).status?.containerStatuses ?? [];
+    for (const { containerID = "" } of await statuses()) {
+      await cluster.onNode(
+        node,
+        "ctr",
+        "-n",
+        "k8s.io",
+        "tasks",
+        "kill",
+        "-s",
+        "SIGKILL",
+        containerID.replace(/.*\//, ""),
+      );
+    }
+    await eventually(`the containers of ${pod} have restarted`, async () =>
+      (await statuses()).every(({ restartCount, ready }) => restartCount > 0 && ready),
+    );
+  };
+
   before(async () => {
     cluster = await openCluster();
     origin = await ClusterHub.start(cluster);
@@ -49,6 +71,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     release = await Release.install(cluster, {
       hub: { endpoint: origin.hub.endpoint },
       cache: { capacity: "64MiB" },
+      csi: { lazy: { enabled: true } },
       grants: [{ namespace: "team", right: "load", path: "/" }],
     });
     await Promise.all(["team", "others"].map((name) => createNamespace(cluster, name)));
@@ -189,14 +212,7 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
 
     await pressure("before");
     const worker = await release.workerPod(2);
-    const statuses = async () =>
-      (await cluster.get<V1Pod>("pod", worker, "-n", "headpond")).status?.containerStatuses ?? [];
-    for (const { containerID = "" } of await statuses()) {
-      await cluster.onNode(2, "ctr", "-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", containerID.replace(/.*\//, ""));
-    }
-    await eventually("driver and worker have restarted", async () =>
-      (await statuses()).every(({ restartCount, ready }) => restartCount > 0 && ready),
-    );
+    await killContainers(worker, 2);
     const { masters } = await release.json<ClusterStatus>("cluster", "status");
     const leader = masters.find(({ role }) => role === "leader")?.address.replace(/\..*/, "") ?? "";
     await cluster.kubectl("delete", "pod", leader, "-n", "headpond", "--force", "--grace-period=0");
@@ -212,7 +228,84 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
     await cluster.kubectl("delete", "pod/reader", "-n", "team");
     await eventually("the lease is released", async () => (await leases()).length === 0);
   });
+
+  test("must hold 16: a lazy pod starts during the load, and reads on while worker, driver and keeper are killed, upgraded and deleted", async (context) => {
+    const [first, second] = ["model-00001-of-00002.safetensors", "model-00002-of-00002.safetensors"];
+    const small = randomBytes(5 * MiB);
+    origin.hub.addCommit("acme/lazy", {
+      "config.json": "{}",
+      [first]: small,
+      [second]: weights,
+      "model.onnx": "other",
+    });
+    const resume = origin.hub.hold({ server: "cdn", path: second });
+    // One read waits for the origin throughout. The others bypass the page cache.
+    const script = `cd /model; sha256sum ${second} 2>&1 &
+      while sleep 0.5; do (dd if=${first} bs=1M iflag=direct status=none | sha256sum) 2>&1; done`;
+    const attributes = {
+      ...documented("Pod")
+        .flatMap(attributesOf)
+        .find(({ mode }) => mode),
+      model: "hf://acme/lazy",
+    };
+    await create(podWithModel(cluster, "lazy", 3, attributes, {}, { command: ["sh", "-c", script] }));
+    await running("lazy");
+    context.diagnostic((await eventOf("lazy", /^ModelMounted: .* through FUSE/)).message ?? "");
+    assert.match(await shell("lazy", "grep ' /model ' /proc/mounts"), / fuse\.headpond ro,nosuid,nodev/);
+    assert.equal(await shell("lazy", "ls /model | xargs"), `config.json ${first} ${second}\n`);
+    const lines = async (): Promise<string[]> =>
+      (await cluster.kubectl("logs", "lazy", "-n", "team")).trim().split("\n");
+    const smallLine = `${createHash("sha256").update(small).digest("hex")}  -`;
+    const readsOn = async (): Promise<void> => {
+      const count = (await lines()).length;
+      await eventually("the pod has read again", async () => (await lines()).length > count + 1);
+      assert.deepEqual(new Set(await lines()), new Set([smallLine]));
+    };
+    const pods = () => Promise.all([release.podOf("worker", 3), release.podOf("keeper", 3)]);
+    const [worker, keeper] = await pods();
+    await eventually("the keeper sees the pod's process", async () =>
+      /mount is slow/.test(
+        /.*"process":"sha256sum".*/.exec(await cluster.kubectl("logs", worker, "-n", "headpond"))?.[0] ?? "",
+      ),
+    );
+    await readsOn();
+    const status = await cluster.exec("headpond", keeper, "headpond", "fuse", "status");
+    assert.match(status, /pod +team\/lazy/);
+    context.diagnostic(/passthrough .*/.exec(status)?.[0] ?? "");
+
+    for (const pod of [worker, keeper]) {
+      await killContainers(pod, 3);
+      await readsOn();
+    }
+    await release.upgrade({
+      config: { log: { level: "warn" } },
+      csi: { resources: { requests: { cpu: "40m" } }, lazy: { mountOptions: ["timeout=20m"] } },
+    });
+    const replaced = (old: readonly string[]) =>
+      eventually("both pods are replaced", async () => (await pods()).every((pod) => !old.includes(pod)));
+    await replaced([worker, keeper]);
+    await readsOn();
+    const upgraded = await pods();
+    await cluster.kubectl("delete", "pods", ...upgraded, "-n", "headpond");
+    await replaced(upgraded);
+    await readsOn();
+
+    resume();
+    await eventually("the waiting read has ended", async () => (await lines()).some((line) => line !== smallLine));
+    assert.deepEqual(new Set(await lines()), new Set([smallLine, `${digest}  ${second}`]));
+    await eventOf("lazy", /^ModelLoaded: /);
+    assert.equal((await leases()).length, 1);
+    await cluster.kubectl("delete", "pod/lazy", "-n", "team");
+    await eventually(
+      "no mount is left",
+      async () => !/fuse\.headpond/.test(await cluster.onNode(3, "cat", "/proc/mounts")),
+    );
+  });
 });
+
+function attributesOf({ spec }: V1Pod): Record<string, string>[] {
+  return spec?.volumes?.map(({ csi }) => csi?.volumeAttributes ?? {}) ?? [];
+}
 
 /** The objects of one kind in the examples of the manual. */
 function documented(kind: string): V1Pod[] {

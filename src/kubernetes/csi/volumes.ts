@@ -1,6 +1,7 @@
 /**
  * All volumes of a node, by target path. Unpublishing needs neither a master nor the worker: the lease is released
- * afterwards, and a periodic sweep repeats that and removes the volumes of pods that are gone.
+ * afterwards, and a periodic sweep repeats that, removes the volumes of pods that are gone, and replaces FUSE mounts
+ * that have died.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -109,6 +110,7 @@ export class Volumes {
       if (JSON.stringify(existing.record.spec) === JSON.stringify(spec)) return existing;
       throw new HeadpondError("already-exists", `${target} is a volume with other attributes`);
     }
+    if (spec.isLazy) this.#deps.mounts.requireLazy();
     if (!(await this.#deps.mounts.isWanted(target))) {
       const remedy = "set the chart's csi.kubeletDir to the kubelet's real root directory";
       throw new HeadpondError("unsupported", `the driver does not see the directory of ${target}: ${remedy}`);
@@ -142,7 +144,8 @@ export class Volumes {
 
   #counts(): ReturnType<CsiMetrics["counts"]> {
     const volumes = [...this.#volumes.values()];
-    const mounted = volumes.filter(({ isPreparing, record }) => !isPreparing && record.exported !== undefined).length;
+    const isLoaded = ({ exported, staysLazy }: VolumeRecord): boolean => exported !== undefined || staysLazy === true;
+    const mounted = volumes.filter(({ isPreparing, record }) => !isPreparing && isLoaded(record)).length;
     return { mounted, waiting: volumes.length - mounted, releasing: this.#removed.size };
   }
 
@@ -152,8 +155,8 @@ export class Volumes {
     while (!signal.aborted) {
       this.#sweepSoon = new AbortController();
       for (const [target, volume] of [...this.#volumes]) {
-        await this.#removeIfUnwanted(volume).catch((error: unknown) => {
-          logger.warn("could not remove the volume of a pod that is gone", { target, error });
+        await this.#check(volume).catch((error: unknown) => {
+          logger.warn("could not check whether a volume is still wanted and alive", { target, error });
         });
       }
       try {
@@ -165,9 +168,11 @@ export class Volumes {
     }
   }
 
-  async #removeIfUnwanted(volume: Volume): Promise<void> {
-    const { target } = volume.record;
-    if (!(await this.#deps.mounts.isWanted(target))) await this.unpublish(target, volume);
+  async #check(volume: Volume): Promise<void> {
+    const { target, pinned } = volume.record;
+    if (!(await this.#deps.mounts.isWanted(target))) return this.unpublish(target, volume);
+    if (pinned !== undefined)
+      await this.#changes.run(async () => this.#volumes.get(target) === volume && volume.repair());
   }
 
   async #release({ id, exported, leaseKey: key }: VolumeRecord, signal: AbortSignal): Promise<void> {

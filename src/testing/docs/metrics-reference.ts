@@ -12,7 +12,7 @@ import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts"
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
-import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
+import { addKeeperMetrics, CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
@@ -52,7 +52,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
   ],
   "FUSE mounts": (metrics) => [new FuseMetrics(metrics, inert())],
   "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics)],
-  "CSI driver": (metrics) => [new CsiMetrics(metrics)],
+  "CSI driver": (metrics) => [new CsiMetrics(metrics), addKeeperMetrics(metrics, () => [])],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],
   Journal: (metrics) => [journalMetrics(metrics, inert())],
   "Shared journal and ZooKeeper": (metrics) => [

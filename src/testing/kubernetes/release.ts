@@ -62,7 +62,15 @@ export class Release {
 
   /** The name of the worker's pod on a node. */
   workerPod(node: number): Promise<string> {
-    const selectors = ["--selector=app.kubernetes.io/component=worker", `--field-selector=spec.nodeName=node-${node}`];
+    return this.podOf("worker", node);
+  }
+
+  /** The name of a DaemonSet's pod on a node. */
+  podOf(component: "worker" | "keeper", node: number): Promise<string> {
+    const selectors = [
+      `--selector=app.kubernetes.io/component=${component}`,
+      `--field-selector=spec.nodeName=node-${node}`,
+    ];
     const output = "--output=jsonpath={.items[0].metadata.name}";
     return this.#cluster.kubectl("get", "pods", "--namespace", releaseName, ...selectors, output);
   }

@@ -49,6 +49,8 @@ export type ClusterOptions = {
   readonly s3?: boolean;
   /** Of all roles, beside that of this process; looked at whenever one starts. */
   readonly environment?: Readonly<Record<string, string>>;
+  /** Returns a wrapper of each role's command, such as that of an earlier release. */
+  readonly prefix?: () => readonly string[];
 };
 
 export async function withCluster<T>(
@@ -57,7 +59,7 @@ export async function withCluster<T>(
   options: ClusterOptions = {},
 ): Promise<T> {
   const directory = await mkdtemp(join(tmpdir(), "headpond-test-"));
-  const environment = (): NodeJS.ProcessEnv => ({ ...process.env, ...options.environment });
+  const launch = () => ({ environment: { ...process.env, ...options.environment }, prefix: options.prefix?.() ?? [] });
   const ports = await freePorts(2 + workerCount * 5);
   const [rpc, http] = [ports[0], ports[1]];
   const masterAddress = `127.0.0.1:${rpc}`;
@@ -76,7 +78,7 @@ export async function withCluster<T>(
           ...options.master,
         },
       },
-      { environment: environment() },
+      launch(),
     );
   const startWorker = (index: number): Promise<StartedRole> => {
     const [data, workerHttp, hf, files, s3] = ports.slice(2 + index * 5, 7 + index * 5);
@@ -101,13 +103,14 @@ export async function withCluster<T>(
           ...(options.s3 === true ? { s3: `127.0.0.1:${s3}` } : {}),
         },
       },
-      { environment: environment() },
+      launch(),
     );
   };
   let master: StartedRole | undefined;
   const workers: StartedRole[] = [];
   try {
-    if (options.master?.["dir"] === undefined) await formatSmall(join(directory, "master"));
+    if (options.master?.["dir"] === undefined && options.prefix === undefined)
+      await formatSmall(join(directory, "master"));
     master = await startMaster();
     for (let index = 0; index < workerCount; index++) workers.push(await startWorker(index));
     const run = (...args: readonly string[]): Promise<CliResult> =>

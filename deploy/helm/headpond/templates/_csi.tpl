@@ -10,6 +10,9 @@
     - {{ printf "--kubelet-dir=%s" $kubelet | quote }}
     - --node=$(HEADPOND_WORKER_NODE)
     - --http=[::]:{{ .Values.csi.port }}
+    {{- if (.Values.csi.lazy).enabled }}
+    - {{ printf "--keeper-dir=%s" (include "headpond.keeperDirectory" .) | quote }}
+    {{- end }}
   env:
     {{- include "headpond.workerEnv" . | trim | nindent 4 }}
     # The worker can write to the shared home directory, so this container must not run code from there.
@@ -39,6 +42,9 @@
     - { name: kubelet-pods, mountPath: "{{ $kubelet }}/pods", mountPropagation: Bidirectional }
     - { name: kubelet-plugin, mountPath: "{{ $kubelet }}/plugins/csi.headpond.dev" }
     - { name: kubelet-registry, mountPath: "{{ $kubelet }}/plugins_registry" }
+    {{- if (.Values.csi.lazy).enabled }}
+    - { name: keeper, mountPath: {{ include "headpond.keeperDirectory" . | quote }}, mountPropagation: Bidirectional }
+    {{- end }}
     {{- include "headpond.cacheMounts" . | trim | nindent 4 }}
     {{- include "headpond.volumeMounts" . | nindent 4 }}
 {{- end -}}
@@ -52,4 +58,17 @@
   hostPath: { path: "{{ $kubelet }}/plugins/csi.headpond.dev", type: DirectoryOrCreate }
 - name: kubelet-registry
   hostPath: { path: "{{ $kubelet }}/plugins_registry", type: Directory }
+{{- if (.Values.csi.lazy).enabled }}
+{{ include "headpond.keeperVolume" . }}
+{{- end }}
+{{- end -}}
+
+{{/* The node's directory with the FUSE mounts of lazy volumes, which the driver and the keeper share. */}}
+{{- define "headpond.keeperDirectory" -}}
+{{ clean .Values.csi.kubeletDir }}/plugins/keeper.headpond.dev
+{{- end -}}
+
+{{- define "headpond.keeperVolume" -}}
+- name: keeper
+  hostPath: { path: {{ include "headpond.keeperDirectory" . | quote }}, type: DirectoryOrCreate }
 {{- end -}}

@@ -13,3 +13,20 @@
 - { name: cache-{{ $i }}, mountPath: {{ $path | quote }} }
 {{- end }}
 {{- end -}}
+
+{{/* Places a pod on the workers' nodes, with their priority. */}}
+{{- define "headpond.workerNodes" -}}
+priorityClassName: {{ .Values.workers.priorityClassName | default (printf "%s-worker" (include "headpond.globalName" .)) | quote }}
+tolerations: {{ toJson .Values.workers.tolerations }}
+{{- if .Values.workers.nodeSelector }}
+nodeSelector: {{ toJson .Values.workers.nodeSelector }}
+{{- else }}
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        {{- range include "headpond.gpuRequirements" (list . true) | fromJsonArray }}
+        - matchExpressions: [{{ toJson . }}]
+        {{- end }}
+{{- end }}
+{{- end -}}

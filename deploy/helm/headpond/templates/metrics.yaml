@@ -15,6 +15,9 @@ spec:
     {{- if .Values.csi.enabled }}
     - port: csi-http
     {{- end }}
+    {{- if (.Values.csi.lazy).enabled }}
+    - port: keeper-http
+    {{- end }}
 {{- end }}
 {{- if .Values.metrics.alerts }}
 ---

@@ -87,20 +87,8 @@ spec:
     metadata: {{- include "headpond.podMetadata" (list . "worker" "worker") | nindent 6 }}
     spec:
       serviceAccountName: {{ $name }}
-      priorityClassName: {{ .Values.workers.priorityClassName | default $globalName | quote }}
       {{- include "headpond.podSpec" . | nindent 6 }}
-      tolerations: {{ toJson .Values.workers.tolerations }}
-      {{- if .Values.workers.nodeSelector }}
-      nodeSelector: {{ toJson .Values.workers.nodeSelector }}
-      {{- else }}
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-              {{- range include "headpond.gpuRequirements" (list . true) | fromJsonArray }}
-              - matchExpressions: [{{ toJson . }}]
-              {{- end }}
-      {{- end }}
+      {{- include "headpond.workerNodes" . | nindent 6 }}
       # Peers connect to the node's address, without the overlay network.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
