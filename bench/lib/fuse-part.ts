@@ -23,6 +23,7 @@ export const readWays = ["sequential", "mmap", "random"] as const;
 /** By the part that measures them. */
 export const fuseMetrics: Readonly<Record<string, readonly string[]>> = {
   "cold-start": ["cold_start_ratio", "cold_start_ratio_slow_engine"],
+  "cold-file": ["cold_file_object_store"],
   local: [
     ...readWays.map((way) => `passthrough_${way}`),
     ...readWays.map((way) => `fallback_${way}`),

@@ -6,6 +6,7 @@
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -84,7 +85,8 @@ export class HeldFiles {
 class HeldFile {
   readonly #deps: HeldFilesDependencies;
   readonly #file: CachedFile;
-  #isChecking = false;
+  /** Blocks that are being read back and verified. */
+  readonly #checking = new Map<BlockIndex, Promise<void>>();
   #isReleased = false;
 
   constructor(dependencies: HeldFilesDependencies, file: CachedFile) {
@@ -108,7 +110,8 @@ class HeldFile {
   readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number): boolean {
     const file = this.#file;
     try {
-      const descriptor = file.isGone ? undefined : file.descriptorNow(position, lengthBytes);
+      const descriptor =
+        file.isGone || this.#deps.digests.hasFailed(file) ? undefined : file.descriptorNow(position, lengthBytes);
       if (descriptor === undefined || readCached(descriptor) !== lengthBytes) return false;
     } catch {
       return false;
@@ -119,7 +122,10 @@ class HeldFile {
 
   async read(target: Uint8Array, position: number): Promise<boolean> {
     const file = this.#file;
-    if (!file.hasDataFile || !file.has(this.#blockAt(position))) return false;
+    const block = this.#blockAt(position);
+    if (!file.hasDataFile || !file.has(block) || this.#deps.digests.hasFailed(file)) return false;
+    // The reader would read and verify the block a second time. But it is faster for a block that is still in memory.
+    if (!this.#deps.fetcher.isReady(file, block)) await this.#check(block);
     // Any failure is left to the reader, which repairs the file or moves to another directory.
     if ((await file.readAt(target, position).catch(() => 0)) !== target.length) return false;
     this.#deps.onHit(target.length);
@@ -131,19 +137,13 @@ class HeldFile {
     const { aheadBlocks, farAheadBlocks } = heldFileLimits;
     const current = this.#blockAt(position);
     const end = Math.min(current + 1 + aheadBlocks, file.blockCount);
-    let first = (current + 1) as BlockIndex;
-    while (first < end && file.has(first) && file.isChecked(first)) first++;
-    let last = first;
-    while (last < end && file.has(last) && !file.isChecked(last)) last++;
-    // Blocks are written past the page cache, so this also reads them from the disk in large pieces.
-    if (last > first && !this.#isChecking) {
-      this.#isChecking = true;
-      const settle = (): boolean => (this.#isChecking = false);
-      checkRange(file, first, last, this.#deps.threads).then(settle, settle);
-    }
+    const next = (current + 1) as BlockIndex;
+    // Blocks are written past the page cache, so this also reads them from the disk, several at once.
+    for (let block = next; block < end && this.#checking.size < aheadBlocks; block++)
+      if (file.has(block) && !file.isChecked(block)) void this.#check(block);
     const isSequential = current > 0 && file.has((current - 1) as BlockIndex);
     if (!isSequential || file.isFull || current < this.#blockAt(file.heldBytes) + farAheadBlocks) return;
-    for (let block = last; block < end; block++)
+    for (let block = next; block < end; block++)
       if (!file.has(block)) this.#deps.fetcher.start(file, block, { priority });
   }
 
@@ -173,6 +173,13 @@ class HeldFile {
     this.#isReleased = true;
     this.#file.release();
     this.#file.isSpare = isSpare && !this.#file.isOpen;
+  }
+
+  /** Never rejects: a block that fails stays unverified, or is dropped. */
+  #check(block: BlockIndex): Promise<void> {
+    const settle = (): void => void this.#checking.delete(block);
+    const check = () => checkRange(this.#file, block, block + 1, this.#deps.threads).then(settle, settle);
+    return getOrCreate(this.#checking, block, check);
   }
 
   #blockAt(position: number): BlockIndex {
