@@ -26,6 +26,7 @@ const { client, origin } = cluster;
 await origin.pace(connection);
 const [{ name } = { name: "" }] = await origin.files();
 const [path, mount] = [`${mountPath}/${name}`, join(directory, "mount")];
+await client.stat(path);
 await mountHeadpond(mount, mountPath, join(directory, "n1"), "live");
 
 const seconds: Readonly<Record<string, () => Promise<number>>> = {
