@@ -21,6 +21,8 @@ import { bytesReply, replyHeaderBytes } from "./replies.ts";
 import type { Answer, CallContext } from "./session.ts";
 import type { Opened } from "./tree.ts";
 
+type StorePages = (node: number, position: number, bytes: Uint8Array) => Promise<void>;
+
 export type ContentsParts = {
   readonly client: Pick<HeadpondClient, "openVersion">;
   /** Absent outside a worker. */
@@ -35,7 +37,7 @@ export type ContentsParts = {
   readonly openBacking: ((descriptor: number) => Promise<number | undefined>) | undefined;
   readonly closeBacking: (id: number) => Promise<void>;
   /** Puts bytes into a node's page cache, at some later time. Undefined if a node's bytes can change. */
-  readonly store: ((node: number, position: number, bytes: Uint8Array) => Promise<void>) | undefined;
+  readonly store: StorePages | undefined;
   readonly onRead: (bytes: number) => void;
 };
 
@@ -47,7 +49,7 @@ export const contentLimits = {
   /** How often a file that did not fit into the cache is tried again. */
   holdRetryMs: 10_000,
   /** Stores for backward readers that run at once. */
-  storesMax: 16,
+  storesMax: 8,
 } as const;
 
 export class Contents implements ContentSource {
@@ -78,9 +80,8 @@ class FileContent implements Content {
   readonly #shared: Shared;
   readonly #file: FileDescriptor;
   readonly #path: Path;
-  readonly #node: number;
   readonly #leaveCommit: (() => void) | undefined;
-  #behind: ReadBehind | undefined;
+  readonly #behind: ReadBehind | undefined;
   #held: HeldFile | undefined;
   #holding: Promise<void> | undefined;
   #holdAgainMs = Number.NEGATIVE_INFINITY;
@@ -94,8 +95,9 @@ class FileContent implements Content {
     this.#shared = shared;
     this.#file = file;
     this.#path = path;
-    this.#node = node;
     this.#held = shared.holds?.find(file);
+    const { clock, store } = shared;
+    this.#behind = store && new ReadBehind(clock, (start, lengthBytes) => this.#store(store, node, start, lengthBytes));
     const commit = shared.commitAt(path);
     this.#leaveCommit = commit && shared.holds?.useCommit(commit);
   }
@@ -126,12 +128,13 @@ class FileContent implements Content {
     const after = (): void => {
       onRead(length);
       if (!isSmall && spare.length < contentLimits.spareBuffersMax) spare.push(buffer);
-      (this.#behind ??= new ReadBehind((start, bytes) => this.#store(start, bytes))).noteRead(position, length);
     };
     const inline = (descriptor: number): number => readCached(descriptor, target, position);
     const isInline = length <= contentLimits.inlineBytesMax;
-    if (length === 0 || (isInline && this.#held?.readNow(position, length, inline) === true)) return { reply, after };
-    return this.#fill(target, position, call).then(() => ({ reply, after }));
+    const isFilled = length === 0 || (isInline && this.#held?.readNow(position, length, inline) === true);
+    const stored = this.#behind?.noteRead(position, length);
+    if (isFilled && stored === undefined) return { reply, after };
+    return Promise.all([isFilled || this.#fill(target, position, call), stored]).then(() => ({ reply, after }));
   }
 
   close(): void {
@@ -155,15 +158,14 @@ class FileContent implements Content {
     return (this.#closing ??= new AbortController()).signal;
   }
 
-  async #store(position: number, lengthBytes: number): Promise<void> {
+  async #store(store: StorePages, node: number, position: number, lengthBytes: number): Promise<void> {
     const shared = this.#shared;
-    if (shared.store === undefined || this.#isClosed || shared.stores >= contentLimits.storesMax)
-      throw new Error("no store is possible now");
+    if (shared.stores >= contentLimits.storesMax) throw new Error("no store is possible now");
     shared.stores++;
     try {
       const bytes = Buffer.allocUnsafe(lengthBytes);
       await this.#fill(bytes, position, { signal: this.#closedSignal(), retrying: (step) => step() });
-      await shared.store(this.#node, position, bytes);
+      await store(node, position, bytes);
     } finally {
       shared.stores--;
     }

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
-import { ReadBehind } from "./read-behind.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ReadBehind, readBehindLimits } from "./read-behind.ts";
 
 const pageBytes = 4 * KiB;
 
 /** A page cache whose misses are requests. */
 function stage(isStoring = true) {
   const [pages, counts] = [new Set<number>(), { requests: 0, stores: 0, storedBytes: 0 }];
-  const behind = new ReadBehind(async (position, lengthBytes) => {
+  const behind = new ReadBehind(new ManualClock(), async (position, lengthBytes) => {
     counts.stores++;
     if (!isStoring) throw new Error("no keeper");
     counts.storedBytes += lengthBytes;
@@ -20,8 +20,7 @@ function stage(isStoring = true) {
     if (pages.has(position)) return;
     pages.add(position);
     counts.requests++;
-    behind.noteRead(position, pageBytes);
-    await nextTurn();
+    await behind.noteRead(position, pageBytes);
   };
   return { counts, touch };
 }
@@ -30,7 +29,7 @@ test("interleaved backward walks cost a few requests each, and at most twice the
   const { counts, touch } = stage();
   const ends = [20 * MiB, 100 * MiB, 200 * MiB];
   for (let back = pageBytes; back <= 20 * MiB; back += pageBytes) for (const end of ends) await touch(end - back);
-  assert.ok(counts.requests <= 30, `${counts.requests}`);
+  assert.ok(counts.requests <= 40, `${counts.requests}`);
   assert.ok(counts.storedBytes <= 2 * 60 * MiB, `${counts.storedBytes}`);
 });
 
@@ -46,4 +45,13 @@ test("a store that fails is not repeated for every page", async () => {
   const { counts, touch } = stage(false);
   for (let page = 999; page >= 0; page--) await touch(page * pageBytes);
   assert.deepEqual([counts.requests, counts.stores], [1000, 4]);
+});
+
+test("a store that hangs delays one reply for a short time, and no other", async () => {
+  const clock = new ManualClock();
+  const behind = new ReadBehind(clock, () => new Promise(() => {}));
+  const waits = [9, 8, 7, 6, 5].map((page) => behind.noteRead(page * pageBytes, pageBytes));
+  assert.deepEqual(waits.map(Boolean), [false, false, true, false, false]);
+  await clock.advance(readBehindLimits.waitMsMax);
+  await waits[2];
 });

@@ -6,13 +6,14 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { KiB, MiB } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
 
 export const readBehindLimits = {
   /** The first range that is stored. Each further one is twice as large, up to `bytesMax`. */
   bytesMin: 256 * KiB,
-  bytesMax: 16 * MiB,
-  /** Bytes of one store. */
-  pieceBytes: 1 * MiB,
+  bytesMax: 4 * MiB,
+  /** How long a reply waits for its store, which may in turn wait for a page that another reply would unlock. */
+  waitMsMax: 100,
   /** Recent reads of a file that may be the start of a walk. */
   walksMax: 64,
 } as const;
@@ -23,42 +24,48 @@ const stepsAfterFailure = 256;
 /** The largest page size. */
 const stepBytesMax = 64 * KiB;
 
-/** `stored` is the start of the range that is being stored. */
-type Walk = { steps: number; nextBytes: number; stored: number | undefined };
+/** Puts a range into the page cache. */
+type Store = (position: number, lengthBytes: number) => Promise<void>;
+type Walk = { steps: number; nextBytes: number; isStoring: boolean };
 
 export class ReadBehind {
-  readonly #store: (position: number, lengthBytes: number) => Promise<void>;
+  readonly #clock: Clock;
+  readonly #store: Store;
   /** By the position at which the walk's next read will end. */
   readonly #walks = new BoundedMap<number, Walk>({ entriesMax: readBehindLimits.walksMax });
 
-  /** `store` puts a range into the page cache. A failure ends the range. */
-  constructor(store: (position: number, lengthBytes: number) => Promise<void>) {
+  constructor(clock: Clock, store: Store) {
+    this.#clock = clock;
     this.#store = store;
   }
 
-  noteRead(position: number, lengthBytes: number): void {
+  /** The reply should wait for the result, which never rejects. Else the reader would race the store page by page. */
+  noteRead(position: number, lengthBytes: number): Promise<void> | undefined {
     const known = lengthBytes <= stepBytesMax ? this.#walks.get(position + lengthBytes) : undefined;
-    const walk = known ?? { steps: -1, nextBytes: readBehindLimits.bytesMin, stored: undefined };
+    const walk = known ?? { steps: -1, nextBytes: readBehindLimits.bytesMin, isStoring: false };
     if (known !== undefined) this.#walks.delete(position + lengthBytes);
     this.#walks.set(position, walk);
-    if (++walk.steps >= stepsMin && walk.stored === undefined) void this.#storeBefore(position, walk);
+    if (++walk.steps < stepsMin || walk.isStoring || position === 0) return undefined;
+    return new Promise((resolve) => {
+      const timer = this.#clock.timer(readBehindLimits.waitMsMax, resolve);
+      void this.#storeBefore(position, walk).then(() => {
+        timer.clear();
+        resolve();
+      });
+    });
   }
 
   async #storeBefore(position: number, walk: Walk): Promise<void> {
-    const { bytesMax, pieceBytes } = readBehindLimits;
     const first = Math.max(0, position - walk.nextBytes);
-    walk.nextBytes = Math.min(2 * walk.nextBytes, bytesMax);
+    walk.nextBytes = Math.min(2 * walk.nextBytes, readBehindLimits.bytesMax);
+    walk.isStoring = true;
+    this.#walks.set(first, walk);
     try {
-      for (let end = position; end > first; end = walk.stored) {
-        walk.stored = Math.max(first, end - pieceBytes);
-        // A reader that catches up with the stores continues this walk.
-        this.#walks.set(walk.stored, walk);
-        await this.#store(walk.stored, end - walk.stored);
-      }
+      await this.#store(first, position - first);
     } catch {
       // The reader gets its pages one by one, and their errors.
       walk.steps = -stepsAfterFailure;
     }
-    walk.stored = undefined;
+    walk.isStoring = false;
   }
 }
