@@ -52,7 +52,10 @@ async function startCluster(t: TestContext, nodes: Readonly<Record<string, Relea
     const how = { ...programs.get(release), environment: { ...process.env, ...traced }, readyTimeoutMs: 200_000 };
     running.push(await startConfiguredRole(id, role, directory, { ...config, tls }, how));
   };
-  await Promise.all(Object.entries(nodes).map(start));
+  const starts = Object.entries(nodes).map(start);
+  // If one fails, the others must be in `running` before they are stopped.
+  await Promise.allSettled(starts);
+  await Promise.all(starts);
   const run = async (words: string, expected = 0): Promise<string> => {
     const { code, stdout, stderr } = await runCli([...words.split(" "), "--masters", masters], directory, undefined, {
       ...traced,

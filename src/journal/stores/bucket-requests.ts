@@ -6,6 +6,7 @@
  * response, "exists" may refer to an earlier attempt of the same call, so the caller reads the object back.
  */
 
+import type { Disk } from "../../io/disk/disk.ts";
 import { cancellation, HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -31,16 +32,21 @@ export const sharedBucketLimitsDefault: SharedBucketLimits = {
   callTimeoutMs: 10_000,
 };
 
-export type BucketRequestsOptions = {
-  /** Of the store. */
-  readonly uri: string;
+/** The settings that buckets of every protocol have. */
+export type BucketSettings = {
   readonly outbound?: OutboundSettings | undefined;
   readonly requestsMax: number;
   readonly requestTimeoutMs: number;
+};
+
+export type BucketDependencies<Settings extends BucketSettings = BucketSettings> = {
+  readonly settings: Settings;
+  /** Has the files that `upload` reads and `download` writes. */
+  readonly disk: Disk;
   readonly clock: Clock;
   readonly metrics: Metrics;
   readonly random: Random;
-  readonly limits?: Partial<SharedBucketLimits> | undefined;
+  readonly limits?: Partial<SharedBucketLimits>;
 };
 
 /** One call, with all its requests. */
@@ -71,15 +77,18 @@ export type BucketRequest<T> = {
 };
 
 export class BucketRequests {
+  readonly uri: string;
   readonly gate: RequestGate;
   readonly http: HttpClient;
   readonly countRead: (bytes: number) => void;
-  readonly #options: BucketRequestsOptions;
+  readonly #options: BucketDependencies;
   readonly #limits: SharedBucketLimits;
   readonly #stop = new AbortController();
 
-  constructor(options: BucketRequestsOptions) {
-    const { uri, outbound, requestsMax, clock, metrics, random, limits } = options;
+  constructor(uri: string, options: BucketDependencies) {
+    const { settings, clock, metrics, random, limits } = options;
+    const { outbound, requestsMax } = settings;
+    this.uri = uri;
     this.#options = options;
     this.#limits = { ...sharedBucketLimitsDefault, ...limits };
     const { attemptsMax, backoffMinMs, backoffMaxMs, pauseMaxMs } = this.#limits;
@@ -95,16 +104,12 @@ export class BucketRequests {
     this.http = new HttpClient({ clock, outbound, limits: { connectionsPerOriginMax: requestsMax } });
   }
 
-  get uri(): string {
-    return this.#options.uri;
-  }
-
   get closing(): AbortSignal {
     return this.#stop.signal;
   }
 
   async close(): Promise<void> {
-    this.#stop.abort(new HeadpondError("cancelled", `${this.#options.uri} is closed`));
+    this.#stop.abort(new HeadpondError("cancelled", `${this.uri} is closed`));
     await this.http.close();
   }
 
@@ -116,7 +121,8 @@ export class BucketRequests {
     body: (call: BucketCall) => Promise<T>,
     timeoutMs: number = this.#limits.callTimeoutMs,
   ): Promise<T> {
-    const { uri, clock } = this.#options;
+    const { uri } = this;
+    const { clock } = this.#options;
     throwIfCancelled(signal);
     throwIfCancelled(this.#stop.signal);
     const timeout = new AbortController();
@@ -143,7 +149,8 @@ export class BucketRequests {
 
   /** One request until it is answered. */
   send<T>({ operation, name, call, method, prepare, answer }: BucketRequest<T>): Promise<T> {
-    const { uri, requestTimeoutMs } = this.#options;
+    const { uri } = this;
+    const { requestTimeoutMs } = this.#options.settings;
     return this.gate.run(operation, call.signal, async () => {
       const request = await prepare();
       try {

@@ -5,20 +5,16 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk/disk.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
-import type { Metrics } from "../../io/metrics.ts";
-import type { OutboundSettings } from "../../io/outbound/settings.ts";
 import { googleError, googleFailure } from "../../under-store/google/errors.ts";
 import { multipart } from "../../under-store/google/multipart.ts";
 import type { AccessTokens } from "../../under-store/object/access-tokens.ts";
 import { Bucket, type BucketContent, type BucketObject, type BucketProtocol } from "./bucket.ts";
-import { type BucketCall, BucketRequests, type PreparedRequest, type SharedBucketLimits } from "./bucket-requests.ts";
+import { type BucketCall, BucketRequests, type PreparedRequest, type BucketDependencies, type BucketSettings } from "./bucket-requests.ts";
 import type { SharedObject } from "./shared-store.ts";
 
-export type GoogleBucketSettings = {
+export type GoogleBucketSettings = BucketSettings & {
   readonly bucket: string;
   /** Without slashes around it; `""`: the whole bucket. */
   readonly prefix: string;
@@ -26,19 +22,6 @@ export type GoogleBucketSettings = {
   readonly endpoint: string;
   /** Absent: requests carry none. */
   readonly tokens?: AccessTokens;
-  readonly requestTimeoutMs: number;
-  readonly requestsMax: number;
-  readonly outbound?: OutboundSettings;
-};
-
-export type SharedGoogleBucketDependencies = {
-  readonly settings: GoogleBucketSettings;
-  /** Of the files that `upload` reads and `download` writes. */
-  readonly disk: Disk;
-  readonly clock: Clock;
-  readonly metrics: Metrics;
-  readonly random: Random;
-  readonly limits?: Partial<SharedBucketLimits>;
 };
 
 const listPageMax = 1000;
@@ -46,19 +29,10 @@ const answerBytesMax = 4 * 1024 * 1024;
 const errorBodyBytesMax = 16 * 1024;
 
 export class SharedGoogleBucket extends Bucket {
-  constructor({ settings, disk, clock, metrics, random, limits }: SharedGoogleBucketDependencies) {
-    const { bucket, prefix, requestsMax, requestTimeoutMs, outbound } = settings;
-    const uri = `gs://${bucket}${prefix === "" ? "" : `/${prefix}`}`;
-    const requests = new BucketRequests({
-      uri,
-      outbound,
-      requestsMax,
-      requestTimeoutMs,
-      clock,
-      metrics,
-      random,
-      limits,
-    });
+  constructor(dependencies: BucketDependencies<GoogleBucketSettings>) {
+    const { settings, disk, clock } = dependencies;
+    const { bucket, prefix } = settings;
+    const requests = new BucketRequests(`gs://${bucket}${prefix === "" ? "" : `/${prefix}`}`, dependencies);
     super({ disk, requests, protocol: new GoogleProtocol(settings, clock, requests) });
   }
 }

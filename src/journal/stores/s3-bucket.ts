@@ -7,51 +7,27 @@
 
 import { ListObjectsV2Command } from "@aws-sdk/client-s3";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Metrics } from "../../io/metrics.ts";
 import { S3Connection } from "../../under-store/s3/connection.ts";
 import { errorOfWrite, failureOfBody } from "../../under-store/s3/errors.ts";
 import { type S3Settings, s3Uri } from "../../under-store/s3/settings.ts";
 import { S3Upload } from "../../under-store/s3/upload.ts";
 import { Bucket, type BucketContent, type BucketObject, type BucketProtocol } from "./bucket.ts";
-import { type BucketCall, BucketRequests, type PreparedRequest, type SharedBucketLimits } from "./bucket-requests.ts";
+import { type BucketCall, BucketRequests, type PreparedRequest, type BucketDependencies } from "./bucket-requests.ts";
 import type { SharedObject } from "./shared-store.ts";
-
-export type SharedS3BucketDependencies = {
-  readonly settings: S3Settings;
-  /** Of the files that `upload` reads and `download` writes. */
-  readonly disk: Disk;
-  readonly clock: Clock;
-  readonly logger: Logger;
-  readonly metrics: Metrics;
-  readonly random: Random;
-  readonly limits?: Partial<SharedBucketLimits>;
-};
 
 const partSizeBytes = 8 * MiB;
 const listPageMax = 1000;
 const errorBodyBytesMax = 16 * 1024;
 
 export class SharedS3Bucket extends Bucket {
-  constructor({ settings, disk, clock, logger, metrics, random, limits }: SharedS3BucketDependencies) {
-    const { requestsMax, requestTimeoutMs, outbound } = settings;
-    const uri = s3Uri(settings);
-    const requests = new BucketRequests({
-      uri,
-      outbound,
-      requestsMax,
-      requestTimeoutMs,
-      clock,
-      metrics,
-      random,
-      limits,
-    });
+  constructor(dependencies: BucketDependencies<S3Settings> & { readonly logger: Logger }) {
+    const { settings, disk, clock, logger } = dependencies;
+    const requests = new BucketRequests(s3Uri(settings), dependencies);
     super({ disk, requests, protocol: new S3Protocol({ settings, clock, logger, requests }) });
   }
 }

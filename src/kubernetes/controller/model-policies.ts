@@ -84,28 +84,8 @@ function missingRight(resource: CachedModel, { match, alias }: Policy, { isOn, g
   return rights.find((right) => isOn && !match.every((path) => mayDo(callerOf(resource), right, path as Path, grants)));
 }
 
-function textOf({
-  match,
-  to,
-  keep,
-  pin,
-  freeAfterMs,
-  makeRoom,
-  ttlMs,
-  priority,
-  alias,
-  selection = {},
-}: Policy): string {
-  return JSON.stringify([
-    match,
-    to,
-    keep,
-    pin,
-    freeAfterMs,
-    makeRoom,
-    ttlMs,
-    priority,
-    alias,
-    describeSelection(selection),
-  ]);
+/** Equal for policies that have the same effect. */
+function textOf(policy: Policy): string {
+  const fields = ["match", "to", "keep", "pin", "freeAfterMs", "makeRoom", "ttlMs", "priority", "alias"] as const;
+  return JSON.stringify([...fields.map((field) => policy[field]), describeSelection(policy.selection ?? {})]);
 }

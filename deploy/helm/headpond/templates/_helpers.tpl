@@ -145,6 +145,27 @@ annotations: {{- mergeOverwrite $annotations ($.Values.podAnnotations | default 
 {{- end }}
 {{- end -}}
 
+{{/* The `env` items that make a master or worker export traces. */}}
+{{- define "headpond.tracingEnv" -}}
+{{- with .Values.tracing }}
+{{- if .endpoint }}
+- { name: OTEL_EXPORTER_OTLP_ENDPOINT, value: {{ quote .endpoint }} }
+- { name: OTEL_TRACES_SAMPLER, value: parentbased_traceidratio }
+- { name: OTEL_TRACES_SAMPLER_ARG, value: {{ quote .sampleRatio }} }
+- name: K8S_POD_NAME
+  valueFrom: { fieldRef: { fieldPath: metadata.name } }
+- name: K8S_NODE_NAME
+  valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
+- name: OTEL_RESOURCE_ATTRIBUTES
+  value: k8s.namespace.name={{ $.Release.Namespace }},k8s.pod.name=$(K8S_POD_NAME),k8s.node.name=$(K8S_NODE_NAME)
+{{- with .headersSecret }}
+- name: OTEL_EXPORTER_OTLP_HEADERS
+  valueFrom: { secretKeyRef: { name: {{ quote . }}, key: headers } }
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
 {{/* Items of a container's `env`. */}}
 {{- define "headpond.env" -}}
 - { name: HOME, value: /tmp }

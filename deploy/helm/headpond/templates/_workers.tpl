@@ -4,6 +4,7 @@
   valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
 - name: HEADPOND_WORKER_ADVERTISE
   valueFrom: { fieldRef: { fieldPath: status.hostIP } }
+{{- include "headpond.tracingEnv" . }}
 {{ include "headpond.env" . }}
 {{- end -}}
 

@@ -110,6 +110,7 @@ spec:
           env:
             - name: HEADPOND_MASTER_ID
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            {{- include "headpond.tracingEnv" . | nindent 12 }}
             {{- include "headpond.env" . | nindent 12 }}
           envFrom: {{ toJson .Values.envFrom }}
           ports:
