@@ -6,6 +6,7 @@ import { before, describe, test } from "node:test";
 import type { V1ConfigMap, V1PodSpec } from "@kubernetes/client-node";
 import { parse, parseAllDocuments } from "yaml";
 import { loadConfig } from "../base/config.ts";
+import { readTraceSettings } from "../io/tracing/settings.ts";
 import { chartDirectory, type Values } from "../testing/kubernetes/release.ts";
 import { installTools, run, toolsDirectory, whyNoCluster } from "../testing/kubernetes/scripts.ts";
 
@@ -136,6 +137,19 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       assert.deepEqual(keeper?.[field], worker?.[field] ?? "missing");
     }
     assert.ok(keeper?.containers[0]?.args?.includes("--option=timeout=1h"));
+  });
+
+  test("make masters and workers export traces only if asked", async () => {
+    assert.doesNotMatch(await template({}), /OTEL_/);
+    await assert.rejects(template({ tracing: { endpoint: "collector:4317" } }), /endpoint/);
+    const tracing = { endpoint: "http://collector:4318", sampleRatio: 0.25, headersSecret: "otel" };
+    const { master, worker } = await render({ tracing });
+    for (const env of [master, worker].map((pod) => pod?.containers[0]?.env ?? [])) {
+      const { settings, problems } = readTraceSettings(Object.fromEntries(env.map(({ name, value }) => [name, value])));
+      assert.deepEqual([settings?.url, settings?.ratio, problems], ["http://collector:4318/v1/traces", 0.25, []]);
+      const headers = env.find(({ name }) => name === "OTEL_EXPORTER_OTLP_HEADERS");
+      assert.deepEqual(headers?.valueFrom?.secretKeyRef, { name: "otel", key: "headers" });
+    }
   });
 
   test("leave certificates to cert-manager or to the operator if asked", async () => {

@@ -137,6 +137,15 @@ metrics:
   # Creates a ConfigMap with the dashboards, labelled for Grafana's sidecar.
   dashboards: false
 
+# OpenTelemetry traces of masters and workers. Set other OTEL_* variables in `env`.
+tracing:
+  # A collector's OTLP/HTTP address, e.g. http://otel-collector.monitoring:4318. Empty: no traces are exported.
+  endpoint: ""
+  # The share of traces that is exported, unless the caller's traceparent has decided.
+  sampleRatio: 1
+  # A Secret whose key `headers` has name=value pairs for the collector, separated by commas.
+  headersSecret: ""
+
 clusterDomain: cluster.local
 
 # Any other settings, as in headpond.yaml (docs/configuration.md). They override those that the chart sets.
