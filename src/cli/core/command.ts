@@ -41,7 +41,7 @@ export class Leaf extends Command {
       const args = words.slice(0, -2) as unknown as Args;
       const context = new Context(this.optsWithGlobals(), signal);
       try {
-        if (!this.#isServer) context.trace = await openCommandTrace(fullName(this), context.clock, context.output);
+        if (!this.#isServer) context.trace = await openCommandTrace(this, context.clock, context.output);
         process.exitCode =
           (await inSpan(context.trace?.span, async () => body(context, this.optsWithGlobals(), ...args))) ?? 0;
       } catch (thrown) {
@@ -56,10 +56,6 @@ export class Leaf extends Command {
       }
     });
   }
-}
-
-function fullName(command: Command): string {
-  return command.parent === null ? command.name() : `${fullName(command.parent)} ${command.name()}`;
 }
 
 export function exitCodeOf(error: unknown): number {

@@ -106,7 +106,7 @@ test("with a master of 0.2.0, a traced command works, and a report has the clust
     missing.map(({ what, code, message }) => `${what}: ${code}: ${message}`),
     [
       "master m1: unsupported: it runs a release before 0.3.0: upgrade it",
-      "worker w4: unsupported: the master runs a release before 0.3.0, and cannot authorize the request: upgrade it",
+      "worker w4: unavailable: the master runs a release before 0.3.0, and cannot authorize the request: upgrade it",
     ],
   );
   assert.match(text, /"path": "\/models\/acme\/tiny"/);

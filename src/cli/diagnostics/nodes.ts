@@ -112,7 +112,7 @@ async function workerAccess(
     return () => {
       if (isHeadpondError(error, "unsupported")) {
         const message = "the master runs a release before 0.3.0, and cannot authorize the request: upgrade it";
-        throw new HeadpondError("unsupported", message);
+        throw new HeadpondError("unavailable", message);
       }
       throw new HeadpondError(
         "unavailable",

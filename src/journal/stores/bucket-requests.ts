@@ -6,10 +6,10 @@
  * response, "exists" may refer to an earlier attempt of the same call, so the caller reads the object back.
  */
 
-import type { Disk } from "../../io/disk/disk.ts";
 import { cancellation, HeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Metrics } from "../../io/metrics.ts";

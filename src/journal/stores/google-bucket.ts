@@ -11,7 +11,13 @@ import { googleError, googleFailure } from "../../under-store/google/errors.ts";
 import { multipart } from "../../under-store/google/multipart.ts";
 import type { AccessTokens } from "../../under-store/object/access-tokens.ts";
 import { Bucket, type BucketContent, type BucketObject, type BucketProtocol } from "./bucket.ts";
-import { type BucketCall, BucketRequests, type PreparedRequest, type BucketDependencies, type BucketSettings } from "./bucket-requests.ts";
+import {
+  type BucketCall,
+  type BucketDependencies,
+  BucketRequests,
+  type BucketSettings,
+  type PreparedRequest,
+} from "./bucket-requests.ts";
 import type { SharedObject } from "./shared-store.ts";
 
 export type GoogleBucketSettings = BucketSettings & {

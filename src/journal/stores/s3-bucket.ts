@@ -17,7 +17,7 @@ import { errorOfWrite, failureOfBody } from "../../under-store/s3/errors.ts";
 import { type S3Settings, s3Uri } from "../../under-store/s3/settings.ts";
 import { S3Upload } from "../../under-store/s3/upload.ts";
 import { Bucket, type BucketContent, type BucketObject, type BucketProtocol } from "./bucket.ts";
-import { type BucketCall, BucketRequests, type PreparedRequest, type BucketDependencies } from "./bucket-requests.ts";
+import { type BucketCall, type BucketDependencies, BucketRequests, type PreparedRequest } from "./bucket-requests.ts";
 import type { SharedObject } from "./shared-store.ts";
 
 const partSizeBytes = 8 * MiB;
