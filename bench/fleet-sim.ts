@@ -16,10 +16,7 @@ import { runShaped } from "./lib/shaped-process.ts";
 
 const gigabytesPerSecond = 1e9;
 const runBytes = 64 * MiB;
-/**
- * A worker's CPU seconds per GB without TLS, from `load-unshaped --quick`: all threads as measured, and the main thread
- * at about four times the scale model's 0.013, which leaves out the work for each block of a run.
- */
+/** A worker's CPU seconds per GB without TLS, from `load-unshaped`: `serial_share_blocks` and `cpu_s_per_gb`. */
 const cost = { main: 0.05, all: 1.92 };
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
 const reportMs = 0.2;
@@ -64,6 +61,7 @@ function fleetOf({ size }: BenchmarkContext): FleetCase {
     stepMs: 5,
     roundTripMs: 2,
     startWithinMs: 200,
+    isSettled: true,
   };
 }
 

@@ -30,14 +30,14 @@ export type WindowLimits = {
 };
 
 /** Rings with more workers are long. */
-const longRing = 32;
+export const longRing = 32;
 /** Period over which throughput is measured; at the start, the last interval. */
 const rateMs = 200;
 
 export class ClaimWindow {
   /** Blocks that this worker receives per millisecond; 0 until measured. */
   rate = 0;
-  /** The same over the duration of a run, so that a short pause does not shorten the next runs. */
+  /** Follows `rate` up at once and down slowly, so that a short pause does not shrink the window. */
   #steadyRate = 0;
   #isOriginAhead = false;
   #wasOriginAhead = false;
@@ -53,7 +53,7 @@ export class ClaimWindow {
   get size(): WindowSize {
     const { runMs, runBlocksMax } = this.#limits;
     const claims = this.#concurrency.atOnce;
-    const blocks = runMs * Math.max(this.rate, this.#steadyRate);
+    const blocks = runMs * this.#steadyRate;
     return { claims, run: Math.max(1, Math.min(runBlocksMax, Math.floor(blocks / claims))) };
   }
 
@@ -62,7 +62,7 @@ export class ClaimWindow {
     const received = this.#received;
     noteProgress(received, received.progress + blocks, received.progressMs + elapsedMs);
     this.rate = recentRate(received, rateMs) ?? recentRate(received, 1) ?? 0;
-    this.#steadyRate = recentRate(received, this.#limits.runMs) ?? 0;
+    this.#steadyRate = Math.max(this.rate, this.#steadyRate * 2 ** (-elapsedMs / this.#limits.runMs));
   }
 
   /**
@@ -76,7 +76,7 @@ export class ClaimWindow {
     const initial = workers > longRing ? claimsInLongRingMax : claimsMax;
     const least = this.#wasOriginAhead ? Math.min(initial, Math.max(claimsMin, workers)) : initial;
     const most = workers * readsPerWorkerMax;
-    const covering = Math.min(most, Math.ceil((this.rate * coveredMs) / runBlocksMax));
+    const covering = Math.min(most, Math.ceil((this.#steadyRate * coveredMs) / runBlocksMax));
     this.#concurrency.setBounds(Math.max(least, covering), most);
     const worthTrying = isOriginAhead ? 0 : missing;
     this.#concurrency.look(this.#received.progress, worthTrying, this.#received.progressMs);

@@ -16,7 +16,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { isFeeding } from "../claims/route.ts";
 import type { ClaimSession, SessionUser } from "../claims/session.ts";
-import { ClaimWindow, type WindowLimits } from "../claims/window.ts";
+import { ClaimWindow, longRing, type WindowLimits } from "../claims/window.ts";
 import { ProgressWatchdog } from "../progress-watchdog.ts";
 import type { Priority } from "../slots.ts";
 
@@ -189,8 +189,12 @@ class MountQueue<F extends ScheduledFile> {
   readonly #advance = (): void => {
     const { limits } = this.#deps;
     const { claims, run } = this.#window.size;
+    // Far down a long ring, blocks arrive much later than they are claimed, so the worker goes by the claims.
+    const isLong = (this.#workers ?? 0) > longRing;
+    const rate = Math.max(this.#window.rate, isLong ? (claims * run) / limits.coveredMs : 0);
     // The pacer may double the window at any moment.
-    const near = 2 * claims * run + this.#window.rate * limits.joinAheadMs;
+    const near = 2 * claims * run + rate * limits.joinAheadMs;
+    let unclaimed = 0;
     let runsBefore = 0;
     let before = 0;
     let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
@@ -198,12 +202,13 @@ class MountQueue<F extends ScheduledFile> {
       after -= entry.missing;
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
-      else if (!entry.planned.isFull) this.#plan(entry, before <= near);
+      else if (!entry.planned.isFull) this.#plan(entry, (isLong ? Math.min(before, unclaimed) : before) <= near);
       const runsMax = this.#runsMax(entry, claims) - runsBefore;
       while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, entry.pending.shift() ?? []);
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
       before += entry.missing;
+      unclaimed += entry.file.blockCount - entry.planned.count;
       runsBefore += entry.running;
     }
   };
