@@ -185,7 +185,7 @@ export class Draft {
       mode,
       ...(uid !== undefined && { uid }),
       ...(gid !== undefined && { gid }),
-      ...(this.#row.isTimeSet && { modifiedMs }),
+      modifiedMs,
     };
     const body = () => (sizeBytes === 0 ? undefined : this.#spool?.pieces()) ?? new Uint8Array();
     return { key: this.node, sizeBytes, body, attributes, isExclusive: this.#row.isExclusive };
