@@ -20,7 +20,7 @@ import { masterService } from "../rpc/master-service.ts";
 import type { ClientParts } from "./api/core.ts";
 import { HeadpondClient } from "./client.ts";
 import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
-import { LocalDataPort, type LocalReader } from "./local-data-port.ts";
+import { LocalDataPort, type LocalReader, type LocalWriter } from "./local-data-port.ts";
 import { withCheckedPaths } from "./master-calls.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
 
@@ -153,6 +153,11 @@ export type ConnectOptions = {
   readonly timeoutMs?: number;
   /** Reads from `preferredWorker` without a socket, when that worker runs in this process. */
   readonly localReader?: LocalReader;
+  /**
+   * Likewise for writes. Requires `localReader`.
+   * @internal
+   */
+  readonly localWriter?: LocalWriter;
   /** This client's name in the masters' logs. Default `headpond-sdk`. */
   readonly clientName?: string;
   /**
@@ -214,7 +219,7 @@ function connectParts(options: ConnectOptions): ClientParts {
   const dataPort =
     localReader === undefined || preferredWorker === undefined
       ? others
-      : new LocalDataPort({ address: preferredWorker.data, reader: localReader, others });
+      : new LocalDataPort({ address: preferredWorker.data, reader: localReader, writer: options.localWriter, others });
   const clientName = options.clientName ?? "headpond-sdk";
   const calls = withCheckedPaths(
     new ClusterClient({

@@ -28,6 +28,44 @@ function takeRanges(): readonly string[] {
   return cluster.workers.flatMap(({ wire }) => wire.ranges.splice(0));
 }
 
+test("a staged write to a local worker needs no socket, is cached, and may reuse its buffer", async () => {
+  const { worker } = cluster.workers[0] ?? assert.fail("there is no worker");
+  let puts = 0;
+  await using plain = connect({ masters: cluster.masters });
+  // In this cluster a worker is listed with the address of a proxy.
+  const preferredWorker =
+    (await plain.workers()).workers.find(({ id }) => id === worker.id) ?? assert.fail("not listed");
+  await using client = connect({
+    ...{ masters: cluster.masters, preferredWorker, localReader: worker.reader },
+    localWriter: {
+      put: (object) => {
+        puts++;
+        return worker.writer.put(object);
+      },
+    },
+  });
+  const bytes = randomBytes(5 * MiB);
+  async function* body(failsAt?: number): AsyncGenerator<Uint8Array> {
+    const reused = Buffer.alloc(MiB);
+    for (let at = 0; at < bytes.length; at += MiB) {
+      if (at === failsAt) throw new HeadpondError("corrupt", "the source is damaged");
+      bytes.copy(reused, 0, at);
+      yield reused;
+    }
+  }
+  const options = { sizeBytes: bytes.length };
+  await assert.rejects(client.write("/models/w", body(3 * MiB), options), { code: "corrupt", outcome: "none" });
+  await assert.rejects(client.stat("/models/w"), { code: "not-found" });
+  await client.write("/models/w", body(), options);
+  assert.equal(puts, 2);
+  await cluster.until("it is cached", async () => (await client.stat("/models/w")).cachedBytes === bytes.length);
+  const read = async (): Promise<Uint8Array> =>
+    (await client.open("/models/w")).read({ position: 0, length: bytes.length });
+  assert.ok(bytes.equals(await read()), "in the cache");
+  await client.free("/models/w");
+  assert.ok(bytes.equals(await read()), "in the under store");
+});
+
 test("a local worker's bytes come without a socket, whole and in ranges, and no buffer is used too early", async () => {
   const log: string[] = [];
   await using client = connectWith({

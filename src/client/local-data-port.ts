@@ -3,7 +3,7 @@
  * connection. Requests for other workers go over the network.
  */
 
-import { toHeadpondError } from "../base/errors.ts";
+import { cancellation, toHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { DigestCheck } from "../rpc/worker-service.ts";
 import {
@@ -30,14 +30,28 @@ export type LocalReader = {
   ): Promise<void>;
 };
 
+/**
+ * A worker's in-process write interface.
+ * @internal
+ */
+export type LocalWriter = { put(object: ObjectPut & { readonly signal: AbortSignal }): Promise<WrittenObject> };
+
+/** @internal */
 export class LocalDataPort implements DataPort {
   readonly #address: string;
   readonly #reader: LocalReader;
+  readonly #writer: LocalWriter | undefined;
   readonly #others: DataPort;
 
-  constructor(parts: { readonly address: string; readonly reader: LocalReader; readonly others: DataPort }) {
+  constructor(parts: {
+    readonly address: string;
+    readonly reader: LocalReader;
+    readonly writer: LocalWriter | undefined;
+    readonly others: DataPort;
+  }) {
     this.#address = parts.address;
     this.#reader = parts.reader;
+    this.#writer = parts.writer;
     this.#others = parts.others;
   }
 
@@ -70,8 +84,16 @@ export class LocalDataPort implements DataPort {
     return bytes;
   }
 
-  put(object: ObjectPut): Promise<WrittenObject> {
-    return this.#others.put(object);
+  /** Only staged writes, whose failures are always definite, bypass the socket. */
+  async put(object: ObjectPut): Promise<WrittenObject> {
+    const { address, handle, signal = new AbortController().signal } = object;
+    if (address !== this.#address || handle === undefined || this.#writer === undefined)
+      return this.#others.put(object);
+    try {
+      return await this.#writer.put({ ...object, signal });
+    } catch (error) {
+      throw signal.aborted ? cancellation(signal) : toHeadpondError(error);
+    }
   }
 
   readonly call: DataPort["call"] = (...call) => this.#others.call(...call);

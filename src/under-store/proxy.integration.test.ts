@@ -7,6 +7,7 @@ import https from "node:https";
 import { after, before, describe, type TestContext, test } from "node:test";
 import { Random } from "../base/random.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
+import { crc32, digestHex } from "../io/hash/hash.ts";
 import { HttpClient } from "../io/http/client.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
@@ -143,6 +144,18 @@ describe("behind a proxy", { skip: whyNoProxy() }, () => {
       requests.length = 0;
       await store.write("k", { body: ReadableStream.from([content]), sizeBytes: content.length });
       assert.ok(requests.some(({ body }) => body.equals(content)));
+    });
+
+    test(`${scheme}: a part has its CRC, and its bytes are signed unless TLS protects them`, async (t) => {
+      const options = { endpoint: originOf(scheme), ca: fileOf("ca.pem"), accessKeyId: "a", secretAccessKey: "s" };
+      const { staging } = await open(t, "s3://b", { ...options, region: "us-east-1" });
+      await staging?.stage("k", JSON.stringify({ UploadId: "u", mark: "m" }), { body: ReadableStream.from([content]) });
+      const { headers } = requests.at(-1) ?? assert.fail("no part was sent");
+      assert.equal(Buffer.from(String(headers["x-amz-checksum-crc32"]), "base64").readUInt32BE(), crc32(content));
+      assert.equal(
+        headers["x-amz-content-sha256"],
+        scheme === "https" ? "UNSIGNED-PAYLOAD" : digestHex("sha256", content),
+      );
     });
 
     test(`${scheme}: a missing login and a dead proxy are reported as such`, async (t) => {

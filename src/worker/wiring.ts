@@ -672,6 +672,7 @@ function makeServing(
     readsMax: limits.fetcher.originReadsMax,
     keepsModelsTogether: given.files !== undefined,
   });
+  const objects = new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax });
   const server = new DataServer({
     bench,
     workerId: id,
@@ -699,7 +700,7 @@ function makeServing(
     digests,
     causes,
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
-    objects: new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax }),
+    objects,
     admission,
     rpc: {
       ...workerHandlers({ admission, cache, fetcher, buffers, reader, waits, descriptors }),
@@ -715,7 +716,7 @@ function makeServing(
   });
   const onHit = (bytes: number): void => metrics.readBytes(bytes, true);
   const heldFiles = new HeldFiles({ ...fetching, cache, threads: given.threads, onHit });
-  return { reader, heldFiles, server, written, copies };
+  return { reader, objects, heldFiles, server, written, copies };
 }
 
 function makeBottleneck({ clock, machine }: Given, metrics: WorkerMetrics, fetcher: Fetcher): Bottleneck | undefined {

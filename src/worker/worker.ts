@@ -25,6 +25,7 @@ import type { Members } from "./peers/members.ts";
 import type { Pace } from "./peers/pace.ts";
 import { AccessState } from "./serve/access-state.ts";
 import type { HeldFiles } from "./serve/held-files.ts";
+import type { ObjectRoutes } from "./serve/object-routes.ts";
 import type { Reader } from "./serve/reader.ts";
 import type { WorkerReport } from "./status.ts";
 import { makeWorker, type WorkerOptions, type WorkerParts } from "./wiring.ts";
@@ -38,6 +39,7 @@ export class Worker {
   readonly members: Members;
   readonly fetcher: Fetcher;
   readonly reader: Reader;
+  readonly writer: Pick<ObjectRoutes, "put">;
   readonly waits: ReadWaits;
   readonly heldFiles: HeldFiles;
   readonly pace: Pace;
@@ -72,6 +74,7 @@ export class Worker {
     this.members = this.#parts.peering.members;
     this.fetcher = this.#parts.fetching.fetcher;
     this.reader = this.#parts.serving.reader;
+    this.writer = this.#parts.serving.objects;
     this.waits = this.#parts.waiting.waits;
     this.heldFiles = this.#parts.serving.heldFiles;
     this.pace = this.#parts.peering.pace;

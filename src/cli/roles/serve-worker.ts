@@ -95,6 +95,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       place: config["worker.place"],
       preferredWorker: worker.address(),
       localReader: worker.reader,
+      localWriter: worker.writer,
       staleOnUnavailable: true,
       readLeases: true,
       // The Hub mirror mounts on a client's first read, which must not end an upgrade's rollback.

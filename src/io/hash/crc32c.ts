@@ -3,10 +3,7 @@
  * `@node-rs/crc32`, and otherwise slicing-by-8 (Kounavis and Berry, 2005), which is about ten times slower.
  */
 
-import { createRequire } from "node:module";
-
-/** Continues the CRC `previous`, which is 0 at the start. */
-type Crc32cFunction = (bytes: Uint8Array, previous: number) => number;
+import { nativeCrc } from "./native-crc.ts";
 
 const tables: readonly Uint32Array[] = makeTables();
 
@@ -29,25 +26,12 @@ function makeTables(): Uint32Array[] {
   return result;
 }
 
-let chosen: Crc32cFunction | undefined;
-
-/** Loads the package on first use, which most commands never reach. */
-function choose(): Crc32cFunction {
-  try {
-    const require = createRequire(import.meta.url);
-    chosen = (require("@node-rs/crc32") as { readonly crc32c: Crc32cFunction }).crc32c;
-  } catch {
-    chosen = portableCrc32c;
-  }
-  return chosen;
-}
-
 export function hasNativeCrc32c(): boolean {
-  return (chosen ?? choose()) !== portableCrc32c;
+  return nativeCrc() !== undefined;
 }
 
 export class Crc32c {
-  readonly #update = chosen ?? choose();
+  readonly #update = nativeCrc()?.crc32c ?? portableCrc32c;
   #crc = 0;
 
   update(bytes: Uint8Array): void {

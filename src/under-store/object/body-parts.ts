@@ -1,29 +1,41 @@
 /** Splits a body into equal parts for multipart uploads. Memory: one part, plus those that the consumer holds. */
 
-/** Yields parts of exactly `partSizeBytes`; the last may be shorter. Yields nothing for an empty body. */
+/**
+ * Yields parts of exactly `partSizeBytes`; the last may be shorter. Yields nothing for an empty body.
+ * The consumer may put full parts that it has finished with into `spare`, to be filled again. Otherwise the garbage
+ * collector needs as much CPU time as the upload.
+ */
 export async function* inParts(
   chunks: AsyncGenerator<Uint8Array>,
   partSizeBytes: number,
   count: (bytes: number) => void,
+  spare: Uint8Array[] = [],
 ): AsyncGenerator<Uint8Array> {
-  let gathered: Uint8Array[] = [];
-  let gatheredBytes = 0;
+  /** Grows while the first part is filled, so that a small body needs little memory. */
+  let part: Uint8Array = new Uint8Array();
+  let filledBytes = 0;
+  let totalBytes = 0;
   for await (const chunk of chunks) {
     count(chunk.length);
-    let rest = chunk;
-    while (gatheredBytes + rest.length >= partSizeBytes) {
-      const head = rest.subarray(0, partSizeBytes - gatheredBytes);
-      yield Buffer.concat([...gathered, head]);
-      rest = rest.subarray(head.length);
-      gathered = [];
-      gatheredBytes = 0;
+    totalBytes += chunk.length;
+    for (let at = 0; at < chunk.length; ) {
+      const taken = chunk.subarray(at, at + partSizeBytes - filledBytes);
+      if (filledBytes + taken.length > part.length) {
+        const larger = spare.pop() ?? Buffer.allocUnsafeSlow(Math.min(partSizeBytes, 2 * totalBytes));
+        larger.set(part.subarray(0, filledBytes));
+        part = larger;
+      }
+      // Copied, because the source may reuse its buffer.
+      part.set(taken, filledBytes);
+      filledBytes += taken.length;
+      at += taken.length;
+      if (filledBytes < partSizeBytes) continue;
+      yield part;
+      part = new Uint8Array();
+      filledBytes = 0;
     }
-    if (rest.length === 0) continue;
-    // Copy, because the source may reuse its buffer.
-    gathered.push(Uint8Array.from(rest));
-    gatheredBytes += rest.length;
   }
-  if (gatheredBytes > 0) yield Buffer.concat(gathered);
+  if (filledBytes > 0) yield part.subarray(0, filledBytes);
 }
 
 /** Returns a body of at most one part as a whole, and a longer one as parts. */

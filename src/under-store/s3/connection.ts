@@ -109,6 +109,18 @@ export class S3Connection {
       },
       { step: "finalizeRequest", priority: "low" },
     );
+    // TLS and the checksum protect a part, so hashing it again for the signature is wasted. The AWS CLI does the same.
+    this.client.middlewareStack.add(
+      (next, { commandName }) =>
+        (args) => {
+          const { protocol, headers } = args.request as { protocol: string; headers: Record<string, string> };
+          if (commandName === "UploadPartCommand" && protocol === "https:" && checksums && !anonymous) {
+            headers["x-amz-content-sha256"] = "UNSIGNED-PAYLOAD";
+          }
+          return next(args);
+        },
+      { step: "build" },
+    );
     this.client.middlewareStack.add(
       (next) => async (args) => {
         const result = await next(args);
@@ -117,6 +129,10 @@ export class S3Connection {
       },
       { step: "deserialize", priority: "low" },
     );
+  }
+
+  get sendsChecksums(): boolean {
+    return this.#settings.checksums;
   }
 
   /** For messages. */

@@ -15,6 +15,7 @@ import {
 } from "@aws-sdk/client-s3";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
+import { bulkCrc32 } from "../../io/hash/native-crc.ts";
 import type { Logger } from "../../io/logger.ts";
 import { inParts, sendPieces, smallOrParts } from "../object/body-parts.ts";
 import type { RequestGate } from "../requests/gate.ts";
@@ -25,7 +26,8 @@ import { errorOfWrite, failureOfSdk } from "./errors.ts";
 
 const copySizeBytesMaxDefault = 5 * 1024 * MiB;
 const partsMax = 10_000;
-const partsActiveMax = 4;
+/** As many as s5cmd sends. S3 limits the bandwidth of each connection. */
+const partsActiveMax = 5;
 
 export type S3UploadDependencies = {
   readonly connection: S3Connection;
@@ -54,6 +56,7 @@ type ObjectTarget = { readonly Bucket: string; readonly Key: string };
 type Upload = { readonly UploadId: string | undefined; readonly mark: WriteMark };
 type Receipt = { readonly sizeBytes: number; readonly etags: readonly string[] };
 type SendPart<Piece> = (piece: Piece, part: UploadPart, partSignal: AbortSignal) => Promise<string | undefined>;
+type PartedBody = { readonly parts: AsyncGenerator<Uint8Array>; readonly send: SendPart<Uint8Array> };
 type UploadPart = { readonly UploadId: string | undefined; readonly PartNumber: number };
 
 export class S3Upload {
@@ -77,7 +80,7 @@ export class S3Upload {
     const count = (bytes: number): void => {
       sizeBytes += bytes;
     };
-    const etag = await this.#writeParts(key, this.#partsOf(key, options, count), options);
+    const etag = await this.#writeParts(key, this.#bodyOf(key, options, count), options);
     return { etag, sizeBytes };
   }
 
@@ -88,7 +91,7 @@ export class S3Upload {
   async stage(key: string, handle: string, options: StageOptions): Promise<StagedObject> {
     const upload = parse<Upload>(handle);
     let sizeBytes = 0;
-    const parts = this.#partsOf(key, options, (bytes) => {
+    const { parts, send } = this.#bodyOf(key, options, (bytes) => {
       sizeBytes += bytes;
     });
     // An upload needs at least one part.
@@ -96,7 +99,7 @@ export class S3Upload {
       yield* parts;
       if (sizeBytes === 0) yield new Uint8Array();
     };
-    const etags = await this.#sendParts(key, upload, pieces(), options.signal, this.#partSender(key));
+    const etags = await this.#sendParts(key, upload, pieces(), options.signal, send);
     return { sizeBytes, receipt: JSON.stringify({ sizeBytes, etags } satisfies Receipt) };
   }
 
@@ -115,33 +118,31 @@ export class S3Upload {
     await this.#abort(key, parse<Upload>(handle), signal);
   }
 
-  #partsOf(key: string, options: WriteOptions, count: (bytes: number) => void): AsyncGenerator<Uint8Array> {
+  #bodyOf(key: string, options: WriteOptions, count: (bytes: number) => void): PartedBody {
     const partSizeBytes = Math.max(this.#partSizeBytes, Math.ceil((options.sizeBytes ?? 0) / partsMax));
-    return inParts(bodyChunks(key, options), partSizeBytes, count);
-  }
-
-  #partSender(key: string): SendPart<Uint8Array> {
-    return async (piece, part, signal) => {
+    const spare: Uint8Array[] = [];
+    const send: SendPart<Uint8Array> = async (piece, part, signal) => {
+      const { client, sendsChecksums } = this.#connection;
       const command = new UploadPartCommand({
         ...this.#target(key),
         ...part,
         Body: piece,
         ContentLength: piece.length,
+        ...(sendsChecksums ? { ChecksumCRC32: crc32Header(piece) } : {}),
       });
-      const { client } = this.#connection;
-      return (await this.#call("put-part", key, signal, () => client.send(command, sending(signal)))).ETag;
+      const { ETag } = await this.#call("put-part", key, signal, () => client.send(command, sending(signal)));
+      // Only the last part is shorter, and nothing is filled after it.
+      spare.push(piece);
+      return ETag;
     };
+    return { parts: inParts(bodyChunks(key, options), partSizeBytes, count, spare), send };
   }
 
-  async #writeParts(
-    key: string,
-    parts: AsyncGenerator<Uint8Array>,
-    options: WriteOptions,
-  ): Promise<string | undefined> {
+  async #writeParts(key: string, { parts, send }: PartedBody, options: WriteOptions): Promise<string | undefined> {
     try {
       const body = await smallOrParts(parts);
       if ("whole" in body) return await this.#put(key, body.whole, options);
-      return await this.#multipart(key, body.parts, options, this.#partSender(key));
+      return await this.#multipart(key, body.parts, options, send);
     } finally {
       await parts.return(undefined);
     }
@@ -382,6 +383,13 @@ function parse<T extends Upload | Receipt>(text: string): T {
     // Refused below.
   }
   throw new HeadpondError("invalid", "this is not the handle or the receipt of a staged S3 object");
+}
+
+/** The SDK would compute the same, several times slower. */
+function crc32Header(bytes: Uint8Array): string {
+  const value = Buffer.alloc(4);
+  value.writeUInt32BE(bulkCrc32(bytes));
+  return value.toString("base64");
 }
 
 function newMark(): WriteMark {

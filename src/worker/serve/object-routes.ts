@@ -2,11 +2,11 @@
  * `PUT /v1/objects/<mountId>/staged` stages a body in the under store, and `PUT /v1/objects/<mountId>` writes it to its
  * key directly (rpc/worker-service.ts). With a length and a `file`, the bytes are also cached as that version
  * (`masters/written-versions.ts`). In a `workers://` mount, the second route stores and replicates them, and they stay
- * invisible until the commit (`writes/worker-storage-writes.ts`).
+ * invisible until the commit (`writes/worker-storage-writes.ts`). The worker's own gateways call `put` directly.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { type MountId, parseFileVersionId } from "../../base/ids.ts";
+import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -18,6 +18,23 @@ import type { EgressMeter } from "../egress/meter.ts";
 import type { WrittenVersions } from "../masters/written-versions.ts";
 import type { UnderStores } from "../origin/under-stores.ts";
 import type { WorkerStorageWrites } from "../writes/worker-storage-writes.ts";
+
+export type IncomingObject = {
+  readonly mountId: MountId;
+  readonly key: string;
+  /** The version to cache it as. */
+  readonly file: FileVersionId | undefined;
+  readonly ifAbsent: boolean;
+  /** Stages it under this handle, instead of writing it to its key. */
+  readonly handle?: string | undefined;
+  /** The write fails if the body has another digest. */
+  readonly sha256?: string | undefined;
+  readonly body: AsyncIterable<Uint8Array>;
+  readonly sizeBytes?: number | undefined;
+  readonly signal: AbortSignal;
+};
+
+type StoredObject = Omit<ObjectInfo, "key"> & { readonly receipt?: string };
 
 const objectBytesMax = 5 * 1024 ** 4;
 
@@ -57,12 +74,25 @@ export class ObjectRoutes {
     if (!/^[0-9]{1,16}$/.test(mountText)) throw new HeadpondError("invalid", "not a mount id");
     const key = request.query.get("key");
     if (key === null) throw new HeadpondError("invalid", "the query has no key");
-    checkFileKey(key);
-    const ifAbsent = request.query.get("ifAbsent") === "true";
     const file = request.query.get("file");
-    const version = file === null ? undefined : parseFileVersionId(file).id;
-    const expected = request.headers["x-headpond-sha256"]?.toLowerCase();
-    const mountId = Number(mountText) as MountId;
+    const written = await this.put({
+      mountId: Number(mountText) as MountId,
+      key,
+      file: file === null ? undefined : parseFileVersionId(file).id,
+      ifAbsent: request.query.get("ifAbsent") === "true",
+      handle: isStaged ? (request.query.get("handle") ?? "") : undefined,
+      sha256: request.headers["x-headpond-sha256"]?.toLowerCase(),
+      body: request.stream(objectBytesMax),
+      sizeBytes: request.lengthBytes,
+      signal: request.signal,
+    });
+    response.json(200, written);
+  }
+
+  /** Does not check permissions. Has copied or written each chunk when it asks for the next. */
+  async put(object: IncomingObject): Promise<StoredObject> {
+    const { mountId, key, file: version, ifAbsent, handle, sha256: expected, sizeBytes, signal } = object;
+    checkFileKey(key);
     const store = await this.#stores.writable(mountId);
     if (this.#writes >= this.#writesMax) {
       throw new HeadpondError("overloaded", `${this.#writesMax} objects are being written already`, {
@@ -71,18 +101,15 @@ export class ObjectRoutes {
     }
     this.#writes++;
     try {
-      const sizeBytes = request.lengthBytes;
       const path = joinPath(this.#stores.path(mountId) as Path, key);
       if (isWorkerStorage(this.#stores.mount(mountId))) {
         if (version === undefined)
           throw new HeadpondError("invalid", `${path}: the client did not send a file version: upgrade the client`);
-        const { signal } = request;
-        const body = request.stream(objectBytesMax);
-        const { key: _, ...object } = await this.#kept.write({
+        const { body } = object;
+        const { key: _, ...stored } = await this.#kept.write({
           ...{ id: version, mountId, key, path, body, sizeBytes, sha256: expected, signal },
         });
-        response.json(200, object);
-        return;
+        return stored;
       }
       const isKept = version !== undefined && sizeBytes !== undefined;
       const kept = isKept ? await this.#written.begin(version, key, sizeBytes) : undefined;
@@ -92,7 +119,7 @@ export class ObjectRoutes {
         const target = { mountId, path };
         let sha256 = "";
         const body = async function* (): AsyncGenerator<Uint8Array> {
-          for await (const chunk of request.stream(objectBytesMax)) {
+          for await (const chunk of object.body) {
             digest.update(chunk);
             await kept?.add(chunk);
             await egress.uploaded(target, chunk.length);
@@ -102,18 +129,19 @@ export class ObjectRoutes {
           if (expected === undefined || expected === sha256) return;
           throw new HeadpondError("invalid", `${key}: the body has the SHA-256 ${sha256}, not ${expected}`);
         };
-        const options = { body: body(), signal: request.signal, ...(sizeBytes === undefined ? {} : { sizeBytes }) };
-        const info = isStaged
-          ? await stage(store, key, request.query.get("handle") ?? "", options)
-          : await store.write(key, { ...options, ifAbsent });
+        const options = { body: body(), signal, ...(sizeBytes === undefined ? {} : { sizeBytes }) };
+        const info =
+          handle !== undefined
+            ? await stage(store, key, handle, options)
+            : await store.write(key, { ...options, ifAbsent });
         if (kept !== undefined) await this.#written.end(kept, { mountId, key, etag: info.etag, sha256 });
-        response.json(200, {
+        return {
           sizeBytes: info.sizeBytes,
           etag: info.etag,
           modifiedMs: info.modifiedMs,
           digest: { algorithm: "sha256", value: sha256 },
-          ...("receipt" in info ? { receipt: info.receipt } : {}),
-        });
+          ...("receipt" in info ? { receipt: info.receipt as string } : {}),
+        };
       } catch (error) {
         if (kept !== undefined) await this.#written.fail(kept);
         throw error;
