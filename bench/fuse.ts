@@ -8,13 +8,15 @@ import { whyNoFuse } from "../src/testing/fuse/mount-namespace.ts";
 import { findCondaProgram } from "../src/testing/processes/conda-program.ts";
 import { pythonClient } from "../src/testing/processes/hf-clients.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
+import { findS3Server } from "../src/testing/processes/s3-server.ts";
 import type { Benchmark, BenchmarkContext, Result } from "./lib/benchmark.ts";
 import { type FusePart, fuseMetrics, type Peers } from "./lib/fuse-part.ts";
 import { withDirectory } from "./lib/processes.ts";
 
 export const fuse: Benchmark = {
   name: "fuse",
-  description: "cold start, reads and metadata through a FUSE mount, vs. the local disk, rclone mount and JuiceFS",
+  description:
+    "cold start, reads, metadata and checkpoints through a FUSE mount, vs. the local disk, rclone mount, JuiceFS and s5cmd",
   run,
 };
 
@@ -29,7 +31,8 @@ async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> 
     const metrics = names.filter((name) => wanted.includes(name));
     if (metrics.length === 0) continue;
     const needsPeers = size !== "smoke" && metrics.some((name) => /^(fallback|find)_/.test(name));
-    const peers = needsPeers ? await findPeers(note) : {};
+    const peers = kind === "checkpoint" ? await findS3Programs(note) : needsPeers ? await findPeers(note) : {};
+    if (peers === undefined) continue;
     note(metrics.join(", "));
     await withDirectory(async (directory) => {
       const part: FusePart = { size, metrics, peers, directory };
@@ -50,4 +53,13 @@ async function findPeers(note: BenchmarkContext["note"]): Promise<Peers> {
     ...("binary" in rclone ? { rclone: rclone.binary } : {}),
     ...("bin" in juicefs ? { juicefs: join(juicefs.bin, "juicefs") } : {}),
   };
+}
+
+/** Undefined if there is no S3 server. */
+async function findS3Programs(note: BenchmarkContext["note"]): Promise<Peers | undefined> {
+  const [server, s5cmd] = [await findS3Server(), await findCondaProgram("s5cmd", "s5cmd=2.3.0")];
+  if ("missing" in s5cmd) note(`a peer is left out: ${s5cmd.missing}`);
+  if ("binary" in server) return { versitygw: server.binary, ...("binary" in s5cmd ? { s5cmd: s5cmd.binary } : {}) };
+  note(`checkpoints are left out: ${server.missing}`);
+  return undefined;
 }

@@ -8,8 +8,13 @@ import type { MountStatus } from "../../src/gateway/fuse/messages.ts";
 import type { BenchmarkSize, Result } from "./benchmark.ts";
 import { linesUntilEnd } from "./processes.ts";
 
-/** The peers' programs. */
-export type Peers = { readonly rclone?: string; readonly juicefs?: string };
+/** The programs of the peers, and of the S3 server. */
+export type Peers = {
+  readonly rclone?: string;
+  readonly juicefs?: string;
+  readonly s5cmd?: string;
+  readonly versitygw?: string;
+};
 
 export type FusePart = {
   readonly size: BenchmarkSize;
@@ -29,6 +34,7 @@ export const fuseMetrics: Readonly<Record<string, readonly string[]>> = {
     ...readWays.map((way) => `fallback_${way}`),
     ...["mmap_backwards", "reclaimed_fault", "cold_file", "cold_file_jumps", "eight_readers", "find_stat"],
   ],
+  checkpoint: ["checkpoint_s3", "checkpoint_s3_shaped"],
 };
 
 export function emit(result: Result): void {
