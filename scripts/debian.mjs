@@ -4,7 +4,8 @@
  */
 
 import { spawn, spawnSync } from "node:child_process";
-import { accessSync, constants, existsSync } from "node:fs";
+import { accessSync, constants, existsSync, readFileSync } from "node:fs";
+import { homedir } from "node:os";
 import { delimiter, join } from "node:path";
 import { pathToFileURL } from "node:url";
 
@@ -47,6 +48,9 @@ const programs = [
   },
   { package: "fuse3", program: "fusermount3", purpose: "FUSE mounts without root", gates: ["system", "bench"] },
   { package: "rsync", program: "rsync", purpose: "writes to a FUSE mount", gates: ["system"] },
+  { package: "fio", program: "fio", purpose: "verified writes to a FUSE mount", gates: ["system"] },
+  { package: cargoPackage(), program: "cargo", purpose: "builds fsx and pjdfstest", gates: ["system"] },
+  { package: "libacl1-dev", program: "/usr/include/sys/acl.h", purpose: "a library of pjdfstest", gates: ["system"] },
   { package: "iperf3", program: "iperf3", purpose: "the limit of the bulk read benchmark", gates: ["bench"] },
   { package: "chromium", program: "chromium", purpose: "the console in a browser", gates: ["browser"] },
   { package: "prometheus", program: "promtool", purpose: "alert rules and dashboards", gates: ["system"] },
@@ -99,6 +103,12 @@ function aptGet(args, env) {
   });
 }
 
+/** The `cargo` of Debian 12 is too old for the test suites, and later releases have no `cargo-web`. */
+function cargoPackage() {
+  const file = "/etc/debian_version";
+  return existsSync(file) && readFileSync(file, "utf8").startsWith("12.") ? "cargo-web" : "cargo";
+}
+
 function isInstalled({ package: name, program }) {
   if (name !== "python3-venv") return findProgram(program) !== undefined;
   // The interpreter alone cannot make an environment.
@@ -107,7 +117,12 @@ function isInstalled({ package: name, program }) {
 
 function findProgram(name) {
   if (name.startsWith("/")) return existsSync(name) ? name : undefined;
-  for (const directory of [...(process.env.PATH ?? "").split(delimiter), "/usr/sbin", "/sbin"]) {
+  for (const directory of [
+    ...(process.env.PATH ?? "").split(delimiter),
+    "/usr/sbin",
+    "/sbin",
+    join(homedir(), ".cargo/bin"),
+  ]) {
     try {
       accessSync(join(directory, name), constants.X_OK);
       return join(directory, name);
