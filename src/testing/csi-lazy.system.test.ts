@@ -263,6 +263,11 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
       const target = await node.publish("gated", gated, { ...loader, hubToken: hub.tokens.good });
       await refused(gated.model, loader, status.UNAUTHENTICATED, /gated.*nodePublishSecretRef/s);
       await cluster.json("tokens", "rm", loader.id);
+      // Every process that had the pod's Hub token is replaced.
+      await keeper.process.stop("SIGKILL");
+      await node.startKeeper();
+      keeper = await node.startKeeper();
+      await cluster.restartMaster();
       await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
       const path = `/mnt/models--acme--gated/snapshots/${commit}/model.safetensors`;
       const pod = readerInContainer(stage, target);

@@ -3,11 +3,11 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { Keeper } from "../../gateway/fuse/keeper.ts";
-import type { ControlMethods, MountCredentials, None } from "../../gateway/fuse/messages.ts";
+import type { ControlMethods, Handover, MountCredentials, None } from "../../gateway/fuse/messages.ts";
 import { decodeHeader, headerBytes, type MountRecord } from "../../gateway/fuse/mount-state.ts";
 import type { MountDescriptors } from "../../gateway/fuse/served-mount.ts";
 import type { Clock } from "../../io/clock.ts";
-import { Channel, closeAll, listenOn } from "../../io/fuse/channel.ts";
+import { Channel, closeAll, listenOn, type Packet } from "../../io/fuse/channel.ts";
 import { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import { MemoryFile } from "../../io/fuse/memory-file.ts";
@@ -27,7 +27,7 @@ export type KeptMountParts = {
 };
 
 /** A running mount, as its keeper or its server has shared it. The receiver owns the descriptors. */
-export type SharedMount = MountDescriptors & { readonly record: MountRecord };
+export type SharedMount = MountDescriptors & { readonly record: MountRecord; readonly hubToken: string | undefined };
 
 export class KeptMount {
   readonly keeper: Keeper;
@@ -94,6 +94,15 @@ export class KeptMount {
     }
   }
 
+  #hubToken(): string | undefined {
+    try {
+      return this.#parts.credentials().hubToken;
+    } catch {
+      // An unreadable token file must not prevent a takeover.
+      return undefined;
+    }
+  }
+
   #listenForCommands(): { close(): void } {
     const { linux, keepers } = this.#parts;
     const { keeper } = this;
@@ -104,7 +113,7 @@ export class KeptMount {
       void channel.closed.then(() => channels.delete(channel));
       channel.handle({
         status: async () => ({ value: await keeper.status() }),
-        share: () => ({ value: null, descriptors: keeper.descriptors }),
+        share: () => ({ value: { hubToken: this.#hubToken() }, descriptors: keeper.descriptors }),
         retire: () => {
           this.leave();
           return { value: null };
@@ -123,7 +132,7 @@ export class KeptMount {
 
 /** The previous keeper goes on until `retire`. */
 export async function share(linux: Linux, previous: ControlChannel): Promise<SharedMount> {
-  return adopt(linux, (await previous.call("share", null)).descriptors);
+  return adopt(linux, await previous.call("share", null));
 }
 
 export async function retire(previous: ControlChannel): Promise<void> {
@@ -140,18 +149,19 @@ export async function reclaim(
 ): Promise<SharedMount | undefined> {
   try {
     const reply = await callServer(linux, server, signal, (channel) => channel.call("reclaim", { device }));
-    return adopt(linux, reply.descriptors);
+    return adopt(linux, reply);
   } catch (error) {
     if (isHeadpondError(error, "not-found")) return undefined;
     throw error;
   }
 }
 
-function adopt(linux: Linux, descriptors: readonly number[]): SharedMount {
+function adopt(linux: Linux, { value, descriptors }: Required<Packet<Handover>>): SharedMount {
   const [device = -1, memory = -1] = descriptors;
   try {
     const file = new MemoryFile(linux, memory);
-    return { record: decodeHeader(file.header(headerBytes)), device: new LinuxFuseDevice(linux, device), file };
+    const record = decodeHeader(file.header(headerBytes));
+    return { record, device: new LinuxFuseDevice(linux, device), file, hubToken: value?.hubToken };
   } catch (error) {
     closeAll(descriptors);
     throw error;

@@ -127,7 +127,7 @@ export class NodeKeeper {
       previous?.close();
     }
     if (shared !== undefined) {
-      this.#hold(shared, mount.directory);
+      this.#hold(shared, mount.directory, shared.hubToken);
       return logger.info("took over a mount", { mount: mount.directory, from: previous ? "keeper" : "worker" });
     }
     if (mountAt(mount.directory)?.device !== mount.device) return;
@@ -149,7 +149,7 @@ export class NodeKeeper {
     });
   }
 
-  async #mount(directory: string, { source, view }: LazyMountRequest, signal: AbortSignal): Promise<void> {
+  async #mount(directory: string, { source, view, hubToken }: LazyMountRequest, signal: AbortSignal): Promise<void> {
     const { linux, clock, workerSocket: socket, options } = this.#parts;
     signal.throwIfAborted();
     const problem = connectProblem(linux, socket);
@@ -159,7 +159,7 @@ export class NodeKeeper {
       view: { ...view, kind: "commit", isAdmitted: true },
       options: { ...options, uid: 0, gid: 0 },
     });
-    const mount = this.#hold(descriptors, directory);
+    const mount = this.#hold(descriptors, directory, hubToken);
     try {
       await mount.whenServed(nodeKeeperLimits.serveMs, signal);
     } catch (error) {
@@ -168,9 +168,9 @@ export class NodeKeeper {
     }
   }
 
-  #hold(descriptors: MountDescriptors, directory: string): KeptMount {
+  #hold(descriptors: MountDescriptors, directory: string, hubToken: string | undefined): KeptMount {
     const { linux, logger, workerSocket } = this.#parts;
-    const parts = { ...this.#parts, logger: logger.child({ mount: directory }), credentials: () => ({}) };
+    const parts = { ...this.#parts, logger: logger.child({ mount: directory }), credentials: () => ({ hubToken }) };
     const mount = new KeptMount(parts, descriptors, linkToWorker(linux, workerSocket));
     this.#kept.add(mount);
     void mount.ended.then(() => this.#kept.delete(mount));

@@ -6,11 +6,11 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { KiB } from "../../base/units.ts";
-import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Commit } from "./commit-tree.ts";
 import type { Holds } from "./holds.ts";
+import type { VersionSource } from "./hub-token.ts";
 import type { HeldFile } from "./local-cache.ts";
 import type { Content, ContentSource } from "./open-files.ts";
 import type { Prefetcher } from "./prefetcher.ts";
@@ -24,7 +24,7 @@ import type { Opened } from "./tree.ts";
 type StorePages = (node: number, position: number, bytes: Uint8Array) => Promise<void>;
 
 export type ContentsParts = {
-  readonly client: Pick<HeadpondClient, "openVersion">;
+  readonly client: VersionSource;
   /** Absent outside a worker. */
   readonly holds: Holds | undefined;
   /** Absent with `-o prefetch=off`. */
@@ -85,7 +85,7 @@ class FileContent implements Content {
   #held: HeldFile | undefined;
   #holding: Promise<void> | undefined;
   #holdAgainMs = Number.NEGATIVE_INFINITY;
-  #remote: HeadpondFile | undefined;
+  #remote: ReturnType<VersionSource["openVersion"]> | undefined;
   /** Created on demand, since most opens never need it. */
   #closing: AbortController | undefined;
   #isPrefetched = false;

@@ -28,7 +28,8 @@ export type KeeperParts = MountDescriptors & {
   readonly version: string;
 };
 
-const tickMs = 50;
+/** Pauses between checks: with a server, and the shortest and the longest without one. */
+const sleepMs = { serving: 250, min: 50, max: 1000 };
 const credentialsMs = 2000;
 const statusTimeoutMs = 2000;
 
@@ -69,7 +70,7 @@ export class Keeper {
       if (this.#state === "serving") this.#refreshCredentials();
       else this.#failIfOverdue();
       if (this.#channel === undefined) void this.#attach();
-      await clock.sleep(this.#state === "serving" ? 5 * tickMs : tickMs, signal).catch(() => {});
+      await clock.sleep(this.#sleepMs(), signal).catch(() => {});
     }
     this.#channel?.close();
     await Promise.all([this.#expiring, this.#storing]);
@@ -100,6 +101,13 @@ export class Keeper {
   /** Makes the server close its descriptors. When the keeper has closed its own, the connection is aborted. */
   async detachServer(): Promise<void> {
     await this.#channel?.call("detach", null).catch(() => {});
+  }
+
+  /** Grows with the outage, to which it adds at most a twentieth. */
+  #sleepMs(): number {
+    if (this.#state === "serving") return sleepMs.serving;
+    const pausedMs = this.#parts.clock.monotonicMs() - this.#pausedMs;
+    return Math.min(sleepMs.max, Math.max(sleepMs.min, Math.round(pausedMs / 20)));
   }
 
   async #attach(): Promise<void> {

@@ -9,8 +9,6 @@ import type { Problem, ThreadInfo } from "./session.ts";
 export type MountCredentials = {
   readonly token?: string | undefined;
   readonly hubToken?: string | undefined;
-  /** `namespace/name` of the pod that uses the mount, for `headpond why`. */
-  readonly pod?: string | undefined;
 };
 
 /** Files with changes that only this mount has. `closedFiles` of them are being published in the background. */
@@ -46,6 +44,9 @@ export type MountStatus = Pick<
   readonly server?: ServerStatus;
 };
 
+/** What a keeper without credentials of its own needs to continue a mount. Null before 0.4.0. */
+export type Handover = Pick<MountCredentials, "hubToken"> | null;
+
 type Call<Takes, Gives = null> = { readonly takes: Takes; readonly gives: Gives };
 
 /** From a keeper to a server. "The mount's descriptors" are the FUSE device and the memory file, in this order. */
@@ -63,7 +64,7 @@ export type ServerMethods = {
   /** Takes the mount's descriptors, and serves it until its connection ends, even if this channel closes. */
   readonly attach: Call<MountCredentials>;
   /** Gives the descriptors of the mount with this device number, whose keeper has died. */
-  readonly reclaim: Call<{ readonly device: string }>;
+  readonly reclaim: Call<{ readonly device: string }, Handover>;
   readonly credentials: Call<MountCredentials>;
   readonly status: Call<null, ServerStatus>;
   /** Stops serving, and closes the descriptors. */
@@ -85,7 +86,7 @@ export type KeeperMethods = {
 export type ControlMethods = {
   readonly status: Call<null, MountStatus>;
   /** Gives the mount's descriptors. */
-  readonly share: Call<null>;
+  readonly share: Call<null, Handover>;
   /** The keeper exits and leaves the mount to the caller. */
   readonly retire: Call<null>;
   /** The keeper and its server close the connection. */

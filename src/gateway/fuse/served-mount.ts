@@ -15,6 +15,7 @@ import { Contents } from "./contents.ts";
 import { retrying } from "./failures.ts";
 import { FileSystem, type FileSystemParts } from "./file-system.ts";
 import { Holds } from "./holds.ts";
+import { withHubToken } from "./hub-token.ts";
 import type { LocalCache } from "./local-cache.ts";
 import type { ChannelToKeeper, MountCredentials, ServerStatus } from "./messages.ts";
 import type { FuseMetrics } from "./metrics.ts";
@@ -115,7 +116,7 @@ export class ServedMount {
         ? undefined
         : new Prefetcher({ scope: options.prefetch, tree, access, holds, worker, namespacePath, clock, logger });
     const contents = new Contents({
-      client: access.client,
+      client: withHubToken(access.client, () => this.credentials.hubToken),
       holds,
       prefetcher,
       commitAt,
@@ -201,7 +202,7 @@ export class ServedMount {
 
   #beginRead(): PendingRead | undefined {
     const { directory: remote, view } = this.record;
-    const read = this.#parts.waits?.begin("fuse", { remote, pod: this.credentials.pod });
+    const read = this.#parts.waits?.begin("fuse", { remote, pod: view.kind === "commit" ? view.pod : undefined });
     if (read !== undefined) read.path = view.path;
     return read;
   }

@@ -63,7 +63,7 @@ export class FuseServer {
       reclaim: ({ device }) => {
         const found = [...this.#mounts.values()].find(({ record }) => record.device === device);
         if (found === undefined) throw new HeadpondError("not-found", `the worker does not serve device ${device}`);
-        return { value: null, descriptors: found.descriptors };
+        return { value: { hubToken: found.credentials.hubToken }, descriptors: found.descriptors };
       },
       credentials: (credentials) => {
         mount().credentials = credentials;

@@ -20,6 +20,8 @@ export type LazyMountRequest = {
   readonly name: string;
   /** The model as the pod's author wrote it. */
   readonly source: string;
+  /** The pod's token for a gated model, which a new leader must get again. */
+  readonly hubToken: string | undefined;
   readonly view: {
     readonly path: Path;
     readonly commit: string;

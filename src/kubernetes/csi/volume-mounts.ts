@@ -69,14 +69,19 @@ export class VolumeMounts {
   }
 
   /** Mounts the commit through FUSE, in place of whatever the target has. */
-  async mountLazily(volume: Volume, model: AdmittedModel, pinned: PinnedCommit, signal: AbortSignal): Promise<void> {
+  async mountLazily(
+    volume: Volume,
+    model: AdmittedModel,
+    pinned: PinnedCommit,
+    { hubToken, signal }: { readonly hubToken: string | undefined; readonly signal: AbortSignal },
+  ): Promise<void> {
     const { id, target, spec, pod } = volume;
     const view = {
       ...{ path: pinned.path, commit: pinned.version },
       ...(spec.selection && { selection: spec.selection }),
       ...(pod && { pod: `${pod.namespace}/${pod.name}` }),
     };
-    const directory = await this.requireLazy().create(target, { source: spec.model, view }, signal);
+    const directory = await this.requireLazy().create(target, { source: spec.model, view, hubToken }, signal);
     await this.#deps.mounts.unmount(target);
     await this.#publish(
       id,

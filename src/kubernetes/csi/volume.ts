@@ -190,7 +190,8 @@ export class Volume {
     if (isDead || !(await mounts.isMounted(target))) {
       this.#status = "waiting for the keeper and the worker";
       this.#isMountingLazily = true;
-      await mounts.mountLazily(this.#record, model, pinned, signal).finally(() => (this.#isMountingLazily = false));
+      const call = { hubToken: this.#credentials.hubToken, signal };
+      await mounts.mountLazily(this.#record, model, pinned, call).finally(() => (this.#isMountingLazily = false));
       const loss = "the keeper and the worker had both exited, so running containers must restart to read it";
       if (isDead) this.#event("Warning", "ModelRemounted", `Mounted ${spec.model} again: ${loss}`);
       else this.#noteMounted(pinned.commit, "through FUSE");

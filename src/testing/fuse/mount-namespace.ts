@@ -28,7 +28,7 @@ mount -t tmpfs tmpfs /run && echo ready || exit
 inherited=$(grep ' - fuse' /proc/self/mountinfo | cut -d' ' -f1 | xargs)
 read -r _
 grep ' - fuse' /proc/self/mountinfo | while read -r id _ _ _ directory _; do
-  case " $inherited " in *" $id "*) ;; *) umount --no-canonicalize --internal-only --force --lazy "$(printf %b "$directory")" ;; esac
+  case " $inherited " in *" $id "*) ;; *) umount --no-canonicalize --internal-only --force --lazy "$(printf "\${directory//%/%%}")" ;; esac
 done`;
 
 /** Why no FUSE mount can be made here; false if one can. */
