@@ -57,7 +57,7 @@ after(async () => {
   await rm(directory, { recursive: true, force: true });
 });
 
-function newTrace(): { traceId: string; spanId: string; traceparent: string; has(span: ReceivedSpan): boolean } {
+function newTrace(): { traceId: string; spanId: string; traceparent: string; has: (span: ReceivedSpan) => boolean } {
   const context = { traceId: randomId(16), spanId: randomId(8), isSampled: true };
   return { ...context, traceparent: formatTraceparent(context), has: ({ traceId }) => traceId === context.traceId };
 }

@@ -2,7 +2,13 @@
 
 import { type HrTime, type SpanContext as OtelContext, SpanKind, SpanStatusCode } from "@opentelemetry/api";
 import { JsonTraceSerializer, ProtobufTraceSerializer } from "@opentelemetry/otlp-transformer";
-import { detectResources, envDetector, type Resource, resourceFromAttributes } from "@opentelemetry/resources";
+import {
+  detectResources,
+  type Resource,
+  resourceAttributesEnvDetector,
+  resourceFromAttributes,
+  serviceNameEnvDetector,
+} from "@opentelemetry/resources";
 import type { ReadableSpan } from "@opentelemetry/sdk-trace";
 import type { SecretRedactor } from "../../base/auth/secret-redaction.ts";
 import type { SpanContext } from "../tracing/context.ts";
@@ -29,7 +35,7 @@ export type SpanEncoderOptions = {
 
 export class SpanEncoder {
   readonly #options: SpanEncoderOptions;
-  readonly #configured = detectResources({ detectors: [envDetector] });
+  readonly #configured = detectResources({ detectors: [resourceAttributesEnvDetector, serviceNameEnvDetector] });
 
   constructor(options: SpanEncoderOptions) {
     this.#options = options;

@@ -90,6 +90,21 @@ test("a batch is sent again after a temporary failure only, and an outage is log
   assert.match(lines.at(-1) ?? "", /status 401"/);
 });
 
+test("the standard variables override the resource's attributes", options, async (t) => {
+  // OpenTelemetry's detectors read the environment of the process.
+  const variables = { OTEL_SERVICE_NAME: "cache", OTEL_RESOURCE_ATTRIBUTES: "service.name=other,team=ml%20platform" };
+  Object.assign(process.env, variables);
+  t.after(() => {
+    for (const name of Object.keys(variables)) delete process.env[name];
+  });
+  const { collector, emit } = await setUp(t);
+  emit(1);
+  assert.partialDeepStrictEqual((await collector.span("span")).attributes, {
+    "service.name": "cache",
+    team: "ml platform",
+  });
+});
+
 test("a ratio samples that share of the traces that begin here, and a caller's decision counts", options, async (t) => {
   const { tracer } = await setUp(t, {
     OTEL_TRACES_SAMPLER: "parentbased_traceidratio",
