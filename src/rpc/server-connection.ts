@@ -21,6 +21,8 @@ import { ServerStream } from "./server-stream.ts";
 
 /** Shared by all connections, because messages are decoded synchronously. */
 const reader = new Reader();
+/** One of this many requests of a connection is timed, beginning with the first. Timing all would slow them. */
+const timedEvery = 32;
 const requestHeadBytes = 6;
 const openHeadBytes = 14;
 /** Time for a peer to read the final frames before its connection is destroyed. */
@@ -168,6 +170,7 @@ export class ServerConnection {
     this.#trace = undefined;
     const method = this.#methodOf("unary", id, buffer, start, end, requestHeadBytes);
     if (method === undefined) return;
+    const timed = id % timedEvery === 1 ? this.#timer(method) : undefined;
     let call: ServerCall;
     let result: unknown;
     try {
@@ -186,8 +189,10 @@ export class ServerConnection {
     }
     if (!(result instanceof Promise)) {
       this.#answer(id, method, result);
+      timed?.();
       return;
     }
+    if (timed !== undefined) result.then(timed, timed);
     this.#requests.set(id, call);
     this.#requestsUnderWay++;
     this.#deadlines.expect(call.deadlineMs);
@@ -201,6 +206,13 @@ export class ServerConnection {
         this.#goOn();
       },
     );
+  }
+
+  /** Returns the function to call when the handler has finished. */
+  #timer({ name }: ServerMethod): () => void {
+    const { clock, timed } = this.#host;
+    const startMs = clock.monotonicMs();
+    return () => timed?.(name, (clock.monotonicMs() - startMs) / 1000);
   }
 
   /** Called when a handler settles. Returns whether the client still waits; if not, tells it that the slot is free. */

@@ -46,4 +46,6 @@ export interface ServerHost {
   release(kind: ServerMethod["kind"]): void;
   /** For the metrics. `code` is an error code or `ok`. */
   answered(methodName: string, code: string): void;
+  /** Gets the duration of the sampled requests. */
+  readonly timed?: ((methodName: string, seconds: number) => void) | undefined;
 }

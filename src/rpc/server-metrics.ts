@@ -16,10 +16,17 @@ export function rpcServerMetrics(metrics: Metrics): RpcServerMetrics {
 }
 
 export class RpcServerMetrics {
+  readonly observe: ReturnType<Metrics["histogram"]>;
   readonly #servers: { readonly service: string; readonly server: Observed }[] = [];
   readonly #counts = new Map<string, Map<string, Map<string, number>>>();
 
   constructor(metrics: Metrics) {
+    this.observe = metrics.histogram(
+      "headpond_rpc_request_seconds",
+      "Time in the handlers of RPC requests, for one in 32 requests of each connection",
+      [0.001, 0.005, 0.025, 0.1, 0.5, 2.5],
+      ["service", "method"],
+    );
     metrics.gaugeVector("headpond_rpc_connections", "Open RPC connections", ["service"], () =>
       this.#servers.map(({ service, server }) => ({ labels: { service }, value: server.connectionCount })),
     );

@@ -111,6 +111,7 @@ export class RpcServer<M extends Methods = Methods> {
       admit: (kind) => this.#admit(kind),
       release: (kind) => this.#release(kind),
       answered,
+      timed: metrics && ((method, seconds) => metrics.observe(seconds, { service: service.name, method })),
     };
   }
 

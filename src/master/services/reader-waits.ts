@@ -9,6 +9,7 @@ import { advancing, explanations, given, shellWord } from "./wait-causes.ts";
 
 export type ReportingWorker = {
   readonly id: WorkerId;
+  readonly address: { readonly data: string };
   readonly readers: readonly WaitingReader[];
   /** When it reported them, by this master's clock. */
   readonly readersWallMs: number;
@@ -24,10 +25,24 @@ const remedies: Readonly<Partial<Record<Wait["cause"], (model: string) => string
   queued: () => "Check the mount's rate limits, `worker.peerRate`, and `headpond jobs ls`.",
 };
 
+/** A read that fails is tried at the data ports of other workers, which each report it too. It counts once. */
 export function reportedReaders(workers: Iterable<ReportingWorker>): ReportedReader[] {
-  return [...workers].flatMap((worker) =>
+  const all = [...workers].flatMap((worker) =>
     worker.readers.filter(({ why }) => isKnownCause(why)).map((reader) => ({ worker, reader })),
   );
+  const atGateways = all.filter(({ reader }) => reader.gateway !== "sdk");
+  const counted = new Set(atGateways.map(({ worker, reader }) => `${hostOf(worker.address.data)} ${reader.path}`));
+  const atDataPorts = all
+    .filter(({ reader }) => reader.gateway === "sdk")
+    // The worker that the client is reading from now comes first.
+    .sort((a, b) => b.reader.reads - a.reader.reads || sinceOf(a) - sinceOf(b))
+    .filter(({ reader: { address, path } }) => counted.size < counted.add(`${address} ${path}`).size);
+  return [...atGateways, ...atDataPorts];
+}
+
+/** Of `host:port`, without the brackets of an IPv6 address. */
+export function hostOf(address: string): string {
+  return address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
 }
 
 /** By IP address, mount directory, caller, or pod with or without its namespace. Ignores case. */

@@ -52,6 +52,10 @@ test("every cause of a load is produced", () => {
   for (const state of ["succeeded", "cancelled"]) assert.deepEqual(loadWaits(factsOf({ job: { state } })), []);
 });
 
+test("a file that is retried after long throttling is still throttled, and no error", () => {
+  assert.equal(only({ retries: failure("overloaded"), isThrottled: true }).cause, "origin-throttled");
+});
+
 test("the time left is the load's while it moves, the budget's until it resets, and else unknown", () => {
   const left = [scenes.disk, scenes.budget, scenes.stalled].map((scene) => only(scene).etaSeconds);
   assert.deepEqual(left, [9, 60, undefined]);

@@ -72,7 +72,7 @@ export const explanations: Readonly<Record<Explained, readonly [why: string, rem
     "Raise the store's quota. For the Hub, set `hub.tokenFile` to get higher limits.",
   ],
   "origin-slow": [
-    "the origin limits the rate",
+    "the origin is slow, or its rate is limited",
     "Check the mount's rate limits. If each connection is slow, raise `worker.originConcurrency`.",
   ],
   "peer-slow": ["a peer sends too slowly", "Check that worker's disk, network and `worker.peerRate`, or drain it."],
@@ -139,6 +139,7 @@ export function loadWaits(facts: LoadFacts): Wait[] {
     (part): LoadCause => {
       const [worker, error] = [facts.worker(part.worker), errorOf(part.worker)];
       if (!worker.isServing && (error === undefined || error.code === "unavailable")) return "worker-lost";
+      if (error?.code === "overloaded" && facts.isThrottled) return "origin-throttled";
       return error !== undefined || hasEnded ? causeOfError(error?.code) : causeOfProgress(part, worker, facts);
     },
   );

@@ -21,7 +21,7 @@ import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { Automation } from "../policies/automation.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
-import { isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
+import { hostOf, isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
 import { idleModel, loadWaits, noLeader, rolloutWait, waitCauseLimits } from "./wait-causes.ts";
 
 const loadSampleMs = 2000;
@@ -283,8 +283,7 @@ export class Waits {
   #workersNamed(word: string): RegisteredWorker[] {
     const name = word.trim().toLowerCase();
     const found = [...this.#deps.registry.all()].filter(({ id, address: { place, data } }) => {
-      const host = data.slice(0, data.lastIndexOf(":")).replace(/^\[|\]$/g, "");
-      return [id, place.split("/").at(-1), data, host].some((each) => each?.toLowerCase() === name);
+      return [id, place.split("/").at(-1), data, hostOf(data)].some((each) => each?.toLowerCase() === name);
     });
     if (found.length > 0) return found;
     throw new HeadpondError("not-found", `no worker has the id, host or address ${word}: see headpond status`);

@@ -25,6 +25,7 @@ import type { ObjectInfo } from "../../under-store/under-store.ts";
 import type { WorkerLimits } from "../../worker/limits.ts";
 import type { MasterConnection } from "../../worker/masters/master-link.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
+import type { WorkerOptions } from "../../worker/wiring.ts";
 import { Worker } from "../../worker/worker.ts";
 import { FaultyUnderStore } from "../under-stores/faulty.ts";
 import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-stores/memory.ts";
@@ -34,10 +35,14 @@ export type MemoryWorkerOptions = {
   /** `host:port` of the gateways that it announces. */
   readonly gateways?: Readonly<Record<string, string>>;
 
+  /** Default: `w1`, `w2` and so on. */
+  readonly id?: string;
   readonly place?: string;
+  /** Default: one, `/cache`. */
+  readonly directories?: readonly string[];
   readonly capacityBytes?: number;
   readonly limits?: Partial<WorkerLimits>;
-};
+} & Partial<Pick<WorkerOptions, "disk" | "machine" | "peerRate">>;
 
 export type MemoryClusterOptions = {
   /** Default: one. */
@@ -115,17 +120,21 @@ export class MemoryCluster {
     place,
     limits,
     capacityBytes = cacheBytes,
+    id,
+    directories = ["/cache"],
+    ...hardware
   }: MemoryWorkerOptions = {}): Promise<MemoryWorker> {
     const number = this.workers.length + 1;
     const wire = await Wire.listen();
     const worker = await Worker.start({
       threads: IoThreads.none,
-      id: `w${number}` as WorkerId,
+      id: (id ?? `w${number}`) as WorkerId,
       incarnation: crypto.randomUUID(),
       place: (place ?? `test/region/zone/host${number}`) as Place,
-      directories: [{ path: "/cache", capacityBytes }],
+      directories: directories.map((path) => ({ path, capacityBytes })),
       gateways: () => gateways,
       disk: new MemoryDisk(),
+      ...hardware,
       clock,
       random: new Random(number),
       logger: silentLogger,

@@ -10,6 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { inSpan } from "../../io/tracing/span.ts";
@@ -130,6 +131,7 @@ export class LoadRunner {
   /** Counts down, for files that are moved to the front. */
   #frontOrder = 0;
   #closed = false;
+  readonly #closing = new AbortController();
 
   constructor(dependencies: LoadRunnerDependencies) {
     this.#deps = dependencies;
@@ -223,6 +225,7 @@ export class LoadRunner {
 
   async close(): Promise<void> {
     this.#closed = true;
+    this.#closing.abort();
     this.#held.close();
     for (const task of this.#waiting.values()) task.trace?.end();
     this.#waiting.clear();
@@ -300,7 +303,9 @@ export class LoadRunner {
     }
     const [first] = tasks.values();
     const span = first && this.#deps.spans?.beginGroup(first.jobId, tasks.size);
-    await inSpan(span, () => fetcher.fetchGroup([...files.values()]));
+    const fetching = inSpan(span, () => fetcher.fetchGroup([...files.values()]));
+    // A silent store must not delay the worker's shutdown.
+    await untilAborted(fetching, this.#closing.signal).catch(() => {});
     span?.end();
     const alone: Promise<void>[] = [];
     for (const [key, task] of tasks) {

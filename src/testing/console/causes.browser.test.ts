@@ -1,0 +1,132 @@
+/** Stages every cause of a wait, reads its sentence in the console with a real browser, and compares it with `why`. */
+
+import assert from "node:assert/strict";
+import { join } from "node:path";
+import { after, before, describe, it } from "node:test";
+import axe from "axe-core";
+import type { Browser, Page } from "playwright-core";
+import { type Wait, waitCauses } from "../../base/status/waits.ts";
+import { sentence } from "../../master/console/components.ts";
+import { launchBrowser, whyNoBrowser } from "../processes/browser.ts";
+import { runCli, withMasters, writeModel } from "../processes/cluster.ts";
+import { bottleneckScenes, type Scene, scenes, Troubles } from "./troubles.ts";
+
+/** Without the byte counts, which change between two looks. */
+const steady = (message: string): string => message.replace(/, at [\d.]+ \w+ of [\d.]+ \w+/, "");
+
+describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 }, () => {
+  let troubles: Troubles;
+  let browser: Browser;
+  let page: Page;
+  const paths = new Map<Scene, string>();
+  const shown = new Map<string, Wait["cause"]>();
+
+  /** Waits until the live page has the sentence that `why` gives for the cause. */
+  const read = async (url: string, why: () => Promise<Wait | undefined>): Promise<Wait> => {
+    await page.goto(url);
+    const wait = await troubles.until(`why and ${url} agree`, async () => {
+      const found = await why();
+      if (found === undefined) return undefined;
+      const texts = await page.locator(`[data-cause="${found.cause}"] .message`).allInnerTexts();
+      return texts.map(steady).includes(steady(sentence(found.message))) && found;
+    });
+    shown.set(steady(wait.message), wait.cause);
+    return wait;
+  };
+  const readScene = async ({ cause, kind }: Scene, path: string): Promise<void> => {
+    const why = async () =>
+      (await troubles.client.why({ path })).find((wait) => wait.cause === cause && wait.kind === kind);
+    await read(`${troubles.cluster.master.http}/search?q=${path}`, why).catch(async (error: Error) =>
+      assert.fail(`${error.message}; why says ${JSON.stringify(await troubles.client.why({ path }))}`),
+    );
+  };
+
+  before(async () => {
+    [troubles, browser] = await Promise.all([Troubles.start([...scenes, ...bottleneckScenes]), launchBrowser()]);
+    page = await browser.newPage();
+    page.setDefaultTimeout(120_000);
+    for (const scene of scenes) paths.set(scene, (await troubles.stage(scene)).path);
+  });
+  after(async () => {
+    await browser.close();
+    await troubles.close();
+  });
+
+  for (const scene of scenes) it(`${scene.kind}: ${scene.cause}`, () => readScene(scene, paths.get(scene) as string));
+
+  it("the command gives the same sentences", async () => {
+    const masters = troubles.cluster.masters.join();
+    await troubles.until("headpond why lists them all", async () => {
+      const { waits } = JSON.parse((await runCli(["why", "--json", "--masters", masters], ".")).stdout) as {
+        waits: Wait[];
+      };
+      const listed = new Map(waits.map(({ message, cause }) => [steady(message), cause]));
+      // Without a path, models for which nothing waits are left out.
+      return [...shown].every(
+        ([message, cause]) => listed.get(message) === cause || /^(ready|not-requested)$/.test(cause),
+      );
+    });
+  });
+
+  it("a client is found by its address", async () => {
+    await page.goto(`${troubles.cluster.master.http}/search?q=127.0.0.1`);
+    await page.locator('[data-cause="budget"]', { hasText: "Waiting: 127.0.0.1 (files)" }).waitFor();
+  });
+
+  it("the mounts show which stores fail or throttle", async () => {
+    await page.goto(`${troubles.cluster.master.http}/mounts`);
+    const row = (mount: string) =>
+      page.getByRole("row").filter({ has: page.getByRole("link", { name: mount, exact: true }) });
+    await row("/reader-origin-error")
+      .filter({ hasText: /500 InternalError.*failing/s })
+      .waitFor();
+    await row("/load-origin-throttled").getByText("throttled", { exact: true }).waitFor();
+    await row("/load-transferring")
+      .filter({ hasText: /healthy\s*[\d.]+ m?s\s*max/ })
+      .waitFor();
+  });
+
+  it("a cluster in trouble has no accessibility violation, light or dark", async () => {
+    for (const view of ["", "mounts", "worker?id=broken"]) {
+      await page.goto(`${troubles.cluster.master.http}/${view}`);
+      for (const colorScheme of ["light", "dark"] as const) {
+        await page.emulateMedia({ colorScheme });
+        const run = `${axe.source}; axe.run().then(({ violations }) => violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => id + ": " + html)))`;
+        assert.deepEqual(await page.evaluate(run), [], `${view}, ${colorScheme}`);
+      }
+    }
+  });
+
+  for (const scene of bottleneckScenes) {
+    it(`load: ${scene.cause}`, async () => {
+      const { path, end } = await troubles.stage(scene);
+      await readScene(scene, path).finally(end);
+    });
+  }
+
+  it("cluster and reader: no-leader", () =>
+    withMasters(
+      2,
+      async ({ directory, masters, workers, ok, json }) => {
+        await writeModel(join(directory, "store"), { "acme/cold/model.bin": Buffer.from("weights") });
+        await ok("mount", "/models", `file://${join(directory, "store")}`);
+        const [standby] = await masters.standbys();
+        await (await masters.leader()).kill();
+        const url = `${workers[0]?.ready.endpoints["files"]}/models/acme/cold/model.bin`;
+        const why = (word: string, kind: string) => async () => {
+          fetch(url, { signal: AbortSignal.timeout(30_000) }).catch(() => {});
+          const { waits } = await json<{ waits: Wait[] }>("why", word).catch(() => ({ waits: [] }));
+          return waits.find((wait) => wait.kind === kind && wait.cause === "no-leader");
+        };
+        await read(`http://${standby?.http}/search?q=/models/acme/cold`, why("/models/acme/cold", "cluster"));
+        await read(`http://${standby?.http}/search?q=127.0.0.1`, why("127.0.0.1", "reader"));
+        const metrics = await (await fetch(`${workers[0]?.ready.endpoints["http"]}/metrics`)).text();
+        assert.match(metrics, /^headpond_worker_waiting_readers\{.*cause="no-leader".*\} 1$/m);
+      },
+      { workers: 1 },
+    ));
+
+  it("no cause of the closed list is left out", () => {
+    assert.deepEqual(new Set(shown.values()), new Set(waitCauses));
+  });
+});
