@@ -59,10 +59,10 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
       unit: "ms",
       conditions: `${workers} simulated workers on this machine, ${models} models`,
     };
-    for (const view of ["", "models", "workers"]) {
+    for (const view of ["", "models", "workers", "mounts", `search?q=${pathOf(1)}`]) {
       emitBeside(
         emit,
-        { ...about, metric: `${view || "overview"}_first_ms`, value: await timed(view), runs: 1 },
+        { ...about, metric: `${view.split("?")[0] || "overview"}_first_ms`, value: await timed(view), runs: 1 },
         new Map([["limit", 1000]]),
       );
     }

@@ -112,7 +112,7 @@ test(
       const waiting = node.publish("late", attributes, { timeoutMs: 5000 });
       await assert.rejects(waiting, { code: status.DEADLINE_EXCEEDED });
       await until("progress is reported", () =>
-        /Loading hf:\/\/acme\/tiny: .* of 1.* MiB/.test(node.driver?.process.log ?? ""),
+        /Loading hf:\/\/acme\/tiny: .* of 1.* MiB.*; cause [a-z-]+: load \d+ of /.test(node.driver?.process.log ?? ""),
       );
 
       await node.restartDriver();

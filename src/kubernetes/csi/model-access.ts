@@ -11,6 +11,7 @@ import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath } from "../../base/path.ts";
+import type { Wait } from "../../base/status/waits.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/hub-mount.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -26,6 +27,8 @@ const modelAccessLimits = {
   exportMs: 30_000,
   pollMs: 100,
   progressMs: 1000,
+  /** How long an event waits for its cause. */
+  whyMs: 2000,
 };
 
 type Dependencies = {
@@ -103,18 +106,37 @@ export class ModelAccess {
     return as === "node" ? load(this.#deps.node) : this.#asPod(credentials, signal, load);
   }
 
+  /**
+   * What `headpond why` says of the load on this node; undefined if no master answers in time. The leader notes that
+   * `pod` waits for it, so that `why` finds the pod by its name.
+   */
+  async explain(job: JobId, pod: string | undefined, signal: AbortSignal): Promise<Wait | undefined> {
+    const { node, worker } = this.#deps;
+    const options = {
+      job,
+      signal,
+      timeoutMs: modelAccessLimits.whyMs,
+      ...(pod === undefined ? {} : { waitingPod: pod }),
+    };
+    try {
+      return (await node.why({ ...options, worker: await worker() }))[0];
+    } catch {
+      return undefined;
+    }
+  }
+
   /** Follows a load to its end and returns the directory. Throws the load's error. */
   async finishLoad(
     spec: VolumeSpec,
     model: AdmittedModel,
     jobId: JobId,
-    { signal, onProgress }: { readonly signal: AbortSignal; readonly onProgress: (job: JobStatus) => void },
+    { signal, onProgress }: { readonly signal: AbortSignal; readonly onProgress: (job: JobStatus) => Promise<void> },
   ): Promise<ExportedModel> {
     const { node, clock } = this.#deps;
     try {
       for await (const job of node.watchJob(jobId, { intervalMs: modelAccessLimits.progressMs, signal })) {
-        if (job.state === "planning" || job.state === "running") onProgress(job);
-        else if (job.state !== "succeeded") throw loadError(job);
+        if (job.state === "planning" || job.state === "running") await onProgress(job);
+        else if (job.state !== "succeeded") throw loadError(job, await this.explain(jobId, undefined, signal));
       }
     } catch (error) {
       // The masters forget old jobs.
@@ -228,10 +250,11 @@ function withSecretHint(error: unknown): unknown {
 }
 
 /** `details.jobId` says that this job is over, and that a retry needs a new one. */
-function loadError({ id, state, reason, failed: [failure] }: JobStatus): HeadpondError {
+function loadError({ id, state, reason, failed: [failure] }: JobStatus, wait: Wait | undefined): HeadpondError {
   const code = failure !== undefined && failure.code in errorTable ? (failure.code as ErrorCode) : "unavailable";
   const why = failure === undefined ? (reason ?? state) : `${failure.path}: ${failure.message}`;
-  return new HeadpondError(state === "cancelled" ? "cancelled" : code, `the load failed (job ${id}): ${why}`, {
+  const cause = wait === undefined ? "" : ` (cause: ${wait.cause})`;
+  return new HeadpondError(state === "cancelled" ? "cancelled" : code, `the load failed (job ${id}): ${why}${cause}`, {
     details: { jobId: id },
   });
 }

@@ -242,7 +242,10 @@ export class Volume {
     await this.#update(spec.waits ? { jobId } : { jobId, isPublished: true, ...(pinned && { pinned }) });
     if (!spec.waits) await this.#publishEarly(signal, onPublished);
     try {
-      return await access.finishLoad(spec, model, jobId, { signal, onProgress: (job) => this.#noteProgress(job) });
+      return await access.finishLoad(spec, model, jobId, {
+        signal,
+        onProgress: (job) => this.#noteProgress(job, signal),
+      });
     } catch (error) {
       if (toHeadpondError(error).details?.["jobId"] !== undefined) await this.#update({ jobId: undefined });
       throw error;
@@ -279,12 +282,15 @@ export class Volume {
     }
   }
 
-  #noteProgress(job: JobStatus): void {
-    const nowMs = this.#deps.clock.monotonicMs();
+  async #noteProgress(job: JobStatus, signal: AbortSignal): Promise<void> {
+    const { clock, access } = this.#deps;
+    const { pod, spec } = this.#record;
     this.#status = describeProgress(job);
-    if (nowMs - this.#progressEventMs < volumeLimits.progressEventMs) return;
-    this.#progressEventMs = nowMs;
-    this.#event("Normal", "ModelLoading", `Loading ${this.#record.spec.model}: ${this.#status}`);
+    if (clock.monotonicMs() - this.#progressEventMs < volumeLimits.progressEventMs) return;
+    this.#progressEventMs = clock.monotonicMs();
+    const wait = await access.explain(job.id, pod && `${pod.namespace}/${pod.name}`, signal);
+    const cause = wait === undefined ? "" : `; cause ${wait.cause}: ${wait.message}. ${wait.remedy ?? ""}`.trimEnd();
+    this.#event("Normal", "ModelLoading", `Loading ${spec.model}: ${this.#status}${cause}`);
   }
 
   #event(type: PodEvent["type"], reason: string, message: string): void {

@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { connect } from "../../client/connect.ts";
+import { masterService } from "../../rpc/master-service.ts";
 import { type Showcase, startShowcase, tokens } from "./showcase.ts";
 
 const main = fileURLToPath(new URL("../../../bin/headpond", import.meta.url));
@@ -63,6 +64,10 @@ test("a load that a budget stops has the same cause everywhere, until the budget
   for (const view of [`load?id=${wait.job}`, `model?path=${path}`, "search?q=dear", "search?q=h1"]) {
     assert.ok((await get(view)).includes(wait.message.slice(1)), view);
   }
+  // As the CSI driver asks for a pod's event.
+  await client.why({ job: job.id, worker: "w1", waitingPod: "ml/vllm-0" });
+  assert.match(await why("vllm-0"), /budget is spent.*pod ml\/vllm-0 \(csi\)/s);
+  assert.match(await get("search?q=ml/vllm-0"), /budget is spent.*Waiting: pod ml\/vllm-0/s);
   assert.match(await get("metrics"), /^headpond_master_loads_waiting\{.*cause="budget".*\} 1$/m);
 
   await using ann = connect({ masters: cluster.masters, token: tokens.ann });
@@ -74,6 +79,29 @@ test("a load that a budget stops has the same cause everywhere, until the budget
   await client.egress.removeBudget("tight");
   await job.done();
   await waitFor(path, "ready", "model");
+});
+
+test("a reader without a load has a cause, and only its own caller and administrators learn who it is", async () => {
+  const { client, cluster } = show;
+  const path = "/models/acme/chat/v3";
+  cluster.put(`${path}/model.safetensors`, "weights that the store holds back");
+  const { promise: until, resolve } = Promise.withResolvers<void>();
+  const remove = cluster.store(path).inject({ operation: "read", fault: { kind: "wait", until } });
+  const reading = (await client.open(`${path}/model.safetensors`)).read({ position: 0, length: 7 });
+  const { readers } = await waitFor(path, "origin-slow", "reader");
+  assert.deepEqual([readers?.[0]?.gateway, readers?.[0]?.address], ["sdk", "127.0.0.1"]);
+  assert.match(await get("api/v1/why?client=127.0.0.1"), /origin-slow/);
+
+  await using ann = connect({ masters: cluster.masters, token: tokens.ann });
+  const [seen] = await ann.why();
+  assert.deepEqual([seen?.readerCount, seen?.readers], [1, []]);
+  assert.deepEqual(await ann.why({ client: "127.0.0.1" }), []);
+  // A client of 0.3.0 would reject the whole reply.
+  const old = cluster.master.connect(tokens.admin);
+  assert.deepEqual(await old.call(masterService.methods.why, {}).finally(() => old.close()), { waits: [] });
+  remove();
+  resolve();
+  await reading;
 });
 
 test("an origin error is the cause until the load is repeated", async () => {
@@ -106,4 +134,22 @@ test("a load and a rollout that do not fit have the cause no-space, and the mode
     const values = (await get("metrics")).matchAll(/^headpond_master_model(?:s_below_target|_\w+_workers)\S* (\d+)$/gm);
     return Array.from(values, ([, value]) => value).join() === "1,4,3";
   });
+});
+
+test("an eviction is an event of its model and its worker", async () => {
+  const { cluster } = show;
+  const { worker } = await cluster.addWorker({ place: "azure/westus2/1/small", capacityBytes: 1_500_000 });
+  for (const name of ["first", "second"]) {
+    cluster.put(`/models/acme/${name}/model.bin`, Buffer.alloc(1_000_000, name));
+    await using local = connect({ masters: cluster.masters, token: tokens.admin, preferredWorker: worker.address() });
+    await (await local.open(`/models/acme/${name}/model.bin`)).read({ position: 0, length: 1 });
+    await cluster.until("it is stored", () =>
+      [...worker.cache.list()].every((file) => file.isComplete && !file.isProtected),
+    );
+  }
+  for (const view of [`worker?id=${worker.id}`, "model?path=/models/acme/first"]) {
+    await cluster.until(view, async () =>
+      /acme\/first was evicted from worker w\d to free 977 KiB/.test(await get(view)),
+    );
+  }
 });
