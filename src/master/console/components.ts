@@ -64,7 +64,11 @@ export function facts(...all: readonly (readonly [label: string, value: Content]
 }
 
 /** A stacked bar with its meaning in words beside it. */
-export function bar(total: number, parts: readonly (readonly [value: number, tone: Tone])[], words: Content): Html {
+export function bar(
+  total: number,
+  parts: readonly (readonly [value: number, tone: Tone | "arriving"])[],
+  words: Content,
+): Html {
   let x = 0;
   const rectangles = parts.map(([value, tone]) => {
     const width = total > 0 ? Math.min(100 - x, (100 * value) / total) : 0;

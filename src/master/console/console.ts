@@ -30,6 +30,7 @@ import { overview, search } from "./overview.ts";
 import { contextOf, type PageSessions, randomId } from "./sessions.ts";
 import { style } from "./style.ts";
 import { type Page, parameter, type View, type Visit } from "./view.ts";
+import { waiting } from "./waits.ts";
 import { worker, workers } from "./workers.ts";
 
 const formBytesMax = 64 * 1024;
@@ -38,6 +39,7 @@ const views: ReadonlyMap<string, View> = new Map(
   Object.entries({
     "": overview,
     search,
+    waits: waiting,
     models,
     model,
     loads,

@@ -3,6 +3,7 @@
 import type { JobState, JobStatus } from "../../base/cluster.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import type { JobId } from "../../base/ids.ts";
+import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { rate } from "./chart.ts";
 import {
@@ -54,7 +55,7 @@ export const loads: View = async (visit) => {
     actions: actionLink("load", {}, "Load a model"),
     body: card(
       formatCount(jobs.length, "load"),
-      [loadTable(visit, rows), pager],
+      [loadTable(visit, rows, await waitsOf(visit, {})), pager],
       filterForm(visit, "Filter by model or state"),
     ),
   };
@@ -82,7 +83,7 @@ export const load: View = async (visit) => {
   return {
     title: `Load ${id}`,
     section: "loads",
-    subtitle: [stateOf(job), " ", link("search", { q: path }, path)],
+    subtitle: [stateOf(job, waits), " ", link("search", { q: path }, path)],
     actions:
       may("load", path) &&
       (isRunning
@@ -114,7 +115,7 @@ export const load: View = async (visit) => {
         facts(
           ["Progress", progressOf(job)],
           ["From the origin", formatBytes(job.originBytes)],
-          ["From peers or the cache", formatBytes(Math.max(0, job.bytesDone - job.originBytes))],
+          ["From peers or cache", formatBytes(Math.max(0, job.bytesDone - job.originBytes))],
           ["Target", html`<code>${job.to}</code>`],
           ["Priority", job.priority],
           ["Started", ago(visit, job.createdMs)],
@@ -161,13 +162,13 @@ export const load: View = async (visit) => {
   };
 };
 
-export function loadTable(visit: Visit, jobs: readonly JobStatus[]): Html {
+export function loadTable(visit: Visit, jobs: readonly JobStatus[], waits: readonly Wait[]): Html {
   return table(
     "Loads",
     jobs,
     [
       { title: "Load", cell: ({ id, path }) => link("load", { id }, `${id}\u00a0${path}`) },
-      { title: "State", cell: stateOf },
+      { title: "State", cell: (job) => stateOf(job, waits) },
       { title: "Progress", cell: progressOf },
       { title: "Rate", cell: (job) => rate(job.rate), isNumber: true },
       { title: "Planned cost", cell: ({ plannedDollars = 0 }) => formatDollars(plannedDollars), isNumber: true },
@@ -178,7 +179,7 @@ export function loadTable(visit: Visit, jobs: readonly JobStatus[]): Html {
 }
 
 /** The running loads, each with its progress per region. */
-export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[]): Html {
+export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[], waits: readonly Wait[]): Html {
   if (jobs.length === 0) return empty("No load is running.");
   const regions = new Map(cluster.workers.map(({ id, place }) => [id, place.split("/", 2).join("/")]));
   const items = jobs.slice(0, runningShownMax).map((job) => {
@@ -193,13 +194,16 @@ export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[]): Ht
       },
     );
     const left = job.etaSeconds === undefined ? "" : `${duration(job.etaSeconds)} left`;
-    return html`<li><div class="row">${stateOf(job)}<h3>${link("load", { id: job.id }, job.path)}</h3>${quiet(left)}</div><div class="regions">${bars}</div>${job.reason !== undefined && quiet(sentence(job.reason))}</li>`;
+    return html`<li><div class="row">${stateOf(job, waits)}<h3>${link("load", { id: job.id }, job.path)}</h3>${quiet(left)}</div><div class="regions">${bars}</div>${job.reason !== undefined && quiet(sentence(job.reason))}</li>`;
   });
   return html`<ul class="list">${items}</ul>`;
 }
 
-/** A running load has a reason only while something holds it back. */
-function stateOf({ state, reason }: JobStatus): Html {
+/** A running load that is held back shows its most urgent cause instead. */
+function stateOf({ id, state, reason }: JobStatus, waits: readonly Wait[]): Html {
+  const wait = state === "running" ? waits.find(({ kind, job }) => kind === "load" && job === id) : undefined;
+  if (wait !== undefined && (toneOf(wait) !== "busy" || wait.cause === "queued"))
+    return badge(wait.cause, toneOf(wait));
   return state === "running" && reason !== undefined ? badge("waiting", "warn") : badge(state, tones[state]);
 }
 

@@ -120,7 +120,7 @@ export const model: View = async (visit) => {
             "",
           ),
         ),
-      loads.length > 0 && card("Loads", loadTable(visit, loads.slice(0, loadsShownMax))),
+      loads.length > 0 && card("Loads", loadTable(visit, loads.slice(0, loadsShownMax), waits)),
       events.length > 0 && card("Latest events", eventList(visit, events.slice(0, eventsShownMax))),
     ],
   };
@@ -155,7 +155,7 @@ function regionBars(regions: ModelSummary["regions"]): Html {
       workers,
       [
         [ready, "good"],
-        [arriving, "busy"],
+        [arriving, "arriving"],
         [partial, "warn"],
       ],
       words,

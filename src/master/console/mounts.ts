@@ -83,7 +83,9 @@ function describeMount({ path, uri, spot, readOnly, options }: MountInfo, health
   const notes = [
     spot !== "internet" && spot,
     readOnly && "read-only",
-    ...Object.entries(options).map((pair) => pair.join("=")),
+    ...Object.entries(options)
+      .filter(([name]) => name !== "place")
+      .map((pair) => pair.join("=")),
   ];
   const error = health && requestsOf(health).lastError;
   return [
@@ -105,7 +107,8 @@ function stateOf(health: MountHealth | undefined): readonly [text: string, tone:
 }
 
 function latencyOf({ succeeded, latencySumMs, latencyMaxMs }: StoreRequests): Content {
-  const format = (ms: number): string => (ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`);
+  const format = (ms: number): string =>
+    ms < 1 ? "<1 ms" : ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
   if (succeeded === 0) return quiet("–");
   return html`${format(latencySumMs / succeeded)}<p class="quiet">max ${format(latencyMaxMs)}</p>`;
 }

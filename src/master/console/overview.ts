@@ -36,7 +36,13 @@ export const overview: View = async (visit) => {
   const problems = problemsOf({
     cluster,
     budgets: budgets?.budgets ?? [],
-    policies: policies?.policies ?? [],
+    // A blocked rollout is listed among the waits.
+    policies: (policies?.policies ?? []).map(({ name, problems: texts }) => ({
+      name,
+      problems: texts.filter(
+        (text) => !all.some(({ kind, path, detail }) => kind === "rollout" && text === `${path}: ${detail}`),
+      ),
+    })),
   });
   // Loads that advance are shown below, and the lack of a leader is a problem.
   const waits = all.filter((wait) => wait.kind === "reader" || (wait.kind !== "cluster" && toneOf(wait) !== "busy"));
@@ -50,8 +56,6 @@ export const overview: View = async (visit) => {
     section: "",
     body: [
       verdict(problems, waits, running.length),
-      problems.length > 0 && card("Problems", problemList(visit, problems)),
-      waitCard(visit, waits, waitsShownMax),
       tiles(
         ["Workers", `${serving.length} of ${cluster.workers.length}`, `in ${formatCount(regions.size, "region")}`],
         [
@@ -70,10 +74,12 @@ export const overview: View = async (visit) => {
           today && `${formatDollars(Math.max(0, today.total.savedDollars))} saved`,
         ],
       ),
+      problems.length > 0 && card("Problems of the cluster", problemList(visit, problems)),
+      waitCard(visit, waits, waitsShownMax),
       card("Throughput", throughputChart(activity.samples, nowMs)),
       html`<div class="columns">${card(
         "Running loads",
-        orReason(visit, jobs, () => runningLoads(visit, running)),
+        orReason(visit, jobs, () => runningLoads(visit, running, all)),
         link("loads", {}, "All loads"),
       )}
 ${card("Latest events", eventList(visit, activity.events.slice(0, eventsShownMax)), link("events", {}, "All events"))}</div>`,
@@ -114,7 +120,8 @@ export const search: View = async (visit) => {
     models.length > 0 && card("Models", modelTable(models), more("models", paths.length)),
     workers.length > 0 &&
       card("Workers", workerTable(workers.slice(0, resultsShownMax)), more("workers", workers.length)),
-    jobs.length > 0 && card("Loads", loadTable(visit, jobs.slice(0, resultsShownMax)), more("loads", jobs.length)),
+    jobs.length > 0 &&
+      card("Loads", loadTable(visit, jobs.slice(0, resultsShownMax), waits), more("loads", jobs.length)),
   ];
   return { ...page, body: found.some(Boolean) ? found : empty("No model, worker, load or waiting client matches.") };
 };

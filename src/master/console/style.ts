@@ -64,11 +64,11 @@ p code { color: var(--text); }
 .scroll { overflow-x: auto; outline-offset: -2px; } table { width: 100%; border-collapse: collapse; }
 th, td { padding: .6rem .7rem; text-align: left; } th:first-child, td:first-child { padding-left: 1.1rem; } th:last-child, td:last-child { padding-right: 1.1rem; }
 th { font-size: .85rem; font-weight: 500; color: var(--quiet); white-space: nowrap; } td { border-top: 1px solid var(--line); } tbody tr:hover { background: var(--hover); }
-.number { text-align: right; white-space: nowrap; font-variant-numeric: tabular-nums; } time { white-space: nowrap; }
+.number { text-align: right; white-space: nowrap; font-variant-numeric: tabular-nums; } .number + :not(.number) { padding-left: 2rem; } time { white-space: nowrap; }
 .pager { display: flex; justify-content: end; gap: 1rem; padding: .7rem 1.1rem; border-top: 1px solid var(--line); }
 .badge { display: inline-block; padding: .05rem .55rem; border-radius: 1rem; font-size: .85rem; font-weight: 550; white-space: nowrap; color: var(--tone); background: color-mix(in srgb, var(--fill) 14%, var(--card)); }
 .bar { display: grid; grid-template-columns: minmax(5rem, 1fr) minmax(11rem, auto); align-items: center; gap: .7rem; font-variant-numeric: tabular-nums; }
-.bar svg { width: 100%; height: .55rem; border-radius: .3rem; background: var(--track); } .bar rect { fill: var(--fill); } .bar > span { color: var(--quiet); white-space: nowrap; }
+.bar svg { width: 100%; height: .55rem; border-radius: .3rem; background: var(--track); } .bar rect { fill: var(--fill); } .bar .arriving { fill: var(--peers); opacity: .4; } .bar > span { color: var(--quiet); white-space: nowrap; }
 td:has(> .bar) { width: 24rem; } td .regions { grid-template-columns: minmax(10rem, auto) minmax(5rem, 1fr) minmax(11rem, auto); } td:has(.regions) { width: 48%; }
 .regions { display: grid; grid-template-columns: auto minmax(5rem, 1fr) auto; align-items: center; gap: .3rem .8rem; white-space: nowrap; } .regions .bar { display: contents; }
 

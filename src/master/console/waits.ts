@@ -1,6 +1,7 @@
-/** The card that says why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
+/** The view and the card that say why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
 
 import { describeReader, type Wait, type WaitCause } from "../../base/status/waits.ts";
+import { formatCount } from "../../base/units.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import {
@@ -9,17 +10,20 @@ import {
   badge,
   card,
   duration,
+  empty,
+  filterForm,
   link,
+  paged,
   quiet,
   sentence,
   type Tone,
   withCode,
-  workerLink,
 } from "./components.ts";
 import { type Content, type Html, html } from "./html.ts";
-import { optional, type Visit } from "./view.ts";
+import { matches, optional, type View, type Visit } from "./view.ts";
 
 const waitsShownMax = 10;
+const waitsReadMax = 1000;
 
 /** `busy`: data moves as fast as the hardware allows. `warn`: slower than it should. Any other cause stops it. */
 const tones: Readonly<Partial<Record<WaitCause, Tone>>> = {
@@ -49,10 +53,30 @@ export async function waitsOf({ api, context }: Visit, request: RequestOf<Master
   return (await optional(() => api.why({ ...request, withReaders: true }, context)))?.waits ?? [];
 }
 
+export const waiting: View = async (visit) => {
+  const { api, context, query } = visit;
+  const term = query.get("q") ?? "";
+  const found = (await api.why({ withReaders: true, limit: waitsReadMax }, context)).waits.filter(
+    ({ cause, message, readers = [] }) => matches(term, cause, message, ...readers.map(describeReader)),
+  );
+  const { rows, pager } = paged(visit, found);
+  const list = html`<ul class="list">${rows.map((wait) => item(visit, wait))}</ul>`;
+  return {
+    title: "Waiting",
+    section: "waits",
+    subtitle: "Readers, loads and rollouts, the most urgent first.",
+    body: card(
+      formatCount(found.length, "wait"),
+      [rows.length === 0 ? empty("Nothing is waiting.") : list, pager],
+      filterForm(visit, "Filter by cause or name"),
+    ),
+  };
+};
+
 export function waitCard(visit: Visit, waits: readonly Wait[], shownMax = waitsShownMax): Content {
   if (waits.length === 0) return false;
   const left = waits.length - shownMax;
-  const more = left > 0 && html`<li>${quiet(withCode(`${left} more. \`headpond why\` lists them all.`))}</li>`;
+  const more = left > 0 && html`<li>${link("waits", {}, `${left} more`)}</li>`;
   const title = waits.every(({ kind }) => kind === "model") ? "Status" : "What is waiting, and why";
   return card(title, html`<ul class="list">${waits.slice(0, shownMax).map((wait) => item(visit, wait))}${more}</ul>`);
 }
@@ -90,7 +114,7 @@ function linksOf({ view }: Visit, { cause, job, peer, workers = [], workerCount 
   const [only] = workerCount === 1 ? workers : [];
   return [
     job !== undefined && view !== "load" && link("load", { id: job }, `Load ${job}`),
-    only !== undefined && view !== "worker" && workerLink(only),
+    only !== undefined && view !== "worker" && link("worker", { id: only }, `Worker ${only}`),
     peer !== undefined && link("worker", { id: peer }, `Peer ${peer}`),
     cause.startsWith("origin-") && link("mounts", {}, "Mounts"),
     cause === "no-leader" && link("masters", {}, "Masters"),

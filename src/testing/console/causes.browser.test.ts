@@ -73,6 +73,11 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
     await page.locator('[data-cause="budget"]', { hasText: "Waiting: 127.0.0.1 (files)" }).waitFor();
   });
 
+  it("the list of loads shows a cause instead of running at 0 B/s", async () => {
+    await page.goto(`${troubles.cluster.master.http}/loads`);
+    await page.getByRole("row", { name: "/load-budget/model" }).getByText("budget", { exact: true }).waitFor();
+  });
+
   it("the mounts show which stores fail or throttle", async () => {
     await page.goto(`${troubles.cluster.master.http}/mounts`);
     const row = (mount: string) =>
@@ -87,7 +92,7 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
   });
 
   it("a cluster in trouble has no accessibility violation, light or dark", async () => {
-    for (const view of ["", "mounts", "worker?id=broken"]) {
+    for (const view of ["", "waits", "mounts", "worker?id=broken"]) {
       await page.goto(`${troubles.cluster.master.http}/${view}`);
       for (const colorScheme of ["light", "dark"] as const) {
         await page.emulateMedia({ colorScheme });

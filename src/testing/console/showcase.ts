@@ -58,6 +58,6 @@ export async function startShowcase() {
 /** The address of every view, relative to the console. */
 export const viewAddresses = [
   ...["", "models", "loads", "workers", "mounts", "costs", "events", "masters", "search?q=acme"],
-  ...["model?path=/models/acme/chat/v2", "load?id=1", "worker?id=w1", "files?path=/models/acme"],
+  ...["model?path=/models/acme/chat/v2", "load?id=1", "waits", "worker?id=w1", "files?path=/models/acme"],
   "action?name=load&path=/models/acme/cold",
 ];
