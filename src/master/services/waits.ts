@@ -160,10 +160,10 @@ export class Waits {
   async #readerWaits(readers: readonly ReportedReader[]): Promise<Wait[]> {
     const { models } = this.#deps;
     if (readers.length === 0) return [];
-    const { holding } = await models.recent();
+    const recent = await models.recent();
     const known = new Map<Path, ModelStatus>();
     for (const path of [...new Set(readers.map(({ reader }) => reader.path))].slice(0, readModelsMax)) {
-      const model = holding(path);
+      const model = recent.holding(path);
       if (model !== undefined) known.set(path, models.statusOf(model));
     }
     return readerWaits(readers, (path) => known.get(path));
