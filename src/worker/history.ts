@@ -2,8 +2,8 @@
 
 import { BoundedMap } from "../base/bounded-map.ts";
 import type { MountId } from "../base/ids.ts";
-import { repositoryOf } from "../base/models/model-roots.ts";
-import { type Path, parentPath, rootPath } from "../base/path.ts";
+import { likelyModelOf } from "../base/models/model-roots.ts";
+import type { Path } from "../base/path.ts";
 import { RecentStoreRequests } from "../base/status/store-requests.ts";
 import type { Eviction } from "../base/status/summaries.ts";
 import type { Clock } from "../io/clock.ts";
@@ -64,7 +64,7 @@ export class WorkerHistory {
   evicted({ descriptor, lastAccessMs }: CachedFile, bytes: number): void {
     const { clock, hubRoot } = this.#deps;
     const idleMs = Math.round(clock.monotonicMs() - lastAccessMs);
-    const path = repositoryOf(descriptor.path, hubRoot) ?? parentPath(descriptor.path) ?? rootPath;
+    const path = likelyModelOf(descriptor.path, hubRoot);
     const before = this.#evictions.get(path) ?? { timeMs: Math.round(clock.wallMs()), bytes: 0, idleMs };
     const { timeMs } = before;
     this.#evictions.set(path, { path, timeMs, bytes: before.bytes + bytes, idleMs: Math.min(before.idleMs, idleMs) });

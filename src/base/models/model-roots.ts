@@ -152,6 +152,14 @@ export function repositoryOf(directory: Path, hubRoot: Path = hubRootDefault): P
     .join("/") as Path;
 }
 
+/** A guess from one path alone: its Hub repository or a version directory in that, else its own directory. */
+export function likelyModelOf(file: Path, hubRoot: Path = hubRootDefault): Path {
+  const repository = repositoryOf(file, hubRoot);
+  if (repository === undefined) return parentPath(file) ?? file;
+  const [first = "", ...rest] = relativePath(file, repository).split("/");
+  return rest.length > 0 && isVersionName(first) ? joinPath(repository, first) : repository;
+}
+
 function above(path: Path, roots: ReadonlySet<Path>): Path | undefined {
   for (let slash = path.lastIndexOf("/"); slash > 0; slash = path.lastIndexOf("/", slash - 1)) {
     const directory = path.slice(0, slash) as Path;

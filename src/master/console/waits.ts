@@ -14,7 +14,6 @@ import {
   filterForm,
   link,
   paged,
-  quiet,
   sentence,
   type Tone,
   withCode,
@@ -98,7 +97,7 @@ function item(visit: Visit, wait: Wait): Html {
 }
 
 function actionsOf({ may }: Visit, { kind, cause, path, job, budget, remedy }: Wait): Content[] {
-  const isUnloaded = cause === "not-requested" || (kind === "reader" && cause === "origin-slow");
+  const isUnloaded = cause === "not-requested" || (kind === "reader" && remedy?.includes("headpond load") === true);
   const hasFailed = kind === "load" && remedy?.includes("jobs retry") === true;
   return [
     budget !== undefined &&

@@ -19,7 +19,7 @@ export type ReportingWorker = {
 
 export type ReportedReader = { readonly worker: ReportingWorker; readonly reader: WaitingReader };
 
-/** Where a load's remedy does not fit a reader. */
+/** For a reader of a model that no load is bringing, where a load's remedy does not fit. */
 const remedies: Readonly<Partial<Record<Wait["cause"], (model: string) => string>>> = {
   "origin-slow": (model) => `Load it before it is needed: \`headpond load ${model}\`. Check the mount's rate limits.`,
   queued: () => "Check the mount's rate limits, `worker.peerRate`, and `headpond jobs ls`.",
@@ -58,6 +58,7 @@ export function isClientNamed(
 export function readerWaits(
   reported: readonly ReportedReader[],
   modelOf: (path: Path) => Pick<ModelStatus, "path" | "bytes" | "places"> | undefined,
+  isLoading: (path: Path) => boolean = () => false,
 ): Wait[] {
   const pathOf = ({ path }: WaitingReader): Path => modelOf(path)?.path ?? path;
   const groups = Map.groupBy(reported, ({ reader }) => `${reader.why.cause} ${reader.why.peer} ${pathOf(reader)}`);
@@ -89,7 +90,7 @@ export function readerWaits(
       readers: oldestFirst.slice(0, waitLimits.workersNamedMax).map(named),
       ...given({
         detail: peer === undefined ? detail : `the slow peer is ${peer}`,
-        remedy: remedies[cause]?.(shellWord(path)) ?? advice,
+        remedy: (isLoading(path) ? undefined : remedies[cause]?.(shellWord(path))) ?? advice,
         etaSeconds: isMeasured && rate > 0 && advancing.includes(cause) ? (bytesTotal - bytesDone) / rate : undefined,
         bytesDone,
         bytesTotal,

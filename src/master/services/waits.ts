@@ -166,7 +166,8 @@ export class Waits {
       const model = recent.holding(path);
       if (model !== undefined) known.set(path, models.statusOf(model));
     }
-    return readerWaits(readers, (path) => known.get(path));
+    const isLoading = (model: Path): boolean => this.#loads.some(({ path }) => overlaps(path, model));
+    return readerWaits(readers, (path) => known.get(path), isLoading);
   }
 
   /** Returns the active loads. */

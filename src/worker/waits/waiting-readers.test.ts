@@ -55,6 +55,13 @@ test("the connections of one client to one model are one reader, from its first 
   assert.deepEqual(listed(), []);
 });
 
+test("a version directory is a model of its own", () => {
+  const { begin, pass, listed } = setUp();
+  begin("v12/unet/a");
+  pass(1500);
+  assert.deepEqual(listed(), ["10.1.0.7 /models/acme/chat/v12 origin-slow 1"]);
+});
+
 test("a client that retries has one wait, which ends when it reads that file or gives up", () => {
   const { readers, begin, pass, listed } = setUp();
   const fail = (): void => Object.assign(begin("a"), { error: spent }).end();

@@ -4,8 +4,8 @@
  */
 
 import type { FileVersionId } from "../../base/ids.ts";
-import { repositoryOf } from "../../base/models/model-roots.ts";
-import { type Path, parentPath, rootPath } from "../../base/path.ts";
+import { likelyModelOf } from "../../base/models/model-roots.ts";
+import { type Path, rootPath } from "../../base/path.ts";
 import { type ReadCause, readerCauses, type WaitingReader, waitCauses, waitLimits } from "../../base/status/waits.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -125,8 +125,6 @@ export class WaitingReaders implements ReadObserver {
   }
 
   #identify({ gateway, client, file, path }: PendingRead): Identity {
-    const requested = file?.path ?? path ?? rootPath;
-    const directory = file === undefined ? requested : (parentPath(requested) ?? rootPath);
     const { remote = "", caller, pod } = client ?? {};
     const address = remote.startsWith("/") ? remote : remote.replace(/:\d+$/, "").replace(/^\[(?:::ffff:)?|\]$/g, "");
     const short = (text: string): string => text.slice(0, waitLimits.detailCharactersMax);
@@ -135,7 +133,7 @@ export class WaitingReaders implements ReadObserver {
       address: short(address),
       ...(caller === undefined ? {} : { caller: short(caller) }),
       ...(pod === undefined ? {} : { pod: short(pod) }),
-      path: repositoryOf(requested, this.#deps.hubRoot) ?? directory,
+      path: file === undefined ? (path ?? rootPath) : likelyModelOf(file.path, this.#deps.hubRoot),
     };
   }
 
