@@ -3,7 +3,7 @@
 import { HeadpondError } from "../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../base/file.ts";
 import type { ByteSink } from "./data-port.ts";
-import type { FileSource } from "./file-source.ts";
+import type { ByteRange, FileSource } from "./file-source.ts";
 import { ReadAhead } from "./read-ahead.ts";
 
 /** A byte range. */
@@ -41,7 +41,7 @@ export class HeadpondFile implements AsyncDisposable {
    */
   readonly metadata: Pick<FileStatus, "attributes" | "contentVersion"> | undefined;
   readonly #source: FileSource;
-  readonly #readAhead: ReadAhead;
+  #readAhead: ReadAhead | undefined;
   #closed = false;
 
   /** @internal */
@@ -49,7 +49,6 @@ export class HeadpondFile implements AsyncDisposable {
     this.metadata = metadata;
     this.descriptor = source.file;
     this.#source = source;
-    this.#readAhead = new ReadAhead(source);
   }
 
   get sizeBytes(): number {
@@ -60,6 +59,7 @@ export class HeadpondFile implements AsyncDisposable {
   async read(request: ReadRequest): Promise<Uint8Array> {
     const { position, length } = this.#clip(request.position, request.length);
     if (length === 0) return new Uint8Array(0);
+    this.#readAhead ??= new ReadAhead(this.#source);
     return this.#readAhead.read(position, length, request.signal);
   }
 
@@ -70,24 +70,27 @@ export class HeadpondFile implements AsyncDisposable {
 
   /** Like `stream`, but without copying: a chunk is valid only until the next one is requested. */
   borrowedStream(request: StreamRequest = {}): AsyncGenerator<Uint8Array, void, undefined> {
-    const range = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
-    return this.#source.stream({ ...range, signal: request.signal, patienceMs: request.patienceMs });
+    return this.#source.stream(this.#range(request));
   }
 
   /** Writes a range to `sink` in order, with backpressure. Rethrows the sink's errors. */
   async sendTo(sink: ByteSink, request: StreamRequest = {}): Promise<void> {
-    const range = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
-    await this.#source.send({ ...range, signal: request.signal, patienceMs: request.patienceMs }, sink);
+    await this.#source.send(this.#range(request), sink);
   }
 
   /** Stops prefetching. Running streams continue until their loops exit. */
   async close(): Promise<void> {
     this.#closed = true;
-    this.#readAhead.close();
+    this.#readAhead?.close();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close();
+  }
+
+  #range(request: StreamRequest): ByteRange {
+    const { position, length } = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
+    return { position, length, signal: request.signal, patienceMs: request.patienceMs };
   }
 
   #clip(position: number, length: number): { position: number; length: number } {

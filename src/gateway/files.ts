@@ -8,7 +8,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
-import type { FileStatus } from "../base/file.ts";
+import type { FileDescriptor, FileStatus } from "../base/file.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { baseName, type Path, pathNames } from "../base/path.ts";
 import type { CallOptions, WrittenFile } from "../client/connect.ts";
@@ -106,7 +106,7 @@ export class FilesGateway {
 
   async #get(client: GatewayClient, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
     if (path === "/") return this.#list(client, path, request, response);
-    const call = { timeoutMs: this.#limits.metadataTimeoutMs, signal: request.signal };
+    const call = { timeoutMs: this.#limits.metadataTimeoutMs, signal: request.connectionSignal };
     try {
       try {
         await this.#send(await client.open(path, call), path, request, response);
@@ -125,13 +125,11 @@ export class FilesGateway {
 
   async #send(file: HeadpondFile, path: Path, request: HttpRequest, response: HttpResponse): Promise<void> {
     const { sizeBytes, modifiedMs } = file.descriptor;
-    const etag = quoteEtag(file.descriptor.etag);
-    const known = { etag, "last-modified": httpDate(modifiedMs), "accept-ranges": "bytes" };
-    const headers: HttpHeaders = { ...known, "content-type": contentType(baseName(path)) };
+    const known = validatorsOf(file.descriptor);
+    const { etag } = known;
+    const headers: HttpHeaders = { "content-type": contentType(baseName(path)), ...known };
     const asked = this.#refused.followed(file.descriptor, request.headers);
     const verdict = judge(asked, { etag, modifiedMs, sizeBytes });
-    const { idleTimeoutMs } = this.#limits;
-    const body = { file, clock: this.#clock, idleTimeoutMs, refused: this.#refused, sender: this.#sender };
     switch (verdict.kind) {
       case "not-modified":
         response.empty(304, known);
@@ -144,13 +142,22 @@ export class FilesGateway {
         response.error(error, 416, { ...known, "content-range": `bytes */${sizeBytes}` });
         return;
       }
-      case "part": {
-        const { position, length } = verdict;
-        const range = { "content-range": `bytes ${position}-${position + length - 1}/${sizeBytes}` };
-        return sendFile(request, response, { ...body, ...verdict, status: 206, headers: { ...headers, ...range } });
+      case "part":
+      case "whole": {
+        const isPart = verdict.kind === "part";
+        const { position, length } = isPart ? verdict : { position: 0, length: sizeBytes };
+        return sendFile(request, response, {
+          file,
+          position,
+          length,
+          isPart,
+          headers,
+          clock: this.#clock,
+          idleTimeoutMs: this.#limits.idleTimeoutMs,
+          refused: this.#refused,
+          sender: this.#sender,
+        });
       }
-      case "whole":
-        return sendFile(request, response, { ...body, position: 0, length: sizeBytes, status: 200, headers });
     }
   }
 
@@ -303,4 +310,18 @@ function listingFormat(request: HttpRequest, isPage: boolean): ListingFormat {
 
 function escapeHtml(text: string): string {
   return text.replace(/[&<>"']/g, (character) => `&#${character.codePointAt(0)};`);
+}
+
+type Validators = { readonly etag: string; readonly "last-modified": string; readonly "accept-ranges": "bytes" };
+
+/** By the descriptor in a master's reply, which all opens under one read lease share. */
+const validators = new WeakMap<FileDescriptor, Validators>();
+
+function validatorsOf(file: FileDescriptor): Validators {
+  let found = validators.get(file);
+  if (found === undefined) {
+    found = { etag: quoteEtag(file.etag), "last-modified": httpDate(file.modifiedMs), "accept-ranges": "bytes" };
+    validators.set(file, found);
+  }
+  return found;
 }

@@ -3,10 +3,9 @@
 import { errorTable, toHeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 import type { HttpHandler } from "../io/http/server.ts";
-import type { Metrics } from "../io/metrics.ts";
+import { constant, type Labels, type Metrics } from "../io/metrics.ts";
 import type { ReadWaits } from "../io/read-waits.ts";
 
-const operations = ["read", "write"] as const;
 const results = ["ok", "client_error", "unavailable", "server_error", "aborted"] as const;
 const firstByteBuckets = [0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10, 60];
 
@@ -30,8 +29,13 @@ export function gatewayMetrics(
     ["gateway", "operation"],
   );
   return (gateway, handler) => {
-    // A series that appears only with its first error is missed by `increase()`.
-    for (const operation of operations) for (const result of results) count(0, { gateway, operation, result });
+    const labelsOf = (operation: string) => {
+      const byResult = new Map<Result, Labels>(results.map((result) => [result, constant({ gateway, operation, result })]));
+      // A series that appears only with its first error is missed by `increase()`.
+      for (const labels of byResult.values()) count(0, labels);
+      return { all: constant({ gateway, operation }), byResult };
+    };
+    const labels = { read: labelsOf("read"), write: labelsOf("write") };
     return async (request, response) => {
       const startMs = clock.monotonicMs();
       const operation = request.method === "GET" || request.method === "HEAD" ? "read" : "write";
@@ -46,8 +50,8 @@ export function gatewayMetrics(
         throw error;
       } finally {
         request.read?.end(request.read.error !== undefined || result === "unavailable" || result === "server_error");
-        count(1, { gateway, operation, result });
-        observe(((response.headMs ?? clock.monotonicMs()) - startMs) / 1000, { gateway, operation });
+        count(1, labels[operation].byResult.get(result));
+        observe(((response.headMs ?? clock.monotonicMs()) - startMs) / 1000, labels[operation].all);
       }
     };
   };

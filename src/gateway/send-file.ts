@@ -18,8 +18,9 @@ export type FileBody = {
   readonly file: HeadpondFile;
   readonly position: number;
   readonly length: number;
-  readonly status: 200 | 206;
-  /** Without `content-length`, which is added. */
+  /** Whether to respond with 206 and `content-range`. */
+  readonly isPart: boolean;
+  /** Without `content-length` and `content-range`, which are added. */
   readonly headers: HttpHeaders;
   readonly clock: Clock;
   /** Timeout while no worker delivers a byte. */
@@ -33,11 +34,13 @@ export type FileBody = {
   readonly sender?: FileSender | undefined;
 };
 
+/** A shorter body is never worth a hand-over to an I/O thread. */
+const threadedBytesMin = 64 * 1024;
+
 export async function sendFile(request: HttpRequest, response: HttpResponse, body: FileBody): Promise<void> {
-  const { file, position, length, status, clock, idleTimeoutMs, firstBytesMs, sender } = body;
-  const headers = { ...body.headers, "content-length": length };
+  const { file, position, length, clock, idleTimeoutMs, firstBytesMs, sender } = body;
   if (length === 0 || request.method === "HEAD") {
-    response.head(status, headers);
+    sendHead(response, body);
     response.end();
     return;
   }
@@ -46,31 +49,32 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
   const begin = (): void => {
     limit?.begin();
     late?.clear();
-    if (!response.headSent) response.head(status, headers);
+    if (!response.headSent) sendHead(response, body);
   };
   const late =
     body.headWithinMs === undefined
       ? undefined
       : clock.timer(body.headWithinMs, () => {
           if (response.ended) return;
-          response.head(status, headers);
+          sendHead(response, body);
           response.flushHead();
         });
   const sink: ByteSink = {
-    write: async (bytes) => {
+    write: (bytes) => {
+      if (limit?.isStopped === true) return Promise.reject(limit.signal.reason as Error);
       begin();
-      await response.write(bytes);
+      return response.write(bytes);
     },
-    ...response.pastThisThread(sender, begin),
   };
+  if (length >= threadedBytesMin) Object.assign(sink, response.pastThisThread(sender, begin));
   try {
     const sending = file.sendTo(request.read?.follow(file.descriptor, position, sink) ?? sink, {
       position,
       length,
-      signal: limit?.signal ?? request.signal,
+      signal: limit?.signal ?? request.connectionSignal,
       patienceMs: idleTimeoutMs,
     });
-    await limit?.wait(sending, clock, firstBytesMs as number, file.descriptor.path);
+    if (limit !== undefined) await limit.wait(sending, clock, firstBytesMs as number, file.descriptor.path);
     await sending;
     response.end();
   } catch (error) {
@@ -80,6 +84,13 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
     limit?.stop(new HeadpondError("cancelled", `${file.descriptor.path}: the response ended early`));
     throw error;
   }
+}
+
+function sendHead(response: HttpResponse, { file, position, length, isPart, headers }: FileBody): void {
+  response.set(headers);
+  if (!isPart) return response.head(200, { "content-length": length });
+  const range = `bytes ${position}-${position + length - 1}/${file.sizeBytes}`;
+  return response.head(206, { "content-length": length, "content-range": range });
 }
 
 /** Aborts a body whose first bytes take too long. */
@@ -93,6 +104,10 @@ class FirstBytesLimit {
   constructor(ofRequest: AbortSignal) {
     this.#ofRequest = ofRequest;
     this.signal = AbortSignal.any([ofRequest, this.#stop.signal]);
+  }
+
+  get isStopped(): boolean {
+    return this.#stop.signal.aborted;
   }
 
   /** Throws if the timeout has already expired. */

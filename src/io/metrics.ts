@@ -3,12 +3,26 @@
  * registry and passes it to its components.
  */
 
-import { Counter, collectDefaultMetrics, Gauge, Histogram, Registry } from "prom-client";
+import { Counter, collectDefaultMetrics, Gauge, type Metric, Registry } from "prom-client";
 import { assert } from "../base/assert.ts";
+import { getOrCreate } from "../base/maps.ts";
 
 export type Labels = Readonly<Record<string, string>>;
 
 export type Sample = { readonly labels: Labels; readonly value: number };
+
+const constantLabels = new WeakSet<Labels>();
+
+/** Marks labels that are created once and used on a hot path. Metrics then find their series without hashing them. */
+export function constant(labels: Labels): Labels {
+  constantLabels.add(labels);
+  return labels;
+}
+
+const noLabels = constant({});
+
+/** `counts` has one entry per bucket, not cumulative, and one for larger values. */
+type HistogramSeries = { readonly labels: Labels; readonly counts: number[]; sum: number };
 
 export class Metrics {
   readonly #registry: Registry;
@@ -33,8 +47,9 @@ export class Metrics {
   counter(name: string, help: string, labelNames: readonly string[] = []): (amount?: number, labels?: Labels) => void {
     assert(name.endsWith("_total"), `${name} is a counter: its name ends with _total`);
     this.#make(name);
-    // Some counters are incremented per chunk, so unlabelled increments are accumulated until the scrape.
+    // Some counters are incremented per chunk, so increments are accumulated until the scrape where the labels allow.
     let waiting = 0;
+    const waitingBy = new Map<Labels, { amount: number }>();
     const counter = new Counter({
       name,
       help,
@@ -43,10 +58,15 @@ export class Metrics {
       collect() {
         if (waiting > 0) this.inc(waiting);
         waiting = 0;
+        for (const [labels, pending] of waitingBy) {
+          this.inc(labels, pending.amount);
+          pending.amount = 0;
+        }
       },
     });
     return (amount = 1, labels) => {
       if (labels === undefined) waiting += amount;
+      else if (constantLabels.has(labels)) getOrCreate(waitingBy, labels, () => ({ amount: 0 })).amount += amount;
       else counter.inc(labels, amount);
     };
   }
@@ -109,14 +129,32 @@ export class Metrics {
     labelNames: readonly string[] = [],
   ): (value: number, labels?: Labels) => void {
     this.#make(name);
-    const histogram = new Histogram({
-      name,
-      help,
-      buckets: [...buckets],
-      labelNames: [...labelNames],
-      registers: [this.#registry],
-    });
-    return (value, labels) => (labels === undefined ? histogram.observe(value) : histogram.observe(labels, value));
+    const all = new Map<string, HistogramSeries>();
+    const ofConstant = new Map<Labels, HistogramSeries>();
+    const seriesOf = (labels: Labels): HistogramSeries =>
+      getOrCreate(all, labelNames.map((label) => labels[label]).join("\0"), () => ({
+        labels,
+        counts: Array.from({ length: buckets.length + 1 }, () => 0),
+        sum: 0,
+      }));
+    if (labelNames.length === 0) seriesOf(noLabels);
+    // prom-client's histogram validates and hashes the labels of every observation, which takes microseconds.
+    const get = async () => {
+      const values = [...all.values()].flatMap((series) => histogramSamples(name, buckets, series));
+      return { name, help, type: "histogram", aggregator: "sum", values };
+    };
+    this.#registry.registerMetric({ name, get } as unknown as Metric);
+    return (value, labels = noLabels) => {
+      let series = ofConstant.get(labels);
+      if (series === undefined) {
+        series = seriesOf(labels);
+        if (constantLabels.has(labels)) ofConstant.set(labels, series);
+      }
+      let bucket = 0;
+      while (bucket < buckets.length && value > (buckets[bucket] as number)) bucket++;
+      series.counts[bucket] = (series.counts[bucket] as number) + 1;
+      series.sum += value;
+    };
   }
 
   #make(name: string): void {
@@ -134,4 +172,18 @@ export class Metrics {
   get contentType(): string {
     return this.#registry.contentType;
   }
+}
+
+function histogramSamples(name: string, buckets: readonly number[], { labels, counts, sum }: HistogramSeries) {
+  let total = 0;
+  const cumulative = counts.map((count, i) => ({
+    metricName: `${name}_bucket`,
+    labels: { le: buckets[i] ?? "+Inf", ...labels },
+    value: (total += count),
+  }));
+  return [
+    ...cumulative,
+    { metricName: `${name}_sum`, labels, value: sum },
+    { metricName: `${name}_count`, labels, value: total },
+  ];
 }

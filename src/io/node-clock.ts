@@ -3,10 +3,13 @@
  * does; a background loop must abort its sleep on close.
  */
 
+import { AsyncResource } from "node:async_hooks";
 import { type Clock, sleepBy, type Timer } from "./clock.ts";
 
 /** Node's timers fire immediately beyond this delay, so longer waits are chained. */
 const timeoutMaxMs = 2 ** 31 - 1;
+/** A timer of this length can afford to start one turn of the event loop late. */
+const lazyMsMin = 250;
 
 export class NodeClock implements Clock {
   wallMs(): number {
@@ -26,7 +29,38 @@ export class NodeClock implements Clock {
   }
 
   timer(durationMs: number, callback: () => void): Timer {
-    return startTimer(durationMs, false, callback);
+    return durationMs < lazyMsMin ? startTimer(durationMs, false, callback) : new LazyTimer(durationMs, callback);
+  }
+}
+
+/**
+ * Starts at the end of the event loop's turn. Most long timers are timeouts that are cleared before that, and Node's
+ * own take microseconds to set and clear.
+ */
+class LazyTimer implements Timer {
+  static readonly #unstarted: LazyTimer[] = [];
+  /** The callback runs in the asynchronous context of the caller, as with `setTimeout`. */
+  readonly #context = new AsyncResource("LazyTimer");
+  readonly #durationMs: number;
+  #callback: (() => void) | undefined;
+  #started: Timer | undefined;
+
+  constructor(durationMs: number, callback: () => void) {
+    this.#durationMs = durationMs;
+    this.#callback = callback;
+    if (LazyTimer.#unstarted.push(this) === 1) setImmediate(LazyTimer.#startAll);
+  }
+
+  clear(): void {
+    this.#callback = undefined;
+    this.#started?.clear();
+  }
+
+  static #startAll(): void {
+    for (const timer of LazyTimer.#unstarted.splice(0)) {
+      if (timer.#callback === undefined) continue;
+      timer.#started = timer.#context.runInAsyncScope(startTimer, undefined, timer.#durationMs, false, timer.#callback);
+    }
   }
 }
 

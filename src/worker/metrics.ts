@@ -2,7 +2,7 @@
 
 import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
-import type { Metrics } from "../io/metrics.ts";
+import { constant, type Metrics } from "../io/metrics.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
@@ -200,8 +200,8 @@ function name(rest: string): string {
   return `headpond_worker_${rest}`;
 }
 
-const hitLabels = { result: "hit" };
-const missLabels = { result: "miss" };
+const hitLabels = constant({ result: "hit" });
+const missLabels = constant({ result: "miss" });
 
 export function addWorkerInfo(metrics: Metrics, worker: string, place: string): void {
   metrics.gaugeVector(

@@ -100,19 +100,18 @@ async function serveFile(
     return;
   }
   try {
-    const file = client.openVersion(entry.file);
-    const body = {
-      file,
+    await sendFile(request, response, {
+      file: client.openVersion(entry.file),
+      position: part.position,
+      length: part.length,
+      isPart: verdict.kind === "part",
+      headers: { "x-linked-size": sizeBytes, ...responseHeaders },
       clock,
       firstBytesMs,
       idleTimeoutMs: firstBytesMs,
       refused,
       sender,
-      position: part.position,
-      length: part.length,
-      status,
-    } as const;
-    await sendFile(request, response, { ...body, headers: { ...responseHeaders, "x-linked-size": sizeBytes } });
+    });
   } catch (error) {
     if (commit.isOfHub && caller.token !== undefined && isHeadpondError(error, "unauthenticated", "denied")) {
       repositories.forgetVerdict(commit, caller);

@@ -20,7 +20,7 @@ export function requireAccess({ identity }: S3Caller, request: HttpRequest, buck
   if (path === undefined) return;
   const isRead = request.method === "GET" || request.method === "HEAD";
   // Key listings are filtered and batch deletes are checked per key. Upload listings show everything.
-  const isTagging = request.query.has("tagging");
+  const isTagging = key === "" && request.query.has("tagging");
   const isBatchDelete = request.method === "POST" && request.query.has("delete");
   const isList = key === "" && !isTagging && (isRead ? !request.query.has("uploads") : isBatchDelete);
   const right: Right = isRead ? "read" : "write";

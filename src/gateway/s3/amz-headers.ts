@@ -16,10 +16,10 @@ const ofSignature = new Set([
 const ignored = /^x-amz-(?:checksum-(?!mode$)|sdk-checksum-)/;
 
 /** Returns the headers given in the query, with lower-case names, or undefined if there are none. */
-export function queryHeaders({ target, query }: HttpRequest): Readonly<Record<string, string>> | undefined {
-  if (!/[?&]x-amz-/i.test(target)) return undefined;
+export function queryHeaders(request: HttpRequest): Readonly<Record<string, string>> | undefined {
+  if (!request.hasQuery || !/[?&]x-amz-/i.test(request.target)) return undefined;
   const headers: Record<string, string> = {};
-  for (const [given, value] of query) {
+  for (const [given, value] of request.query) {
     const name = given.toLowerCase();
     if (name.startsWith("x-amz-") && !ofSignature.has(name) && !ignored.test(name)) headers[name] = value;
   }

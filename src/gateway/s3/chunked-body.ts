@@ -4,7 +4,7 @@
  * headers"). Data is yielded before its chunk is verified, so commit it only after the body has ended cleanly.
  */
 
-import { Digest, digestHex, equalSecrets } from "../../io/hash/hash.ts";
+import { Digest, digestHex, equalSignatures } from "../../io/hash/hash.ts";
 import type { ChunkSigning } from "./auth/authentication.ts";
 import { scopeText, sign } from "./auth/signature.ts";
 import { S3Error } from "./s3-error.ts";
@@ -88,7 +88,7 @@ class SignatureChain {
     const { key, time, scope } = this.#signing;
     const text = `AWS4-HMAC-SHA256-${of}\n${time}\n${scopeText(scope)}\n${this.#previous}\n${digests}`;
     const right = sign(key, text);
-    if (signature === undefined || !equalSecrets(right, signature)) {
+    if (signature === undefined || !equalSignatures(right, signature)) {
       const what = of === "TRAILER" ? "the trailers" : "a chunk of the body";
       throw new S3Error("SignatureDoesNotMatch", `The signature of ${what} does not match.`);
     }

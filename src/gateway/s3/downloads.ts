@@ -6,17 +6,23 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { StoredObject } from "./object-facts.ts";
 import type { OpenObject } from "./object-lookup.ts";
 
 const graceMs = 10_000;
 /** A download that pauses for longer gets only the current content. */
 const pauseMsMax = 15 * 60_000;
 const contentsMax = 10_000;
+/** Lookups under one read lease renew their entry in the map only this often. */
+const refreshMs = 100;
 
 type Remembered = {
+  readonly name: DownloadName;
+  /** When it was put in the map. */
+  readonly storedMs: number;
   readonly object: OpenObject;
   /** When a lookup last found this content. */
-  readonly currentMs: number;
+  currentMs: number;
   /** Set when a lookup first finds another content. */
   replacedMs: number | undefined;
 };
@@ -27,6 +33,7 @@ export type DownloadName = `${string}\n${string}`;
 export class Downloads {
   readonly #clock: Clock;
   readonly #contents: BoundedMap<string, Remembered>;
+  #latest = new WeakMap<StoredObject, Remembered>();
 
   constructor(clock: Clock) {
     this.#clock = clock;
@@ -41,7 +48,7 @@ export class Downloads {
     if (known !== undefined && this.#isInGrace(known)) return known.object;
     const currentMs = this.#clock.monotonicMs();
     const object = await lookUp();
-    this.#contents.set(`${name}\n${object.etag}`, { object, currentMs, replacedMs: undefined });
+    this.#remember(name, object, currentMs);
     if (known === undefined || object.etag === wanted) return object;
     // A renamed file keeps an older modification time, which then says nothing about the replacement.
     const modifiedMs = currentMs - Math.max(0, this.#clock.wallMs() - object.stored.modifiedMs);
@@ -52,6 +59,18 @@ export class Downloads {
   /** Drops a content that is no longer available. */
   forget(name: DownloadName, etag: string): void {
     this.#contents.delete(`${name}\n${etag}`);
+    this.#latest = new WeakMap();
+  }
+
+  #remember(name: DownloadName, object: OpenObject, currentMs: number): void {
+    const latest = this.#latest.get(object.stored);
+    if (latest?.name === name && latest.replacedMs === undefined && currentMs < latest.storedMs + refreshMs) {
+      latest.currentMs = Math.max(latest.currentMs, currentMs);
+      return;
+    }
+    const remembered = { name, object, currentMs, storedMs: currentMs, replacedMs: undefined };
+    this.#contents.set(`${name}\n${object.etag}`, remembered);
+    this.#latest.set(object.stored, remembered);
   }
 
   #isInGrace({ currentMs, replacedMs = currentMs }: Remembered): boolean {

@@ -1,7 +1,7 @@
 /** Looks objects up in the cluster. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { FileStatus } from "../../base/file.ts";
+import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { isNotFollowed } from "../../base/symlinks.ts";
 import type { CallOptions } from "../../client/connect.ts";
@@ -20,10 +20,15 @@ export type OpenObject = {
 /** Attempts to get an `open` and a `stat` of the same content. */
 const attemptsMax = 3;
 
+/** By the descriptor in a master's reply, which all opens under one read lease share. */
+const described = new WeakMap<FileDescriptor, Omit<OpenObject, "file">>();
+
 /** Throws the errors of the client's `open`. */
 export async function openObject(client: GatewayClient, path: Path, options: CallOptions = {}): Promise<OpenObject> {
   for (let attempt = 1; ; attempt++) {
     const file = await client.open(path, options).catch(hideLink);
+    const known = described.get(file.descriptor);
+    if (known !== undefined) return { file, stored: known.stored, etag: known.etag };
     let { metadata } = file;
     // Masters of an older release do not send it.
     if (metadata === undefined) {
@@ -35,7 +40,9 @@ export async function openObject(client: GatewayClient, path: Path, options: Cal
     const { attributes = {}, contentVersion = 0 } = metadata ?? {};
     const stored: StoredObject = { attributes, contentVersion, etag, sizeBytes, modifiedMs };
     if (digest !== undefined) stored.digest = digest;
-    return { file, stored, etag: objectEtag(stored) };
+    const object = { file, stored, etag: objectEtag(stored) };
+    if (file.metadata !== undefined) described.set(file.descriptor, { stored, etag: object.etag });
+    return object;
   }
 }
 

@@ -34,7 +34,7 @@ export function readTarget(rawPath: string, host: string | undefined, domain: st
 
 function bucketIn(host: string | undefined, domain: string): string | undefined {
   if (host === undefined) return undefined;
-  const end = host.length - (/:[0-9]+$/.exec(host)?.[0].length ?? 0);
+  const end = /:[0-9]+$/.test(host) ? host.lastIndexOf(":") : host.length;
   const begin = end - domain.length;
   if (begin < 2 || host[begin - 1] !== "." || host.slice(begin, end).toLowerCase() !== domain) return undefined;
   return host.slice(0, begin - 1);
@@ -69,10 +69,11 @@ export function nameConflict(cause: unknown): S3Error {
 }
 
 function pathOf(parent: Path, relative: string): Path | undefined {
-  if (relative === "" || relative.startsWith("/") || relative.endsWith("/")) return undefined;
-  if (/(^|\/)\.{0,2}(\/|$)/.test(relative)) return undefined;
+  if (relative === "") return undefined;
   try {
-    return parsePath(joinPath(parent, relative));
+    const joined = joinPath(parent, relative);
+    // Parsing drops empty and `.` parts, and rejects `..`.
+    return parsePath(joined) === joined ? joined : undefined;
   } catch (error) {
     if (isHeadpondError(error, "invalid")) return undefined;
     throw error;

@@ -8,39 +8,36 @@ import type { Path } from "../../base/path.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { type OpenObject, openObject } from "./object-lookup.ts";
 
-type PendingOpen = {
-  readonly result: Promise<OpenObject>;
-  /** Resolves when the next `open` may start. */
-  readonly settled: Promise<unknown>;
-  next: Promise<OpenObject> | undefined;
-};
+/** An `open` in flight, and the requests that wait for the next one. */
+type PendingOpen = { next: PromiseWithResolvers<OpenObject> | undefined };
 
 export class ObjectOpener {
   readonly #client: GatewayClient;
-  readonly #timeoutMs: number;
+  readonly #options: { readonly timeoutMs: number };
   readonly #pending = new Map<Path, PendingOpen>();
 
   constructor(parts: { readonly client: GatewayClient; readonly timeoutMs: number }) {
     this.#client = parts.client;
-    this.#timeoutMs = parts.timeoutMs;
+    this.#options = { timeoutMs: parts.timeoutMs };
   }
 
   /** Throws the errors of the client's `open`. */
   open(path: Path): Promise<OpenObject> {
     const pending = this.#pending.get(path);
     if (pending === undefined) return this.#start(path);
-    pending.next ??= pending.settled.then(() => this.#start(path));
-    return pending.next;
+    pending.next ??= Promise.withResolvers();
+    return pending.next.promise;
   }
 
   #start(path: Path): Promise<OpenObject> {
-    const result = openObject(this.#client, path, { timeoutMs: this.#timeoutMs });
-    const pending: PendingOpen = { result, settled: result.catch(() => {}), next: undefined };
+    const pending: PendingOpen = { next: undefined };
     this.#pending.set(path, pending);
-    void pending.settled.then(() => {
-      // Otherwise the next `open` replaces this entry.
+    const result = openObject(this.#client, path, this.#options);
+    const done = (): void => {
       if (pending.next === undefined) this.#pending.delete(path);
-    });
+      else pending.next.resolve(this.#start(path));
+    };
+    result.then(done, done);
     return result;
   }
 }

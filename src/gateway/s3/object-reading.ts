@@ -17,7 +17,7 @@ import { sendFile } from "../send-file.ts";
 import type { Checksum } from "./checksums.ts";
 import { quoted } from "./conditions.ts";
 import type { DownloadName, Downloads } from "./downloads.ts";
-import { checksumHeaders, checksumsOf, clientChecksumOf, emptyEtag } from "./object-facts.ts";
+import { checksumHeaders, checksumsOf, clientChecksumOf, emptyEtag, type StoredObject } from "./object-facts.ts";
 import type { OpenObject } from "./object-lookup.ts";
 import { headersOf, tagsOf } from "./object-notes.ts";
 import type { ObjectOpener } from "./object-opener.ts";
@@ -62,7 +62,7 @@ export async function readObject(
   }
 }
 
-async function respond(
+function respond(
   { clock, refused, idleTimeoutMs, sender }: ObjectReadingParts,
   object: OpenObject,
   part: number | undefined,
@@ -72,7 +72,7 @@ async function respond(
   const { file } = object;
   const { descriptor } = file;
   const { sizeBytes, modifiedMs } = descriptor;
-  const { known, notes } = factsOf(object);
+  const { known, all } = factsOf(object);
   const { etag } = known;
   const { headers } = request;
   const isConditional = headers["if-match"] !== undefined || headers["if-none-match"] !== undefined;
@@ -83,7 +83,7 @@ async function respond(
   switch (verdict.kind) {
     case "not-modified":
       response.empty(304, known);
-      return;
+      return Promise.resolve();
     case "failed": {
       const message = "At least one of the pre-conditions you specified did not hold.";
       throw new S3Error("PreconditionFailed", message, { headers: known });
@@ -101,22 +101,13 @@ async function respond(
       const numbered = part === undefined ? undefined : numberedPart(object, part);
       const isPart = verdict.kind === "part" || numbered !== undefined;
       const { position, length } = verdict.kind === "part" ? verdict : (numbered ?? { position: 0, length: sizeBytes });
-      const range = isPart ? { "content-range": `bytes ${position}-${position + length - 1}/${sizeBytes}` } : {};
-      const wantsChecksum = headers["x-amz-checksum-mode"]?.toUpperCase() === "ENABLED";
-      await sendFile(request, response, {
+      const isPlain = numbered === undefined && headers["x-amz-checksum-mode"] === undefined && !request.hasQuery;
+      return sendFile(request, response, {
         file,
         position,
         length,
-        status: isPart && length > 0 ? 206 : 200,
-        headers: {
-          ...known,
-          "content-type": contentType(baseName(descriptor.path as Path)),
-          ...notes,
-          ...(length === 0 ? {} : range),
-          ...(numbered?.count === undefined ? {} : { "x-amz-mp-parts-count": numbered.count }),
-          ...(wantsChecksum ? checksumHeaders(checksumsFor(object, length, numbered?.checksum)) : {}),
-          ...overrides(request),
-        },
+        headers: isPlain ? all : { ...all, ...requestedHeaders(request, object, length, numbered) },
+        isPart: isPart && length > 0,
         clock,
         idleTimeoutMs,
         headWithinMs,
@@ -125,6 +116,21 @@ async function respond(
       });
     }
   }
+}
+
+/** The headers that only some requests ask for. */
+function requestedHeaders(
+  request: HttpRequest,
+  object: OpenObject,
+  length: number,
+  numbered: NumberedPart | undefined,
+): HttpHeaders {
+  const wantsChecksum = request.headers["x-amz-checksum-mode"]?.toUpperCase() === "ENABLED";
+  return {
+    ...(numbered?.count === undefined ? {} : { "x-amz-mp-parts-count": numbered.count }),
+    ...(wantsChecksum ? checksumHeaders(checksumsFor(object, length, numbered?.checksum)) : {}),
+    ...overrides(request),
+  };
 }
 
 type NumberedPart = {
@@ -154,29 +160,33 @@ function checksumsFor({ stored }: OpenObject, length: number, ofPart: string | u
 
 type Facts = {
   readonly known: { readonly etag: string; readonly "last-modified": string; readonly "accept-ranges": "bytes" };
-  readonly notes: HttpHeaders;
+  /** For a response with a body. */
+  readonly all: HttpHeaders;
 };
 
 /** Cached, because they are the same for thousands of range requests. */
-const facts = new WeakMap<OpenObject, Facts>();
+const facts = new WeakMap<StoredObject, Facts>();
 
-function factsOf(object: OpenObject): Facts {
-  let found = facts.get(object);
+function factsOf({ file, etag, stored }: OpenObject): Facts {
+  let found = facts.get(stored);
   if (found === undefined) {
-    const { etag, stored } = object;
     const tagCount = Object.keys(tagsOf(stored)).length;
-    found = {
-      known: { etag, "last-modified": httpDate(stored.modifiedMs), "accept-ranges": "bytes" },
-      notes: { ...headersOf(stored), ...(tagCount === 0 ? {} : { "x-amz-tagging-count": tagCount }) },
+    const known = { etag, "last-modified": httpDate(stored.modifiedMs), "accept-ranges": "bytes" } as const;
+    const all = {
+      ...known,
+      "content-type": contentType(baseName(file.descriptor.path as Path)),
+      ...headersOf(stored),
+      ...(tagCount === 0 ? {} : { "x-amz-tagging-count": tagCount }),
     };
-    facts.set(object, found);
+    found = { known, all };
+    facts.set(stored, found);
   }
   return found;
 }
 
 /** Reads `partNumber`. */
 function partOf(request: HttpRequest): number | undefined {
-  if (!request.target.includes("partNumber=")) return undefined;
+  if (!request.hasQuery || !request.target.includes("partNumber=")) return undefined;
   const part = readPartNumber(request);
   if (request.headers["range"] === undefined) return part;
   throw new S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter");

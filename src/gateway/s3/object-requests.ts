@@ -39,7 +39,7 @@ export class ObjectRequests {
 
   async serve(exchange: S3Exchange): Promise<void> {
     const { request, response, key, bucketPath } = exchange;
-    if (request.target.includes("?") && (await this.#serveQuery(exchange))) return;
+    if (request.hasQuery && (await this.#serveQuery(exchange))) return;
     switch (request.method) {
       case "GET":
       case "HEAD":

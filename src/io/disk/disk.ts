@@ -21,6 +21,8 @@ export type OpenOptions = {
   readonly direct?: boolean;
   /** Enables `punch`, where supported. */
   readonly punches?: boolean;
+  /** Serve small reads from the page cache on the calling thread, where the system allows it. */
+  readonly readsInline?: boolean;
 };
 
 export type FileStat = {

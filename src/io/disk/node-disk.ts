@@ -23,6 +23,12 @@ const openFlags: Readonly<Record<OpenMode, number>> = {
   "open-or-create": O_RDWR | O_CREAT,
 };
 
+/**
+ * A shorter read from the page cache costs less than its hand-over to the thread pool. Loops over a file use longer
+ * reads, so they still yield to the event loop.
+ */
+const inlineReadBytesMax = 64 * 1024 - 1;
+
 export type NodeDiskOptions = {
   /** Restrict new files and directories to their owner, as for a master's data. Otherwise the umask applies. */
   readonly isPrivate?: boolean;
@@ -45,7 +51,7 @@ export class NodeDisk implements Disk {
   async open(path: string, mode: OpenMode, options: OpenOptions = {}): Promise<DiskFile> {
     const flags = openFlags[mode];
     const made = this.#fileMode;
-    const calls = options.punches === true ? await systemCalls() : undefined;
+    const calls = options.punches === true || options.readsInline === true ? await systemCalls() : undefined;
     if (!options.direct || directFlag === 0) return new NodeFile(path, await openDescriptor(path, flags, made), calls);
     try {
       return new NodeFile(path, await openDescriptor(path, flags | directFlag, made));
@@ -161,6 +167,10 @@ class NodeFile implements DiskFile {
   }
 
   read(buffer: Uint8Array, position: number): Promise<number> {
+    const { length } = buffer;
+    if (length <= inlineReadBytesMax && this.#calls?.readCached(this.#descriptor, buffer, position) === length) {
+      return Promise.resolve(length);
+    }
     return new Promise((resolve, reject) => {
       fs.read(this.#descriptor, buffer, 0, buffer.length, position, (error, count) =>
         error === null ? resolve(count) : reject(error),

@@ -106,6 +106,26 @@ export function hmacSha256(key: Uint8Array | string, bytes: Uint8Array | string)
   return createHmac("sha256", key).update(bytes).digest();
 }
 
+const sha256BlockBytes = 64;
+/** The padded key followed by the text, and the padded key followed by the inner hash. */
+const innerInput = Buffer.allocUnsafeSlow(1024);
+const outerInput = Buffer.allocUnsafeSlow(sha256BlockBytes + 32);
+
+/** `hmacSha256` in hexadecimal. For short inputs, two one-shot hashes (RFC 2104) cost a third of an `Hmac` object. */
+export function hmacSha256Hex(key: Uint8Array, text: string): string {
+  if (key.length > sha256BlockBytes || sha256BlockBytes + text.length * 3 > innerInput.length) {
+    return createHmac("sha256", key).update(text).digest("hex");
+  }
+  for (let i = 0; i < sha256BlockBytes; i++) {
+    const byte = i < key.length ? (key[i] as number) : 0;
+    innerInput[i] = byte ^ 0x36;
+    outerInput[i] = byte ^ 0x5c;
+  }
+  const end = sha256BlockBytes + innerInput.write(text, sha256BlockBytes);
+  outerInput.write(hash("sha256", innerInput.subarray(0, end), "binary"), sha256BlockBytes, "latin1");
+  return hash("sha256", outerInput, "hex");
+}
+
 export function hmacSha1(key: Uint8Array | string, bytes: Uint8Array | string): Uint8Array {
   return createHmac("sha1", key).update(bytes).digest();
 }
@@ -113,6 +133,14 @@ export function hmacSha1(key: Uint8Array | string, bytes: Uint8Array | string): 
 /** Constant-time comparison. */
 export function equalSecrets(a: string, b: string): boolean {
   return timingSafeEqual(hash("sha256", a, "buffer"), hash("sha256", b, "buffer"));
+}
+
+/** Constant-time comparison of values whose length is public, such as signatures. */
+export function equalSignatures(a: string, b: string): boolean {
+  if (a.length !== b.length) return false;
+  let difference = 0;
+  for (let i = 0; i < a.length; i++) difference |= a.charCodeAt(i) ^ b.charCodeAt(i);
+  return difference === 0;
 }
 
 /** CRC-32 as in zlib and PNG; `previous` continues one. */

@@ -64,6 +64,14 @@ export class HttpRequest {
     return this.#gone.signal;
   }
 
+  get connectionSignal(): AbortSignal {
+    return this.signal;
+  }
+
+  get hasQuery(): boolean {
+    return this.target.length > this.path.length;
+  }
+
   get query(): URLSearchParams {
     this.#query ??= new URLSearchParams(this.target.slice(this.path.length + 1));
     return this.#query;

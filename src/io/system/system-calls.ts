@@ -18,6 +18,8 @@ export type SystemCalls = {
   sendFile(socket: number, file: number, position: number, lengthBytes: number): number;
   /** Whether the byte at `position` is in the page cache; true if unknown. Avoids disk I/O where possible. */
   isInMemory(file: number, position: number): boolean;
+  /** Reads only what is in the page cache (`RWF_NOWAIT`); returns the number of bytes. */
+  readCached(file: number, bytes: Uint8Array, position: number): number;
   /** A non-blocking send(2); returns the number of bytes accepted. */
   send(socket: number, bytes: Uint8Array): number;
   /** Sets `SO_RCVLOWAT`: the socket is readable only with this many bytes, or at the end of the stream. */
@@ -156,6 +158,7 @@ function bind(library: CLibrary): SystemCalls {
     duplicate: (descriptor) => fcntl(descriptor, fcntlDuplicateCloseOnExec, 0),
     close: (descriptor) => close(descriptor),
     punch,
+    readCached,
     isOpenElsewhere: (file) => {
       // A write lease is granted only if no other descriptor has the file open.
       if (fcntl(file, fcntlSetSignal, harmlessSignal) < 0) return undefined;

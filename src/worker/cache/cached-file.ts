@@ -781,13 +781,13 @@ export class CachedFile {
     const path = this.directory.dataPath(this.id);
     try {
       if (!isWritable) {
-        const buffered = await disk.open(path, "read").catch((error: unknown) => {
+        const buffered = await disk.open(path, "read", { readsInline: true }).catch((error: unknown) => {
           if (errnoOf(error) === "ENOENT") return undefined;
           throw error;
         });
         if (buffered !== undefined) return { buffered, direct: undefined, isWritable };
       }
-      const buffered = await disk.open(path, "open-or-create");
+      const buffered = await disk.open(path, "open-or-create", { readsInline: true });
       if (this.isSmall) return { buffered, direct: undefined, isWritable: true };
       try {
         if ((await buffered.stat()).sizeBytes !== this.descriptor.sizeBytes) {

@@ -4,8 +4,9 @@
  * and SigV4A not at all.
  */
 
+import { BoundedMap } from "../../../base/bounded-map.ts";
 import type { Clock } from "../../../io/clock.ts";
-import { equalSecrets } from "../../../io/hash/hash.ts";
+import { equalSignatures } from "../../../io/hash/hash.ts";
 import { refuseCrossSiteRequest } from "../../../io/http/foreign-pages.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
 import type { S3Target } from "../object-names.ts";
@@ -26,6 +27,9 @@ import { signV2, stringToSignV2 } from "./signature-v2.ts";
 /** Maximum clock skew, as at AWS. */
 const skewMsMax = 15 * 60_000;
 const presignedSecondsMax = 7 * 24 * 3600;
+/** Parsed `Authorization` headers. Clients repeat all but the signature for a day. */
+const signersMax = 1000;
+const signatureDigits = 64;
 const unsignedPayload = "UNSIGNED-PAYLOAD";
 const emptySha256 = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
@@ -50,10 +54,17 @@ export type CheckedRequest = {
   readonly signing?: ChunkSigning;
 };
 
-type Claim = {
+/** The part of a signature that stays the same from request to request. */
+type Signer = {
   readonly accessKeyId: string;
   readonly scope: SignatureScope;
   readonly signedHeaders: readonly string[];
+};
+
+type Claim = {
+  readonly signer: Signer;
+  /** The key under which `signer` is cached once the signature has matched. */
+  readonly cacheAs: string | undefined;
   readonly signature: string;
   readonly time: string;
   readonly payload: string;
@@ -63,6 +74,9 @@ export class Authentication {
   readonly #keys: S3Keys;
   readonly #clock: Clock;
   readonly #signingKeys = new SigningKeys();
+  /** By the `Authorization` header without its signature. */
+  readonly #signers = new BoundedMap<string, Signer>({ entriesMax: signersMax });
+  #lastTime: { readonly text: string | undefined; readonly ms: number | undefined } = { text: undefined, ms: undefined };
 
   constructor(parts: { readonly keys: S3Keys; readonly clock: Clock }) {
     this.#keys = parts.keys;
@@ -86,9 +100,9 @@ export class Authentication {
       return { caller: anonymous, payload: request.headers["x-amz-content-sha256"] ?? unsignedPayload };
     }
     // Most keys are cached, and an unneeded `await` costs a tick.
-    const found = this.#keys.find(claim.accessKeyId);
+    const found = this.#keys.find(claim.signer.accessKeyId);
     const key = found instanceof Promise ? await found : found;
-    if (key === undefined) throw unknownKey(claim.accessKeyId);
+    if (key === undefined) throw unknownKey(claim.signer.accessKeyId);
     return this.#verify(request, target.canonicalPath, claim, key);
   }
 
@@ -103,7 +117,7 @@ export class Authentication {
     const key = await this.#keys.find(accessKeyId);
     if (key === undefined) throw unknownKey(accessKeyId);
     const text = stringToSignV2(request, encodeUriPath(target.bucket === "" ? "/" : `/${target.bucket}/${target.key}`));
-    if (!equalSecrets(signV2(key.secretAccessKey, text), signature)) {
+    if (!equalSignatures(signV2(key.secretAccessKey, text), signature)) {
       throw wrongSignature({ AWSAccessKeyId: accessKeyId, StringToSign: text });
     }
     return { caller: key.caller, accessKeyId, payload: headers["x-amz-content-sha256"] ?? unsignedPayload };
@@ -117,26 +131,34 @@ export class Authentication {
   }
 
   #headerClaim(text: string, headers: RequestToCheck["headers"]): Claim {
+    const start = text.slice(0, -signatureDigits);
+    const end = text.slice(-signatureDigits);
+    const time = headers["x-amz-date"] ?? compactTime(headers["date"]) ?? "";
+    const payload = headers["x-amz-content-sha256"] ?? emptySha256;
+    const known = this.#signers.get(start);
+    if (known !== undefined && time.startsWith(known.scope.date) && /^[0-9a-f]+$/.test(end)) {
+      this.#requireCurrent(time);
+      return { signer: known, cacheAs: undefined, signature: end, time, payload };
+    }
     if (!text.startsWith(`${signatureAlgorithm} `)) throw wrongVersion();
     const match = /Credential=([^\s,]+)\s*,\s*SignedHeaders=([^\s,]+)\s*,\s*Signature=([0-9a-f]{64})\s*$/.exec(text);
     if (match === null) {
       throw new S3Error("AuthorizationHeaderMalformed", "Authorization needs Credential, SignedHeaders and Signature.");
     }
     const [, credential = "", signedHeaders = "", signature = ""] = match;
-    const time = headers["x-amz-date"] ?? compactTime(headers["date"]);
-    const timeMs = parseTime(time);
-    if (time === undefined || timeMs === undefined) {
+    this.#requireCurrent(time);
+    const signer = parseSigner(credential, signedHeaders, time, "AuthorizationHeaderMalformed");
+    return { signer, cacheAs: signature === end ? start : undefined, signature, time, payload };
+  }
+
+  #requireCurrent(time: string): void {
+    if (time !== this.#lastTime.text) this.#lastTime = { text: time, ms: parseTime(time) };
+    const timeMs = this.#lastTime.ms;
+    if (timeMs === undefined) {
       throw new S3Error("AccessDenied", "AWS authentication requires a valid Date or x-amz-date header.");
     }
     const nowMs = this.#clock.wallMs();
     if (Math.abs(nowMs - timeMs) > skewMsMax) throw skewed(time, nowMs);
-    return {
-      ...parseCredential(credential, time, "AuthorizationHeaderMalformed"),
-      signedHeaders: signedHeaders.split(";"),
-      signature,
-      time,
-      payload: headers["x-amz-content-sha256"] ?? emptySha256,
-    };
   }
 
   #queryClaim({ query, headers }: RequestToCheck): Claim {
@@ -156,9 +178,10 @@ export class Authentication {
     const nowMs = this.#clock.wallMs();
     if (timeMs - nowMs > skewMsMax) throw new S3Error("AccessDenied", "Request is not yet valid.");
     requireUnexpired(timeMs + seconds * 1000, nowMs);
+    const [credential, signedHeaders] = [wanted("X-Amz-Credential"), wanted("X-Amz-SignedHeaders")];
     return {
-      ...parseCredential(wanted("X-Amz-Credential"), time, "AuthorizationQueryParametersError"),
-      signedHeaders: wanted("X-Amz-SignedHeaders").split(";"),
+      signer: parseSigner(credential, signedHeaders, time, "AuthorizationQueryParametersError"),
+      cacheAs: undefined,
       signature: wanted("X-Amz-Signature"),
       time,
       payload: query.get("X-Amz-Content-Sha256") ?? headers["x-amz-content-sha256"] ?? unsignedPayload,
@@ -166,16 +189,18 @@ export class Authentication {
   }
 
   #verify(request: RequestToCheck, path: string, claim: Claim, { secretAccessKey, caller }: S3Key): CheckedRequest {
-    const { accessKeyId, scope, signedHeaders, signature, time, payload } = claim;
+    const { signer, cacheAs, signature, time, payload } = claim;
+    const { accessKeyId, scope, signedHeaders } = signer;
     requireSigned(request.headers, signedHeaders);
     const { method, headers } = request;
     const query = canonicalQuery(request.target.slice(request.path.length + 1));
     const canonical = canonicalRequest({ method, path, query, headers, signedHeaders, payload });
     const text = stringToSign(time, scope, canonical);
     const key = this.#signingKeys.of(accessKeyId, secretAccessKey, scope);
-    if (!equalSecrets(sign(key, text), signature)) {
+    if (!equalSignatures(sign(key, text), signature)) {
       throw wrongSignature({ AWSAccessKeyId: accessKeyId, StringToSign: text, CanonicalRequest: canonical });
     }
+    if (cacheAs !== undefined) this.#signers.set(cacheAs, signer);
     return { caller, accessKeyId, payload, signing: { key, time, scope, seedSignature: signature } };
   }
 }
@@ -190,23 +215,24 @@ function requireSigned(headers: RequestToCheck["headers"], signedHeaders: readon
   }
 }
 
-function parseCredential(
-  text: string,
+function parseSigner(
+  credential: string,
+  signedHeaders: string,
   time: string,
   code: "AuthorizationHeaderMalformed" | "AuthorizationQueryParametersError",
-): { readonly accessKeyId: string; readonly scope: SignatureScope } {
-  const match = /^(.+)\/([0-9]{8})\/([^/]*)\/([^/]+)\/aws4_request$/.exec(text);
+): Signer {
+  const match = /^(.+)\/([0-9]{8})\/([^/]*)\/([^/]+)\/aws4_request$/.exec(credential);
   const [, accessKeyId = "", date = "", region = "", service = ""] = match ?? [];
   const scope = { date, region, service };
   if (match === null || service !== "s3" || !time.startsWith(date)) {
     const message = `Credential must be ACCESS-KEY-ID/${scopeText({ date: time.slice(0, 8), region: "REGION", service: "s3" })}.`;
     throw new S3Error(code, message);
   }
-  return { accessKeyId, scope };
+  return { accessKeyId, scope, signedHeaders: signedHeaders.split(";") };
 }
 
-function parseTime(text: string | undefined): number | undefined {
-  const match = /^([0-9]{4})([0-9]{2})([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z$/.exec(text ?? "");
+function parseTime(text: string): number | undefined {
+  const match = /^([0-9]{4})([0-9]{2})([0-9]{2})T([0-9]{2})([0-9]{2})([0-9]{2})Z$/.exec(text);
   if (match === null) return undefined;
   const [year = 0, month = 0, day = 0, hour = 0, minute = 0, second = 0] = match.slice(1).map(Number);
   return Date.UTC(year, month - 1, day, hour, minute, second);

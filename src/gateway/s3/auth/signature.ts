@@ -4,7 +4,7 @@
  */
 
 import { BoundedMap } from "../../../base/bounded-map.ts";
-import { digestHex, hmacSha256 } from "../../../io/hash/hash.ts";
+import { digestHex, hmacSha256, hmacSha256Hex } from "../../../io/hash/hash.ts";
 
 export const signatureAlgorithm = "AWS4-HMAC-SHA256";
 
@@ -27,11 +27,19 @@ export type SignedRequest = {
   readonly payload: string;
 };
 
+/** Printable ASCII without spaces. */
+const isCanonical = /^[!-~]*$/;
+
 export function canonicalRequest(request: SignedRequest): string {
   const { method, path, query, headers, signedHeaders, payload } = request;
   let lines = "";
-  for (const name of signedHeaders) lines += `${name}:${asSigned(trimmed(headers[name] ?? ""))}\n`;
-  return `${method}\n${path}\n${query}\n${lines}\n${signedHeaders.join(";")}\n${payload}`;
+  let names = "";
+  for (const name of signedHeaders) {
+    const value = headers[name] ?? "";
+    names += lines === "" ? name : `;${name}`;
+    lines += `${name}:${isCanonical.test(value) ? value : asSigned(trimmed(value))}\n`;
+  }
+  return `${method}\n${path}\n${query}\n${lines}\n${names}\n${payload}`;
 }
 
 /** `time`: `20130524T000000Z`. */
@@ -40,7 +48,7 @@ export function stringToSign(time: string, scope: SignatureScope, canonical: str
 }
 
 export function sign(signingKey: Uint8Array, text: string): string {
-  return Buffer.from(hmacSha256(signingKey, text)).toString("hex");
+  return hmacSha256Hex(signingKey, text);
 }
 
 export function deriveSigningKey(secretAccessKey: string, { date, region, service }: SignatureScope): Uint8Array {
@@ -53,19 +61,25 @@ const signingKeysMax = 1000;
 
 /** Caches derived keys. Deriving one costs four times as much as a signature. */
 export class SigningKeys {
-  readonly #keys = new BoundedMap<string, { readonly secret: string; readonly key: Uint8Array }>({
-    entriesMax: signingKeysMax,
-  });
+  readonly #keys = new BoundedMap<string, DerivedKey>({ entriesMax: signingKeysMax });
+  /** Spares building the name, for a scope that has itself come from a cache. */
+  readonly #byScope = new WeakMap<SignatureScope, DerivedKey>();
 
-  of(accessKeyId: string, secretAccessKey: string, scope: SignatureScope): Uint8Array {
-    const name = `${accessKeyId}/${scope.date}/${scope.region}/${scope.service}`;
-    const known = this.#keys.get(name);
-    if (known?.secret === secretAccessKey) return known.key;
-    const key = deriveSigningKey(secretAccessKey, scope);
-    this.#keys.set(name, { secret: secretAccessKey, key });
-    return key;
+  of(accessKeyId: string, secret: string, scope: SignatureScope): Uint8Array {
+    let known = this.#byScope.get(scope);
+    if (known?.secret === secret) return known.key;
+    const name = `${accessKeyId}/${scopeText(scope)}`;
+    known = this.#keys.get(name);
+    if (known?.secret !== secret) {
+      known = { secret, key: deriveSigningKey(secret, scope) };
+      this.#keys.set(name, known);
+    }
+    this.#byScope.set(scope, known);
+    return known.key;
   }
 }
+
+type DerivedKey = { readonly secret: string; readonly key: Uint8Array };
 
 const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
