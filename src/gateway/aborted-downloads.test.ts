@@ -37,3 +37,13 @@ test("a content that is wrong again and again is an error; workers that die are 
     message: /\/m\/x.*sha256.*upload the file again/,
   });
 });
+
+test("mismatches that were repaired do not add up, but resumed downloads still start again", () => {
+  const refused = new AbortedDownloads(new ManualClock());
+  for (let time = 0; time < 5; time++) {
+    refused.note(file, wrong);
+    assert.deepEqual(refused.followed(file, {}), {});
+    refused.noteVerified(file);
+  }
+  assert.deepEqual(refused.followed(file, { range: "bytes=9-" }), { range: undefined });
+});

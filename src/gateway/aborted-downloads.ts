@@ -13,7 +13,7 @@ import type { Clock } from "../io/clock.ts";
 /** Counted from the last failure. Some clients resume downloads of an earlier run. */
 const rememberedMs = 60 * 60_000;
 const versionsMax = 1000;
-/** A worker refetches content after a mismatch, so this many mismatches mean that the store's copy is wrong. */
+/** A worker refetches content after a mismatch, so this many mismatches in a row mean that the store's copy is wrong. */
 const wrongMax = 3;
 
 type Refusal = { readonly wrongCount: number };
@@ -33,6 +33,11 @@ export class AbortedDownloads {
     const isWrong = isHeadpondError(error.cause, "corrupt");
     const wrongCount = (this.#refusals.get(id)?.wrongCount ?? 0) + (isWrong ? 1 : 0);
     this.#refusals.set(id, { wrongCount });
+  }
+
+  /** Records a complete, verified response: the store's copy is right, so earlier mismatches no longer count. */
+  noteVerified({ id }: FileDescriptor): void {
+    if ((this.#refusals.get(id)?.wrongCount ?? 0) > 0) this.#refusals.set(id, { wrongCount: 0 });
   }
 
   /** Returns the request headers, without a range that would resume a failed download. Throws `corrupt`. */

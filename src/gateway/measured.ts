@@ -30,7 +30,9 @@ export function gatewayMetrics(
   );
   return (gateway, handler) => {
     const labelsOf = (operation: string) => {
-      const byResult = new Map<Result, Labels>(results.map((result) => [result, constant({ gateway, operation, result })]));
+      const byResult = new Map<Result, Labels>(
+        results.map((result) => [result, constant({ gateway, operation, result })]),
+      );
       // A series that appears only with its first error is missed by `increase()`.
       for (const labels of byResult.values()) count(0, labels);
       return { all: constant({ gateway, operation }), byResult };

@@ -76,6 +76,7 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
     });
     if (limit !== undefined) await limit.wait(sending, clock, firstBytesMs as number, file.descriptor.path);
     await sending;
+    if (length === file.sizeBytes) body.refused.noteVerified(file.descriptor);
     response.end();
   } catch (error) {
     late?.clear();

@@ -76,7 +76,10 @@ export class Authentication {
   readonly #signingKeys = new SigningKeys();
   /** By the `Authorization` header without its signature. */
   readonly #signers = new BoundedMap<string, Signer>({ entriesMax: signersMax });
-  #lastTime: { readonly text: string | undefined; readonly ms: number | undefined } = { text: undefined, ms: undefined };
+  #lastTime: { readonly text: string | undefined; readonly ms: number | undefined } = {
+    text: undefined,
+    ms: undefined,
+  };
 
   constructor(parts: { readonly keys: S3Keys; readonly clock: Clock }) {
     this.#keys = parts.keys;
