@@ -2,12 +2,15 @@
 
 import { homedir } from "node:os";
 import { join, resolve } from "node:path";
+import { mayDo } from "../../base/auth/access.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { ChannelToServer, MountCredentials } from "../../gateway/fuse/messages.ts";
 import { FuseServer } from "../../gateway/fuse/server.ts";
 import { unmanagedSpace } from "../../gateway/fuse/write/spool.ts";
+import { refused } from "../../gateway/gateway-client.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { Channel, connectProblem, connectSocket, socketPair } from "../../io/fuse/channel.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
@@ -83,7 +86,11 @@ export function serveHere(
 ): ServerLink {
   const client = connectAs({ context, credentials }, worker?.place);
   // The masters and workers check this client's permissions themselves.
-  const caller = { client, require: () => {}, requireBytes: async () => {} };
+  const requireWrite = async (path: Path): Promise<void> => {
+    const { isOn, caller, grants } = await client.identify();
+    if (isOn && !mayDo(caller, "write", path, grants)) throw refused("write", path, caller);
+  };
+  const caller = { client, require: () => {}, requireBytes: async () => {}, requireWrite };
   const disk = new NodeDisk({ isPrivate: true });
   const path = join(process.env["XDG_CACHE_HOME"] || join(homedir(), ".cache"), "headpond", "spool");
   const server = new FuseServer({

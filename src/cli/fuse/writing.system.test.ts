@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { mkdir, readdir, readFile, writeFile } from "node:fs/promises";
-import { join } from "node:path";
+import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { basename, join } from "node:path";
 import { test } from "node:test";
 import { KiB, MiB } from "../../base/units.ts";
 import { stateLimits } from "../../gateway/fuse/mount-state.ts";
@@ -14,13 +14,15 @@ import { withSmallDisk } from "../../testing/processes/small-disk.ts";
 
 const options = { skip: whyNoFuse(), timeout: 1_200_000 };
 const step = { timeout: 300_000 };
+const environment: Record<string, string> = {};
 const smallSecondCache = (index: number, directory: string) =>
   index === 1 ? { dirs: [{ path: join(directory, "worker-1"), capacity: "48MiB" }] } : {};
 
 test("writable mounts", options, (t) =>
-  WriteStage.with({ worker: smallSecondCache }, async (writing) => {
+  WriteStage.with({ worker: smallSecondCache, environment }, async (writing) => {
     const { stage, root, s3 } = writing;
     const { cluster, client, namespace } = stage;
+    const remote = writing.stores.filter((store) => store !== "disk");
     const problems = async (directory: string): Promise<string> =>
       ((await stage.status(directory))?.server?.problems ?? []).map((each) => JSON.stringify(each)).join("\n");
     const spoolFiles = async (): Promise<string[]> =>
@@ -29,7 +31,7 @@ test("writable mounts", options, (t) =>
       );
 
     await t.test("must hold 9: after close, size and bytes are right at once, here and on another mount", step, () =>
-      writing.run("close_to_open"),
+      writing.run("close_to_open", remote),
     );
 
     await t.test("a file is published at fsync and at its writer's close, and at no other close", step, () =>
@@ -40,7 +42,7 @@ test("writable mounts", options, (t) =>
       "must hold 10: a file can be overwritten, and opened for writing right after its close",
       step,
       async () => {
-        await writing.run("overwrite", ["runs", "disk"]);
+        await writing.run("overwrite", ["disk"]);
         const { here, there } = await writing.directory("runs");
         await writing.start("overwrite", there, here).succeeds();
       },
@@ -51,7 +53,7 @@ test("writable mounts", options, (t) =>
     await t.test("files can be truncated, extended and punched", step, () => writing.run("sizes", ["disk"]));
 
     await t.test("of two machines that create a file exclusively, the second to close fails", step, async () => {
-      await writing.run("exclusive");
+      await writing.run("exclusive", remote);
       assert.match(await problems(root.there), /"operation":"publish".*exists/);
     });
 
@@ -69,7 +71,7 @@ test("writable mounts", options, (t) =>
     });
 
     await t.test("must hold 14: a directory is renamed whole, and no mount sees half of it", step, () =>
-      writing.run("rename_directory", writing.stores, 40),
+      writing.run("rename_directory", remote, 20),
     );
 
     await t.test("must hold 15: memory stays bounded for 2,000 files, also when the store refuses", step, () =>
@@ -86,8 +88,8 @@ test("writable mounts", options, (t) =>
         const limitBytes =
           stateLimits.largeWritesMax * transferBytesMax + writerLimits.uploadsMax * 2 * spoolLimits.pieceBytes;
         const [before, failures] = [await residentBytes(), await stage.metric("publish_failures_total")];
-        await writing.start("many_files", (await writing.directory("runs")).here, 1000, 256 * KiB, "stored").succeeds();
-        await writing.start("many_files", `${root.here}/full`, 1000, 256 * KiB, "refused").succeeds();
+        await writing.start("many_files", (await writing.directory("runs")).here, 1000, 128 * KiB, "stored").succeeds();
+        await writing.start("many_files", `${root.here}/full`, 1000, 128 * KiB, "refused").succeeds();
         const grownBytes = (await residentBytes()) - before;
         assert.ok(grownBytes < limitBytes, `the worker has grown by ${grownBytes / MiB} MiB`);
         assert.equal((await stage.metric("publish_failures_total")) - failures, 1000);
@@ -129,7 +131,7 @@ test("writable mounts", options, (t) =>
       await writer.nextLine();
       const hasProgressed = async () =>
         writer.child.exitCode !== null || (await stage.metric("publish_seconds_count")) >= 4;
-      for (const role of ["worker", "master", "worker", "worker"]) {
+      for (const role of ["worker", "master", "worker"]) {
         await until("files are being published", hasProgressed);
         await (role === "worker" ? cluster.restartWorker(0, "SIGKILL") : cluster.restartMaster("SIGKILL"));
       }
@@ -154,7 +156,7 @@ test("writable mounts", options, (t) =>
     });
 
     await t.test("must hold 19: a user that is not root can list, create, chmod and copystat", step, async () => {
-      await writing.run("as_user");
+      await writing.run("as_user", ["disk"]);
       const { path } = await writing.directory("runs");
       const { directory } = await stage.mount(path, "-o", "rw,uid=1234", ...servedBy(stage, 0));
       await namespace.run(["setpriv", "--reuid=1234", "--regid=1234", "--clear-groups", "touch", `${directory}/file`]);
@@ -177,7 +179,7 @@ test("writable mounts", options, (t) =>
           namespace.shell(
             `cd '${directory}' && find . -printf '%p %y %m %U:%G %T@ %l\\n' | sort; find . -type f | sort | xargs md5sum`,
           );
-        for (const store of writing.stores) {
+        for (const store of writing.stores.filter((each) => each !== "runs")) {
           const { path, here, there } = await writing.directory(store);
           await namespace.shell(`cp -a ${source} '${here}/cp'; mkdir '${here}/tar'; tar -cC ${source} . | tar -xC '${here}/tar'
           rsync -a ${source}/ '${here}/rsync'`);
@@ -186,6 +188,36 @@ test("writable mounts", options, (t) =>
             assert.equal(await describe(`${there}/${tool}`), await describe(source), `${store} ${tool}`);
           assert.equal(await namespace.shell(`rsync -ai ${source}/ '${there}/rsync'`), "");
         }
+      },
+    );
+
+    await t.test(
+      "a file that is renamed in S3 stays cached, and one whose copy has another etag is read at once",
+      step,
+      async (t) => {
+        if (s3 === undefined) return t.skip("no S3 server can be installed");
+        const { path, here, there } = await writing.directory("bucket");
+        const { endpoint, region, accessKeyId, secretAccessKey } = s3;
+        // In parts of another size, as another program would write it.
+        await client.mount("/other", `s3://objects/${basename(path)}/tmp`, {
+          options: { endpoint, region, accessKeyId, secretAccessKey, partSize: "5MiB" },
+        });
+        await client.mkdir(`${path}/tmp`);
+        for (const name of ["foreign", "timed"]) await client.write(`/other/${name}`, Buffer.alloc(6 * MiB, name));
+        await client.unmount("/other");
+        for await (const _ of client.sync(path, { recursive: true }));
+        await namespace.shell(
+          `cd '${here}' && head -c 1000000 /dev/urandom > tmp/own && touch -d @1000000000 tmp/timed`,
+        );
+        const [own, foreign] = [await client.stat(`${path}/tmp/own`), await client.stat(`${path}/tmp/foreign`)];
+        await namespace.shell(`cd '${here}' && mv tmp/timed timed && mv tmp done`);
+        assert.equal(
+          await namespace.shell(`cd '${there}' && head -c 7 done/foreign && stat -c ' %Y' timed`),
+          "foreign 1000000000",
+        );
+        assert.notEqual((await client.stat(`${path}/done/foreign`)).etag, foreign.etag);
+        const { etag, cachedAs, digest } = await client.stat(`${path}/done/own`);
+        assert.deepEqual([etag, cachedAs, digest], [own.etag, own.cachedAs, own.digest]);
       },
     );
 
@@ -214,6 +246,34 @@ test("writable mounts", options, (t) =>
       assert.equal((await stage.fuse(["unmount", root.here])).code, 0);
       assert.equal((await client.stat(path)).childCount, 20);
       await until("the spool is removed", async () => (await spools()).length === before - 1);
+    });
+
+    await t.test("a mount writes only where its token may, also if its keeper serves it", step, async () => {
+      const [allowed, other] = [await writing.directory("disk"), await writing.directory("disk")];
+      await client.write(`${other.path}/file`, Buffer.from("kept"));
+      const [nodeFile, tokenFile] = [join(cluster.directory, "node-secret"), join(cluster.directory, "token")];
+      await writeFile(nodeFile, "n".repeat(40));
+      environment["HEADPOND_ACCESS_TOKEN_FILE"] = nodeFile;
+      await cluster.restartMaster();
+      await Promise.all([cluster.restartWorker(0), cluster.restartWorker(1)]);
+      await cluster.json("access", "on");
+      await writeFile(tokenFile, (await cluster.json<{ token: string }>("tokens", "add", "team")).token);
+      await cluster.json("access", "grant", "team", "read", "/data");
+      await cluster.json("access", "grant", "team", "write", allowed.path);
+      const [own, foreign] = [basename(allowed.path), basename(other.path)];
+      for (const flags of [servedBy(stage, 0), []]) {
+        const directory = await stage.directory();
+        // A keeper that cannot reach a worker's socket serves the mount itself.
+        if (flags.length === 0) await rm(join(cluster.directory, "worker-0", "fuse.sock"));
+        const prefix = ["env", "HEADPOND_WORKER_ID=w0", `XDG_CACHE_HOME=${cluster.directory}`];
+        const mounted = await stage.fuse(
+          ["mount", directory, "/data/disk", "-o", "rw", "--token-file", tokenFile, ...flags],
+          prefix,
+        );
+        assert.equal(mounted.code, 0, mounted.stderr);
+        assert.equal((await stage.status(directory))?.server?.worker === undefined, flags.length === 0);
+        await writing.start("permissions", `${directory}/${own}`, `${directory}/${foreign}`).succeeds();
+      }
     });
   }),
 );

@@ -65,6 +65,7 @@ export class Contents implements ContentSource {
     return {
       read: async (position, lengthBytes) => ({ reply: bytesReply(bytes.subarray(position, position + lengthBytes)) }),
       openBacking: async () => undefined,
+      preserve: async () => {},
       close: () => {},
     };
   }
@@ -135,6 +136,16 @@ class FileContent implements Content {
     const stored = this.#behind?.noteRead(position, length);
     if (isFilled && stored === undefined) return { reply, after };
     return Promise.all([isFilled || this.#fill(target, position, call), stored]).then(() => ({ reply, after }));
+  }
+
+  async preserve(signal: AbortSignal): Promise<void> {
+    if (this.#held?.isFull === true && !this.#held.isGone) return;
+    try {
+      await (this.#holding ??= this.#hold().finally(() => (this.#holding = undefined)));
+      await this.#held?.fetch(0, AbortSignal.any([signal, this.#closedSignal()]));
+    } catch {
+      // A later read of the missing bytes reports it.
+    }
   }
 
   close(): void {

@@ -2,11 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { memoryOf, smallLayout } from "../../testing/fuse/mount-simulator.ts";
-import { opcodes, SimKernel, words } from "../../testing/fuse/sim-kernel.ts";
+import { opcodes, SimKernel, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
 import { decodeHeader, encodeHeader, type MountRecord, StateTables, stateBytes } from "./mount-state.ts";
-import { errno, parseRequest } from "./protocol.ts";
+import { errno, parseRequest, type Request, transferBytesMax } from "./protocol.ts";
+import { emptyReply, seal } from "./replies.ts";
 import { RequestSlots } from "./request-slots.ts";
-import { failRequests } from "./unserved.ts";
+import { failedWrites, failRequests } from "./unserved.ts";
 
 const newMemory = (layout = smallLayout) => memoryOf(Buffer.alloc(stateBytes(layout)));
 
@@ -25,6 +26,47 @@ test("the next server finds every row, also across compactions and in tables tha
     assert.deepEqual([next.table("rows").rows, next.table("later").rows.get("key")], [expected, 1]);
   };
   fc.assert(fc.property(fc.array(change, { minLength: 100, maxLength: 200 }), check), { seed: 37, numRuns: 20 });
+});
+
+test("the next server sees all changes of a transaction, or none", () => {
+  const memory = newMemory();
+  const state = new StateTables(memory, smallLayout);
+  const table = state.table<number, string>("rows");
+  const seen = (): number => new StateTables(memory, smallLayout).table("rows").rows.size;
+  // Each is larger than the growth after which the log is compacted.
+  for (let round = 0; round < 5; round++) {
+    state.atomically(() => {
+      for (let i = 0; i < 4; i++) table.set(4 * round + i, "x".repeat(1000));
+      assert.equal(seen(), 4 * round);
+    });
+    assert.equal(seen(), 4 * round + 4);
+  }
+});
+
+test("large writes wait in the kernel while all large slots are in use", () => {
+  const layout = { ...smallLayout, largeWritesMax: 2 };
+  const [memory, kernel] = [newMemory(layout), new SimKernel()];
+  const sizes = [1, 2, transferBytesMax, 3, 9000, 9001];
+  for (const size of sizes) kernel.send(opcodes.write, 2, writeBody(1, 0, Buffer.alloc(size, size)));
+  const [slots, device] = [new RequestSlots(memory, layout), kernel.device()];
+  assert.equal(sizes.map(() => slots.receive(device)).at(-1), "full");
+  const next = new RequestSlots(memory, layout);
+  assert.deepEqual(
+    next.inherited.map((slot) => (parseRequest(next.buffer(slot)) as Request<"write">).bytes),
+    sizes.slice(0, -1).map((size) => Buffer.alloc(size, size)),
+  );
+});
+
+test("without a server, a change that was made gets its stored reply, and a failed write is recorded", async () => {
+  const layout = { ...smallLayout, largeWritesMax: 2 };
+  const [memory, kernel] = [newMemory(layout), new SimKernel()];
+  const removed = kernel.call(opcodes.unlink, 1, texts("name"));
+  const dead = new RequestSlots(memory, layout);
+  dead.keepReply(dead.receive(kernel.device()) as number, seal(emptyReply(), kernel.lastUnique));
+  const written = kernel.call(opcodes.write, 7, writeBody(1, 0, Buffer.alloc(1)));
+  failRequests(kernel.device(), memory, layout);
+  assert.deepEqual([await removed, await written], [Buffer.alloc(0), errno.EIO]);
+  assert.deepEqual([...failedWrites(new StateTables(memory, layout)).rows.keys()], [7]);
 });
 
 test("a full state refuses new rows, and takes them again after a deletion", () => {

@@ -18,6 +18,8 @@ export interface Content {
   read(position: number, lengthBytes: number, call: CallContext): Answer | Promise<Answer>;
   /** Registers the complete file for passthrough, if that is possible. Never rejects. */
   openBacking(): Promise<number | undefined>;
+  /** Caches the whole file until it is closed, if it fits, because its object is about to change. Never rejects. */
+  preserve(signal: AbortSignal): Promise<void>;
   close(): void;
 }
 
@@ -65,6 +67,11 @@ export class OpenFiles {
   get counts(): { readonly passthrough: number; readonly cached: number } {
     const passthrough = [...this.#handles.rows.values()].filter(({ backingId }) => backingId !== undefined).length;
     return { passthrough, cached: this.#handles.rows.size - passthrough };
+  }
+
+  /** The content of each open node. */
+  contents(): (readonly [node: number, content: Content])[] {
+    return Array.from(this.#nodes, ([node, { content }]) => [node, content]);
   }
 
   isOpen(node: number): boolean {

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type MountFaults, simulateMount } from "../../testing/fuse/mount-simulator.ts";
+import { simulateMount } from "../../testing/fuse/mount-simulator.ts";
+import { simulateWrites } from "../../testing/fuse/write-simulator.ts";
 
-async function simulateSeeds(count: number, faults: MountFaults): Promise<number> {
+async function simulateSeeds(count: number, simulate: (seed: number) => Promise<number>): Promise<number> {
   let replaced = 0;
   for (let seed = 1; seed <= count; seed++) {
-    replaced += await simulateMount(seed, faults).catch((error: unknown) => {
+    replaced += await simulate(seed).catch((error: unknown) => {
       throw new Error(`seed ${seed}: ${(error as Error).message}`, { cause: error });
     });
   }
@@ -13,13 +14,26 @@ async function simulateSeeds(count: number, faults: MountFaults): Promise<number
 }
 
 test("servers that stop and start fail no call, and leave nothing behind", async () => {
-  assert.ok((await simulateSeeds(15, { killChance: 0 })) > 15);
+  assert.ok((await simulateSeeds(15, (seed) => simulateMount(seed, { killChance: 0 }))) > 15);
 });
 
 test("servers that are killed at any use of the device fail no call", async () => {
-  assert.ok((await simulateSeeds(25, { killChance: 0.02 })) > 250);
+  assert.ok((await simulateSeeds(25, (seed) => simulateMount(seed, { killChance: 0.02 }))) > 250);
 });
 
 test("the simulator notices a server that loses the requests of its predecessor", async () => {
-  await assert.rejects(simulateSeeds(1, { killChance: 0.02, losesRequests: true }), /never got its reply/);
+  await assert.rejects(simulateMount(1, { killChance: 0.02, losesRequests: true }), /never got its reply/);
+});
+
+test("servers that stop and start publish every file whole, when its writer asks for it", async () => {
+  assert.ok((await simulateSeeds(4, (seed) => simulateWrites(seed, { killChance: 0 }))) > 4);
+});
+
+test("servers that are killed at any point fail no write and lose no byte", async () => {
+  const seeds = Number(process.env["SEEDS"] ?? 10);
+  assert.ok((await simulateSeeds(seeds, (seed) => simulateWrites(seed, { killChance: 0.02 }))) > 250);
+});
+
+test("the simulator notices a server that loses the spool of its predecessor", async () => {
+  await assert.rejects(simulateWrites(1, { killChance: 0.02, losesSpool: true }), assert.AssertionError);
 });

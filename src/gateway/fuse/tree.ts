@@ -40,6 +40,8 @@ export type MountCaller = {
   readonly client: GatewayClient;
   /** Throws `denied` or `unauthenticated`. */
   require(right: Right, path: Path): void;
+  /** Set if `require` leaves the check to the masters. Asks them now, so that a writer is refused before it writes. */
+  readonly requireWrite?: (path: Path) => Promise<void>;
   /** Like `require("read")`, for a version that the path may no longer have. Also asks the Hub about gated files. */
   requireBytes(path: Path, file: FileDescriptor): Promise<void>;
 };

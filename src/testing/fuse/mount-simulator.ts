@@ -235,6 +235,7 @@ class MountSimulation {
               this.#remote(() => ({ reply: bytesReply(bytes.subarray(position, position + length)) })),
             ),
           openBacking: () => this.#remote(openBacking).catch(() => undefined),
+          preserve: async () => {},
           close: () => void held.delete(token),
         };
       },

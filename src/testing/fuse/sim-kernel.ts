@@ -77,6 +77,8 @@ export class SimKernel {
   readonly #replies = new Map<bigint, (reply: KernelReply) => void>();
   #watcher: (() => void) | undefined;
   #lastUnique = 0n;
+  /** The thread that makes the next request. */
+  pid = 1;
 
   get lastUnique(): bigint {
     return this.#lastUnique;
@@ -96,7 +98,7 @@ export class SimKernel {
   /** For requests that take no reply. */
   send(opcode: number, node: number, body: Uint8Array): void {
     this.#lastUnique += 2n;
-    this.#queue.push(encodeRequest(opcode, this.#lastUnique, node, body));
+    this.#queue.push(encodeRequest(opcode, this.#lastUnique, node, body, this.pid));
   }
 
   /** Wakes the server if a request is queued. */

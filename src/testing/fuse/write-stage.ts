@@ -31,7 +31,7 @@ export class WriteStage {
 
   /** The first mount has passthrough, and the second has not. */
   static async with(options: ClusterOptions, use: (writing: WriteStage) => Promise<void>): Promise<void> {
-    const found = await findS3Server();
+    const found = await findS3Server("minio");
     const s3 = "missing" in found ? undefined : await startS3Server(found);
     const writerSource = await readFile(new URL("writer.py", import.meta.url), "utf8");
     const run = async (stage: MountStage): Promise<void> => {

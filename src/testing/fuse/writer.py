@@ -134,6 +134,15 @@ def rename_open(here, there):
         file.write(b"still here")
         assert os.pread(file.fileno(), 99, 0) == b"still here" and os.fstat(file.fileno()).st_nlink == 0
     assert os.listdir(there) == os.listdir(here) == ["e"]
+    # No worker has cached these, so their bytes must be fetched before their objects go.
+    for name in ["moved", "unlinked"]:
+        put(f"{there}/{name}", name.encode())
+    with open(f"{here}/moved", "ab") as moved, open(f"{here}/unlinked", "rb") as unlinked:
+        os.rename(f"{here}/moved", f"{here}/e/file")
+        os.unlink(f"{here}/unlinked")
+        moved.write(b"!")
+        assert unlinked.read() == b"unlinked"
+    assert get(f"{there}/e/file") == b"moved!"
 
 
 def sizes(here, there):
@@ -170,6 +179,23 @@ def refusals(root):
     fails(errno.EROFS, put, f"{root}/frozen/file", b"x")
     put(f"{root}/runs/crossing", b"x")
     fails(errno.EXDEV, os.rename, f"{root}/runs/crossing", f"{root}/disk/crossing")
+
+
+def permissions(allowed, other):
+    put(f"{allowed}/file", b"mine")
+    fails(errno.EACCES, os.open, f"{other}/file", os.O_WRONLY)
+    fails(errno.EACCES, os.open, f"{other}/new", os.O_WRONLY | os.O_CREAT)
+    fails(errno.EACCES, os.mkdir, f"{other}/directory")
+    fails(errno.EACCES, os.symlink, "file", f"{other}/link")
+    fails(errno.EACCES, os.chmod, f"{other}/file", 0o777)
+    fails(errno.EACCES, os.unlink, f"{other}/file")
+    fails(errno.EACCES, os.rename, f"{other}/file", f"{allowed}/taken")
+    fails(errno.EACCES, os.rename, f"{allowed}/file", f"{other}/file")
+    with open(f"{allowed}/open", "wb", buffering=0) as file:
+        file.write(b"mine too")
+        fails(errno.EACCES, os.rename, f"{allowed}/open", f"{other}/file")
+    assert os.listdir(other) == ["file"] and get(f"{other}/file") == b"kept"
+    assert get(f"{allowed}/file") == b"mine" and get(f"{allowed}/open") == b"mine too"
 
 
 def fill(here, there):

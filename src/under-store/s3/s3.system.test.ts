@@ -114,7 +114,7 @@ async function holdsAgainst(serverName: S3ServerName, server: S3Server): Promise
     await store.close();
   });
 
-  test(`s3 (${serverName}): an object that is too large to be copied at once is renamed in parts`, async () => {
+  test(`s3 (${serverName}): a large or staged object is renamed in its parts, and keeps its etag`, async () => {
     const settings = {
       bucket: newBucket(),
       prefix: "",
@@ -147,6 +147,13 @@ async function holdsAgainst(serverName: S3ServerName, server: S3Server): Promise
     const { etag } = await fileAt(store, "moved");
     const got = await readBytes(store, "moved", { position: 0, length: bytes.length, etag });
     assert.equal(Buffer.compare(got, bytes), 0, `seed ${seed}`);
+    const { staging } = store;
+    assert.ok(staging !== undefined);
+    const handle = await staging.begin("small");
+    const { receipt } = await staging.stage("small", handle, { body: bodyOf(bytes.subarray(0, 100), MiB) });
+    const published = await staging.publish("small", handle, { receipt });
+    await store.rename("small", "moved");
+    assert.equal((await fileAt(store, "moved")).etag, published.etag);
     await store.close();
   });
 

@@ -161,7 +161,10 @@ export class S3Upload {
     return this.#commit(key, mark, ifAbsent, { operation: "put", signal, send });
   }
 
-  /** Server-side copy within the bucket, conditional on `source.etag`. */
+  /**
+   * Server-side copy within the bucket, conditional on `source.etag`. An object that Headpond has written in parts is
+   * copied in the same parts. Most stores then give it the same ETag, so a renamed file stays cached.
+   */
   async copy(
     key: string,
     source: { readonly objectKey: string; readonly sizeBytes: number; readonly etag: string | undefined },
@@ -172,22 +175,38 @@ export class S3Upload {
     const target = { Bucket: place.bucket, Key: targetKey };
     const CopySource = encodeKey(`${place.bucket}/${source.objectKey}`);
     const from = { CopySource, ...(source.etag === undefined ? {} : { CopySourceIfMatch: source.etag }) };
-    if (source.sizeBytes <= this.#copySizeBytesMax) {
+    const pieceBytes = Math.max(this.#partSizeBytes, Math.ceil(source.sizeBytes / partsMax));
+    const pieceCount = Math.max(1, Math.ceil(source.sizeBytes / pieceBytes));
+    const hasSameParts = source.sizeBytes > 0 && source.etag?.endsWith(`-${pieceCount}"`) === true;
+    if (source.sizeBytes <= this.#copySizeBytesMax && !(hasSameParts && (await this.#isOwn(key, source, signal)))) {
       const command = new CopyObjectCommand({ ...target, ...from });
       await this.#call("copy", key, signal, () => client.send(command, sending(signal)));
       return;
     }
-    const pieceBytes = Math.max(this.#partSizeBytes, Math.ceil(source.sizeBytes / partsMax));
     const pieces = async function* (): AsyncGenerator<string> {
       for (let first = 0; first < source.sizeBytes; first += pieceBytes) {
         yield `bytes=${first}-${Math.min(first + pieceBytes, source.sizeBytes) - 1}`;
       }
     };
     await this.#multipart(targetKey, pieces(), { signal }, async (piece, part, partSignal) => {
-      const command = new UploadPartCopyCommand({ ...target, ...from, ...part, CopySourceRange: piece });
+      // S3 refuses a range of a small object.
+      const range = pieceCount > 1 ? { CopySourceRange: piece } : {};
+      const command = new UploadPartCopyCommand({ ...target, ...from, ...part, ...range });
       const answer = await this.#call("copy-part", key, partSignal, () => client.send(command, sending(partSignal)));
       return answer.CopyPartResult?.ETag;
     });
+  }
+
+  /** Objects of other programs may have metadata, which a copy in parts would lose. */
+  async #isOwn(
+    key: string,
+    { objectKey }: { readonly objectKey: string },
+    signal: AbortSignal | undefined,
+  ): Promise<boolean> {
+    const { client, place } = this.#connection;
+    const command = new HeadObjectCommand({ Bucket: place.bucket, Key: objectKey });
+    const { Metadata = {} } = await this.#call("head", key, signal, () => client.send(command, sending(signal)));
+    return Object.keys(Metadata).join() === markName;
   }
 
   /** A multipart upload whose parts `send` uploads concurrently. Returns the object's etag. */

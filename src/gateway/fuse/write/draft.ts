@@ -171,6 +171,13 @@ export class Draft {
     });
   }
 
+  /** See `Content.preserve`. */
+  async preserve(signal: AbortSignal): Promise<void> {
+    // A draft that has ended meanwhile must not open its content again.
+    if (this.handleCount > 0 && typeof this.#row.bytes === "object")
+      await this.#content(this.#row.bytes).preserve(signal);
+  }
+
   /** The close of one of these will publish it. */
   addAuthors(authors: readonly string[]): void {
     const known = this.#row.authors;

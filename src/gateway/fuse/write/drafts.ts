@@ -9,6 +9,7 @@ import type { LocalChanges } from "../file-system.ts";
 import type { Unpublished } from "../messages.ts";
 import type { FuseMetrics } from "../metrics.ts";
 import type { Table } from "../mount-state.ts";
+import type { OpenFiles } from "../open-files.ts";
 import { FuseError } from "../protocol.ts";
 import type { Problem } from "../session.ts";
 import type { Entry, NamedEntry } from "../tree.ts";
@@ -28,6 +29,8 @@ export type DraftHandle = {
 
 export type DraftsParts = Omit<DraftParts, "rows"> & {
   readonly writer: NamespaceWriter;
+  /** The files that are open for reading only. */
+  readonly readers: OpenFiles["contents"];
   readonly metrics: Pick<FuseMetrics, "published" | "publishFailed">;
   /** Fires when the server stops. */
   readonly signal: AbortSignal;
@@ -178,11 +181,21 @@ export class Drafts implements LocalChanges {
     return draft.exclusively(() => this.#publish(draft));
   }
 
+  /** Call before the objects at or below these paths are replaced, moved or removed: open files keep their content. */
+  async preserve(...paths: readonly Path[]): Promise<void> {
+    const { nodes, readers, signal } = this.#parts;
+    for (const [id, open] of [...readers(), ...this.#drafts]) {
+      const path = nodes.find(id)?.path;
+      if (path !== undefined && paths.some((changed) => isWithin(path, changed))) await open.preserve(signal);
+    }
+  }
+
   /** Uploads the draft to a path that the caller has locked. Call it within `Draft.exclusively`. */
   async upload(draft: Draft, path: Path, isExclusive: boolean): Promise<Entry | undefined> {
     const { writer, metrics, clock, signal } = this.#parts;
     const [upload, startMs] = [{ ...draft.upload(), isExclusive }, clock.monotonicMs()];
     try {
+      await this.preserve(path);
       const published = await writer.publish(path, upload);
       metrics.published(upload.sizeBytes, clock.monotonicMs() - startMs);
       return published;

@@ -35,11 +35,15 @@ type Caller = { readonly unique: bigint; readonly node: number; readonly pid: nu
 const unchanged = { isDirty: false, isNew: false, isExclusive: false, isTimeSet: false, authors: [] };
 /** Paths whose writer has been told to repeat its open, and has not yet done so. */
 const awaitedMax = 1024;
+const awaitedMs = 10_000;
 
 export class FileChanges {
   readonly #parts: FileChangesParts;
-  /** Their readers open drafts, so that the repeated open finds no node that is in use for reading. Oldest first. */
-  readonly #awaited: Table<Path, true>;
+  /**
+   * Until this wall time, readers of a path open its draft, so that the repeated open finds no node that is in use for
+   * reading only. Oldest first.
+   */
+  readonly #awaited: Table<Path, number>;
 
   readonly handlers = {
     create: (request, call) => this.#create(request, call),
@@ -153,8 +157,9 @@ export class FileChanges {
     const { path, detached } = reads.nodes.get(node);
     const handle = { node, pid, isWriter, request: String(unique) };
     const isInUse = reads.files.isOpen(node);
+    const isAwaited = this.#parts.clock.wallMs() < (this.#awaited.rows.get(path) ?? 0);
     // An empty file may be a lock, so its readers and writers must share one node.
-    const isShared = opened === undefined || contentOf(opened).sizeBytes === 0 || this.#awaited.rows.has(path);
+    const isShared = opened === undefined || contentOf(opened).sizeBytes === 0 || isAwaited;
     if (!isWriter && opened !== undefined && drafts.find(node) === undefined && (isInUse || !isShared))
       return openPublished(opened);
     if (isWriter && (isInUse || (detached !== undefined && opened !== undefined))) {
@@ -179,7 +184,7 @@ export class FileChanges {
     const { nodes, files } = this.#parts.reads;
     const named = nodes.idOf(path);
     if (named !== undefined && files.isOpen(named)) nodes.retire(named);
-    this.#awaited.set(path, true);
+    this.#awaited.set(path, this.#parts.clock.wallMs() + awaitedMs);
     const [oldest = path] = this.#awaited.rows.keys();
     if (this.#awaited.rows.size > awaitedMax) this.#awaited.delete(oldest);
   }

@@ -81,6 +81,7 @@ export class NameChanges {
     const draft = drafts.find(reads.nodes.idOf(path) ?? 0);
     // After a lost race for O_EXCL, the file in the cluster is the winner's.
     if (draft?.row.isNew === true || draft?.row.failure?.errno === "EEXIST") return;
+    await drafts.preserve(path);
     await writer.remove(path, "file", key).catch((error: unknown) => {
       if (draft === undefined || !isHeadpondError(error, "not-found")) throw error;
     });
@@ -92,10 +93,13 @@ export class NameChanges {
     const pathsOf = (): [Path, Path] => [reads.childPath(parent, name), reads.childPath(toParent, toName)];
     const draft = drafts.at(pathsOf()[0]);
     const change = async (from: Path, to: Path): Promise<void> => {
-      if (reads.nodes.find(reads.nodes.idOf(from) ?? 0)?.entry.kind === "directory") this.#requireNoDrafts(to);
+      const moved = reads.nodes.find(reads.nodes.idOf(from) ?? 0)?.entry;
+      if (moved?.kind === "directory") this.#requireNoDrafts(to);
       draft?.throwIfFailed();
       if (draft === undefined || drafts.at(from) !== draft || !draft.isPending) {
+        await drafts.preserve(from, to);
         await writer.rename(from, to, replaces, unique);
+        await writer.settleRename(to, moved);
         return reads.nodes.move(from, to);
       }
       const published = await drafts.upload(draft, to, !replaces);

@@ -4,7 +4,7 @@
  */
 
 import { metadataOf } from "../../../base/content-metadata.ts";
-import { HeadpondError, isHeadpondError } from "../../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../../base/file.ts";
 import { isWithin, type Path } from "../../../base/path.ts";
 import type { Clock } from "../../../io/clock.ts";
@@ -13,17 +13,19 @@ import { retrying } from "../failures.ts";
 import type { MountRecord } from "../mount-state.ts";
 import { entryOf } from "../namespace-tree.ts";
 import { type AttributeChanges, FuseError } from "../protocol.ts";
-import { below, type Entry, type MountAccess } from "../tree.ts";
+import type { Problem } from "../session.ts";
+import { below, type Entry, type MountAccess, within } from "../tree.ts";
 
 export type NamespaceWriterParts = {
   /** Unique among all mounts. */
   readonly mountId: string;
   readonly root: Path;
-  readonly access: Pick<MountAccess, "caller"> & { readonly client: Pick<MountAccess["client"], "mounts"> };
+  readonly access: Pick<MountAccess, "caller"> & { readonly client: Pick<MountAccess["client"], "mounts" | "sync"> };
   readonly clock: Clock;
   readonly options: Pick<MountRecord["options"], "uid" | "gid" | "timeoutMs">;
   /** Fires when the server stops. */
   readonly signal: AbortSignal;
+  readonly report: (problem: Omit<Problem, "timeMs">) => void;
 };
 
 export type Upload = {
@@ -41,6 +43,8 @@ export const writerLimits = {
   uploadsMax: 16,
   /** How long the list of under stores is reused to refuse files that could not be stored. */
   storesMs: 5000,
+  /** A change that has been retried for this long is reported with its cause. */
+  quietRetryMs: 5000,
 } as const;
 
 /** The metadata record by which a repeated exclusive write recognises its own first attempt. */
@@ -50,7 +54,8 @@ export class NamespaceWriter {
   readonly #parts: NamespaceWriterParts;
   readonly #waitingUploads: (() => void)[] = [];
   #uploads = 0;
-  #stores: { readonly list: readonly MountInfo[]; readonly untilMs: number } | undefined;
+  /** Innermost first. */
+  #stores: { readonly list: readonly MountInfo[]; readonly untilMs: number } = { list: [], untilMs: 0 };
 
   constructor(parts: NamespaceWriterParts) {
     this.#parts = parts;
@@ -58,14 +63,12 @@ export class NamespaceWriter {
 
   /** Throws what would certainly fail the publish, so that a program gets the error before it writes. Does not retry. */
   async checkWritable(relative: Path, signal: AbortSignal): Promise<void> {
-    const { root, access, clock } = this.#parts;
+    const { root, access } = this.#parts;
     const path = below(root, relative);
-    (await access.caller()).require("write", path);
-    const isKnown = this.#stores !== undefined && clock.monotonicMs() < this.#stores.untilMs;
-    if (isKnown && storeOf(this.#stores?.list ?? [], path)?.readOnly === false) return;
-    const list = await access.client.mounts({ signal });
-    this.#stores = { list, untilMs: clock.monotonicMs() + writerLimits.storesMs };
-    const store = storeOf(list, path);
+    const caller = await access.caller();
+    caller.require("write", path);
+    await caller.requireWrite?.(path);
+    const store = await this.#storeOf(path, signal);
     if (store === undefined)
       throw new HeadpondError("no-mount", `${path} is under no mount: mount an under store above it to store files`);
     if (store.readOnly) throw new HeadpondError("read-only", `${path} is under the read-only mount ${store.path}`);
@@ -76,7 +79,7 @@ export class NamespaceWriter {
     const path = below(this.#parts.root, relative);
     if (this.#uploads < writerLimits.uploadsMax) this.#uploads++;
     else await new Promise<void>((resolve) => this.#waitingUploads.push(resolve));
-    const written = await this.#repeat((client) => this.#write(client, path, upload)).finally(() => {
+    const written = await this.#repeat(path, (client) => this.#write(client, path, upload)).finally(() => {
       const next = this.#waitingUploads.shift();
       if (next === undefined) this.#uploads--;
       else next();
@@ -93,14 +96,14 @@ export class NamespaceWriter {
 
   async makeDirectory(relative: Path, attributes: AttributeChanges & { mode: number }, key: bigint): Promise<Entry> {
     const path = below(this.#parts.root, relative);
-    await this.#once(key, (client, options) => client.mkdir(path, { ...options, mode: attributes.mode }));
+    await this.#once(path, key, (client, options) => client.mkdir(path, { ...options, mode: attributes.mode }));
     return this.#adjust(relative, entryOf(await this.#stat(path)), attributes);
   }
 
   async makeLink(relative: Path, target: string, attributes: AttributeChanges, key: bigint): Promise<Entry> {
     const path = below(this.#parts.root, relative);
     try {
-      await this.#once(key, (client, options) => client.symlink(target, path, options));
+      await this.#once(path, key, (client, options) => client.symlink(target, path, options));
     } catch (error) {
       // The cluster's feature level is too low. The message says how to raise it.
       throw isHeadpondError(error, "unsupported") ? new FuseError("EPERM", error.message) : error;
@@ -109,31 +112,58 @@ export class NamespaceWriter {
   }
 
   async remove(relative: Path, expect: "file" | "directory", key: bigint): Promise<void> {
-    await this.#once(key, (client, options) =>
-      client.remove(below(this.#parts.root, relative), { ...options, expect }),
-    );
+    const path = below(this.#parts.root, relative);
+    await this.#once(path, key, (client, options) => client.remove(path, { ...options, expect }));
   }
 
   async rename(from: Path, to: Path, replace: boolean, key: bigint): Promise<void> {
     const { root } = this.#parts;
+    const path = below(root, from);
     try {
-      await this.#once(key, (client, options) =>
-        client.rename(below(root, from), below(root, to), { ...options, replace }),
-      );
+      await this.#once(path, key, (client, options) => client.rename(path, below(root, to), { ...options, replace }));
     } catch (error) {
       // Between two under stores. Programs such as mv then copy.
       throw isHeadpondError(error, "unsupported") ? new FuseError("EXDEV", error.message) : error;
     }
   }
 
+  /**
+   * An object store renames by copying, and a copy may have another etag. Until the masters have seen it, reading fails,
+   * and when they do, they take the copy's time. `entry` is what was renamed.
+   */
+  async settleRename(relative: Path, entry: Entry | undefined): Promise<void> {
+    const { root, access, signal } = this.#parts;
+    const path = below(root, relative);
+    try {
+      if (/^(workers|file):/.test((await this.#storeOf(path, signal))?.uri ?? "")) return;
+      for await (const _ of access.client.sync(path, { recursive: true, signal }));
+      if (entry === undefined || entry.kind === "directory") return;
+      await this.#adjust(relative, entryOf(await this.#stat(path)), { modifiedMs: entry.modifiedMs });
+    } catch {
+      // The rename has succeeded, and the next sync finds the copies.
+    }
+  }
+
   async setAttributes(relative: Path, { uid, gid, ...rest }: AttributeChanges): Promise<void> {
     const { root, signal } = this.#parts;
+    const path = below(root, relative);
     const changes = {
       ...rest,
       ...(uid !== undefined && { owner: `${uid}` }),
       ...(gid !== undefined && { group: `${gid}` }),
     };
-    await this.#repeat((client) => client.setAttributes(below(root, relative), changes, { signal }));
+    await this.#repeat(path, (client) => client.setAttributes(path, changes, { signal }));
+  }
+
+  /** A refusal is never based on an old list. */
+  async #storeOf(path: Path, signal: AbortSignal): Promise<MountInfo | undefined> {
+    const { access, clock } = this.#parts;
+    const find = (): MountInfo | undefined => this.#stores.list.find((store) => isWithin(path, store.path));
+    if (clock.monotonicMs() >= this.#stores.untilMs || find()?.readOnly !== false) {
+      const list = (await access.client.mounts({ signal })).toSorted((a, b) => b.path.length - a.path.length);
+      this.#stores = { list, untilMs: clock.monotonicMs() + writerLimits.storesMs };
+    }
+    return find();
   }
 
   async #write(client: GatewayClient, path: Path, { key, sizeBytes, body, isExclusive }: Upload) {
@@ -165,7 +195,7 @@ export class NamespaceWriter {
   }
 
   #stat(path: Path): Promise<FileStatus> {
-    return this.#repeat((client) => client.stat(path, { signal: this.#parts.signal }));
+    return this.#repeat(path, (client) => client.stat(path, { signal: this.#parts.signal }));
   }
 
   /**
@@ -173,12 +203,13 @@ export class NamespaceWriter {
    * next server gets the same refusals, and so arrives at the same id.
    */
   #once<T>(
+    path: Path,
     key: bigint,
     change: (client: GatewayClient, options: { requestId: string; signal: AbortSignal }) => Promise<T>,
   ): Promise<T> {
     const { mountId, signal } = this.#parts;
     let attempt = 0;
-    return this.#repeat((client) =>
+    return this.#repeat(path, (client) =>
       change(client, { requestId: `fuse/${mountId}/${key}/${attempt}`, signal }).catch((error: unknown) => {
         const isConflict = isHeadpondError(error, "unavailable") && error.details?.["intentId"] !== undefined;
         if (isConflict || isHeadpondError(error, "overloaded")) attempt++;
@@ -187,8 +218,13 @@ export class NamespaceWriter {
     );
   }
 
-  #repeat<T>(step: (client: GatewayClient) => Promise<T>): Promise<T> {
-    const { access, clock, options, signal } = this.#parts;
+  #repeat<T>(path: Path, step: (client: GatewayClient) => Promise<T>): Promise<T> {
+    const { root, access, clock, options, signal, report } = this.#parts;
+    const quietUntilMs = clock.monotonicMs() + writerLimits.quietRetryMs;
+    const onRetry = (error: unknown): void => {
+      if (clock.monotonicMs() < quietUntilMs) return;
+      report({ operation: "change", path: within(root, path), message: `retrying: ${toHeadpondError(error).message}` });
+    };
     const attempt = async (): Promise<T> => {
       signal.throwIfAborted();
       try {
@@ -198,10 +234,6 @@ export class NamespaceWriter {
         throw isHeadpondError(error, "no-space") ? new FuseError("ENOSPC", error.message) : error;
       }
     };
-    return retrying(attempt, { clock, signal, timeoutMs: options.timeoutMs });
+    return retrying(attempt, { clock, signal, onRetry, timeoutMs: options.timeoutMs });
   }
-}
-
-function storeOf(stores: readonly MountInfo[], path: Path): MountInfo | undefined {
-  return stores.filter((store) => isWithin(path, store.path)).sort((a, b) => b.path.length - a.path.length)[0];
 }

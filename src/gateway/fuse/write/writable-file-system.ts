@@ -14,7 +14,7 @@ import { NamespaceWriter, type NamespaceWriterParts } from "./namespace-writer.t
 
 export type WritableFileSystemParts = Omit<FileSystemParts, "changes"> &
   Omit<NamespaceWriterParts, "signal"> &
-  Pick<DraftsParts, "spools" | "report"> & {
+  Pick<DraftsParts, "spools"> & {
     readonly metrics: Pick<FuseMetrics, "writtenBytes" | "published" | "publishFailed">;
     readonly directWrites: boolean;
   };
@@ -31,7 +31,7 @@ export class WritableFileSystem implements Operations {
     const writer = new NamespaceWriter({ ...parts, signal });
     const expire = (path: Path): void => this.reads.noteChange(path, true);
     this.#parts = parts;
-    this.drafts = new Drafts({ ...parts, writer, signal, expire });
+    this.drafts = new Drafts({ ...parts, writer, signal, expire, readers: () => this.reads.files.contents() });
     this.reads = new FileSystem({ ...parts, changes: this.drafts });
     const shared = { ...parts, writer, reads: this.reads, drafts: this.drafts };
     this.handlers = {

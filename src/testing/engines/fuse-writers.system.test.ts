@@ -1,0 +1,59 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { join } from "node:path";
+import { test } from "node:test";
+import { MiB } from "../../base/units.ts";
+import { whyNoFuse } from "../fuse/mount-namespace.ts";
+import { WriteStage } from "../fuse/write-stage.ts";
+import { clientEnvironment, pythonClient, sha256 } from "../processes/hf-clients.ts";
+import { findPythonEngines } from "./install.ts";
+
+const step = { timeout: 600_000 };
+const savers = {
+  torch_save: "torch.save works, also over the file that is mapped",
+  save_file: "safetensors' save_file shows no temporary file",
+  save_pretrained: "must hold 11: save_pretrained works, also over the loaded model",
+  distributed_checkpoint: "two nodes save a distributed checkpoint, and rename its directory",
+  seek_back: "must hold 12: writers that seek back or map their file work: numpy.savez and open_memmap",
+};
+
+test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }, async (t) => {
+  const [engines, hub] = [await findPythonEngines(), await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"])];
+  await WriteStage.with({}, async (writing) => {
+    const { namespace, cluster, origin } = writing.stage;
+    const store = writing.stores.at(-1) ?? "disk";
+    const environment = { HF_HUB_OFFLINE: "1", TQDM_DISABLE: "1", OMP_NUM_THREADS: "1", GLOO_SOCKET_IFNAME: "lo" };
+    const python =
+      "bin" in engines &&
+      namespace.start([`${engines.bin}/python`, join(import.meta.dirname, "savers.py")], environment);
+
+    for (const [name, claim] of Object.entries(savers)) {
+      await t.test(claim, { ...step, skip: "missing" in engines && engines.missing }, async () => {
+          const { here, there } = await writing.directory(store);
+          assert.equal(python && (await python.ask(JSON.stringify([name, here, there]))), "saved");
+      });
+    }
+
+    await t.test("must hold 20: Hub clients download into the mount, two at a time", step, async (t) => {
+      if ("missing" in hub) return t.skip(hub.missing);
+      const files = {
+        "config.json": Buffer.from("{}"),
+        "model.safetensors": randomBytes(5 * MiB),
+        "sub/empty": Buffer.alloc(0),
+      };
+      for (const [name, bytes] of Object.entries(files)) origin.put(`acme/chat/${name}`, bytes);
+      const { here, there } = await writing.directory(store);
+      const client = clientEnvironment(cluster.workers[0]?.ready.endpoints["hf"] ?? "", join(cluster.directory, "hf"));
+      const download = (...flags: string[]) =>
+        namespace.run([`${hub.bin}/hf`, "download", "acme/chat", ...flags], client);
+      await Promise.all([download("--local-dir", `${here}/local`), download("--local-dir", `${here}/local`)]);
+      await download("--cache-dir", `${here}/cache`);
+      for (const directory of ["local", "cache/models--acme--chat/snapshots/*"]) {
+        const sums = await namespace.shell(
+          `cd '${there}'/${directory} && sha256sum ${Object.keys(files).join(" ")} | cut -c1-64`,
+        );
+        assert.deepEqual(sums.split("\n"), Object.values(files).map(sha256));
+      }
+    });
+  });
+});
