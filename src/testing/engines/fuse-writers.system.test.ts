@@ -29,8 +29,8 @@ test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }
 
     for (const [name, claim] of Object.entries(savers)) {
       await t.test(claim, { ...step, skip: "missing" in engines && engines.missing }, async () => {
-          const { here, there } = await writing.directory(store);
-          assert.equal(python && (await python.ask(JSON.stringify([name, here, there]))), "saved");
+        const { here, there } = await writing.directory(store);
+        assert.equal(python && (await python.ask(JSON.stringify([name, here, there]))), "saved");
       });
     }
 
