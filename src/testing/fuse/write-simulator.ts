@@ -244,7 +244,7 @@ function fenced<T extends object>(target: T, survives: () => boolean): T {
         return member.apply(target, args);
       };
       if (String(name).endsWith("Sync")) return call();
-      const result = Promise.try(call);
+      const result = new Promise((resolve) => resolve(call()));
       return name === "open" ? result.then((file) => fenced(file as DiskFile, survives)) : result;
     };
   };
