@@ -270,7 +270,7 @@ const inspected = (fault: UnderStoreFault) => (troubles: Troubles, path: Path) =
 };
 
 /** A reader whose block comes through a peer, which waits for a store that throttles. */
-export const relayedScene: Scene = {
+const relayedScene: Scene = {
   cause: "origin-throttled",
   kind: "reader",
   options: { sync: "never" },
@@ -282,7 +282,7 @@ export const relayedScene: Scene = {
   },
 };
 
-export const readerScenes: readonly Scene[] = [
+const readerScenes: readonly Scene[] = [
   reader("budget"),
   reader("origin-error", unreadable),
   reader("origin-slow", hang),
