@@ -112,9 +112,10 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
   it("cluster and reader: no-leader", () =>
     withMasters(
       2,
-      async ({ directory, masters, workers, ok, json }) => {
+      async (cluster) => {
+        const { directory, masters, workers, json } = cluster;
         await writeModel(join(directory, "store"), { "acme/cold/model.bin": Buffer.from("weights") });
-        await ok("mount", "/models", `file://${join(directory, "store")}`);
+        await cluster.ok("mount", "/models", `file://${join(directory, "store")}`);
         const [standby] = await masters.standbys();
         await (await masters.leader()).kill();
         const url = `${workers[0]?.ready.endpoints["files"]}/models/acme/cold/model.bin`;

@@ -98,7 +98,9 @@ test("a reader without a load has a cause, and only its own caller and administr
   assert.deepEqual(await ann.why({ client: "127.0.0.1" }), []);
   // A client of 0.3.0 would reject the whole reply.
   const old = cluster.master.connect(tokens.admin);
-  assert.deepEqual(await old.call(masterService.methods.why, {}).finally(() => old.close()), { waits: [] });
+  const reply = await old.call(masterService.methods.why, {});
+  await old.close();
+  assert.deepEqual(reply, { waits: [] });
   remove();
   resolve();
   await reading;
