@@ -13,6 +13,7 @@ import type { Holds } from "./holds.ts";
 import type { VersionSource } from "./hub-token.ts";
 import type { HeldFile } from "./local-cache.ts";
 import type { Content, ContentSource } from "./open-files.ts";
+import type { PageStores } from "./page-stores.ts";
 import type { Prefetcher } from "./prefetcher.ts";
 import { transferBytesMax } from "./protocol.ts";
 import { ReadBehind } from "./read-behind.ts";
@@ -20,8 +21,6 @@ import { type ReadRange, ReadWindow } from "./read-window.ts";
 import { bytesReply, replyHeaderBytes } from "./replies.ts";
 import type { Answer, CallContext } from "./session.ts";
 import type { Opened } from "./tree.ts";
-
-type StorePages = (node: number, position: number, bytes: Uint8Array) => Promise<void>;
 
 export type ContentsParts = {
   readonly client: VersionSource;
@@ -36,8 +35,8 @@ export type ContentsParts = {
   /** Resolves with undefined if passthrough is not possible now. */
   readonly openBacking: ((descriptor: number) => Promise<number | undefined>) | undefined;
   readonly closeBacking: (id: number) => Promise<void>;
-  /** Puts bytes into a node's page cache, at some later time. Undefined if a node's bytes can change. */
-  readonly store: StorePages | undefined;
+  /** Absent if a node's bytes can change. */
+  readonly stores: Pick<PageStores, "store"> | undefined;
   readonly onRead: (bytes: number) => void;
 };
 
@@ -48,15 +47,13 @@ export const contentLimits = {
   spareBuffersMax: 16,
   /** How often a file that did not fit into the cache is tried again. */
   holdRetryMs: 10_000,
-  /** Stores for backward readers that run at once. */
-  storesMax: 8,
 } as const;
 
 export class Contents implements ContentSource {
   readonly #shared: Shared;
 
   constructor(parts: ContentsParts) {
-    this.#shared = { ...parts, window: new ReadWindow(), spare: [], stores: 0 };
+    this.#shared = { ...parts, window: new ReadWindow(), spare: [] };
   }
 
   open(opened: Opened, path: Path, node: number): Content {
@@ -75,7 +72,7 @@ export class Contents implements ContentSource {
   }
 }
 
-type Shared = ContentsParts & { readonly window: ReadWindow; readonly spare: Buffer[]; stores: number };
+type Shared = ContentsParts & { readonly window: ReadWindow; readonly spare: Buffer[] };
 
 class FileContent implements Content {
   readonly #shared: Shared;
@@ -97,8 +94,14 @@ class FileContent implements Content {
     this.#file = file;
     this.#path = path;
     this.#held = shared.holds?.find(file);
-    const { clock, store } = shared;
-    this.#behind = store && new ReadBehind(clock, (start, lengthBytes) => this.#store(store, node, start, lengthBytes));
+    const { clock, stores } = shared;
+    this.#behind =
+      stores &&
+      new ReadBehind(clock, (position, lengthBytes) =>
+        stores.store({ node, position, lengthBytes }, (target) =>
+          this.#fill(target, position, { signal: this.#closedSignal(), retrying: (step) => step() }),
+        ),
+      );
     const commit = shared.commitAt(path);
     this.#leaveCommit = commit && shared.holds?.useCommit(commit);
   }
@@ -167,19 +170,6 @@ class FileContent implements Content {
 
   #closedSignal(): AbortSignal {
     return (this.#closing ??= new AbortController()).signal;
-  }
-
-  async #store(store: StorePages, node: number, position: number, lengthBytes: number): Promise<void> {
-    const shared = this.#shared;
-    if (shared.stores >= contentLimits.storesMax) throw new Error("no store is possible now");
-    shared.stores++;
-    try {
-      const bytes = Buffer.allocUnsafe(lengthBytes);
-      await this.#fill(bytes, position, { signal: this.#closedSignal(), retrying: (step) => step() });
-      await store(node, position, bytes);
-    } finally {
-      shared.stores--;
-    }
   }
 
   async #fill(target: Uint8Array, position: number, call: Pick<CallContext, "signal" | "retrying">): Promise<void> {

@@ -11,9 +11,9 @@ import { errnoName, type Linux } from "../../io/fuse/linux.ts";
 import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import { describeThread } from "../../io/fuse/mounting.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { ChannelToServer, MountCredentials, MountStatus } from "./messages.ts";
+import type { ChannelToServer, KeeperMethods, MountCredentials, MountStatus } from "./messages.ts";
 import { decodeHeader, headerBytes, type MountRecord } from "./mount-state.ts";
-import { expireEntryNotice, storeNotice } from "./replies.ts";
+import { expireEntryNotice, sealStoreNotice, storeHeaderBytes } from "./replies.ts";
 import type { MountDescriptors } from "./served-mount.ts";
 import { failRequests } from "./unserved.ts";
 
@@ -49,6 +49,7 @@ export class Keeper {
   /** One notification of each kind at a time, since each may block a thread of the pool. */
   #expiring: Promise<unknown> = Promise.resolve();
   #storing: Promise<unknown> = Promise.resolve();
+  #storeBuffer = Buffer.alloc(0);
 
   /** Takes ownership of the descriptors. */
   constructor(parts: KeeperParts) {
@@ -133,7 +134,7 @@ export class Keeper {
   }
 
   #answerServer(channel: ChannelToServer): void {
-    const { device, linux } = this.#parts;
+    const { device } = this.#parts;
     channel.handle({
       openBacking: (_, descriptors) => {
         const id = device.openBacking(descriptors[0] ?? -1);
@@ -149,18 +150,23 @@ export class Keeper {
         await (this.#expiring = this.#expiring.then(() => device.writeAsync(expireEntryNotice(parent, name))));
         return { value: null };
       },
-      store: async ({ node, position, lengthBytes }, descriptors) => {
-        const notice = storeNotice(node, position, lengthBytes);
-        try {
-          new MemoryFile(linux, descriptors[0] ?? -1).readStart(notice.subarray(notice.length - lengthBytes));
-        } finally {
-          closeAll(descriptors);
-        }
-        await (this.#storing = this.#storing.then(() => device.writeAsync(notice)));
+      store: async (range, descriptors) => {
+        const stored = this.#storing.then(() => this.#store(range, descriptors[0] ?? -1));
+        this.#storing = stored.catch(() => {});
+        await stored.finally(() => closeAll(descriptors));
         return { value: null };
       },
       describeThread: (pid) => ({ value: (pid === 0 ? undefined : describeThread(pid)) ?? null }),
     });
+  }
+
+  async #store(range: KeeperMethods["store"]["takes"], descriptor: number): Promise<void> {
+    const { device, linux } = this.#parts;
+    const noticeBytes = storeHeaderBytes + range.lengthBytes;
+    if (this.#storeBuffer.length < noticeBytes) this.#storeBuffer = Buffer.alloc(noticeBytes);
+    const notice = this.#storeBuffer.subarray(0, noticeBytes);
+    new MemoryFile(linux, descriptor).readStart(notice.subarray(storeHeaderBytes));
+    await device.writeAsync(sealStoreNotice(notice, range.node, range.position));
   }
 
   #refreshCredentials(): void {

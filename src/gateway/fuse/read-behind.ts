@@ -65,6 +65,7 @@ export class ReadBehind {
     } catch {
       // The reader gets its pages one by one, and their errors.
       walk.steps = -stepsAfterFailure;
+      walk.nextBytes = readBehindLimits.bytesMin;
     }
     walk.isStoring = false;
   }

@@ -196,15 +196,16 @@ export function expireEntryNotice(parent: number, name: string): Buffer {
   return notice;
 }
 
-/** FUSE_NOTIFY_STORE, which puts bytes into a file's page cache. The caller fills its last `lengthBytes`. */
-export function storeNotice(node: number, position: number, lengthBytes: number): Buffer {
-  const headerBytes = replyHeaderBytes + 24;
-  const notice = Buffer.allocUnsafe(headerBytes + lengthBytes).fill(0, 0, headerBytes);
+export const storeHeaderBytes = replyHeaderBytes + 24;
+
+/** Fills in the header of FUSE_NOTIFY_STORE, which puts the bytes after it into a file's page cache. */
+export function sealStoreNotice(notice: Buffer, node: number, position: number): Buffer {
+  notice.fill(0, 0, storeHeaderBytes);
   notice.writeUInt32LE(notice.length, 0);
   notice.writeUInt32LE(4, 4);
   put64(notice, replyHeaderBytes, node);
   put64(notice, replyHeaderBytes + 8, position);
-  notice.writeUInt32LE(lengthBytes, replyHeaderBytes + 16);
+  notice.writeUInt32LE(notice.length - storeHeaderBytes, replyHeaderBytes + 16);
   return notice;
 }
 

@@ -7,7 +7,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
-import { type LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
+import type { LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PendingRead, ReadWaits } from "../../io/read-waits.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
@@ -22,6 +22,7 @@ import type { FuseMetrics } from "./metrics.ts";
 import { type MountRecord, StateTables } from "./mount-state.ts";
 import { NamespaceTree } from "./namespace-tree.ts";
 import { Nodes } from "./nodes.ts";
+import { PageStores } from "./page-stores.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { RequestSlots } from "./request-slots.ts";
 import { Session } from "./session.ts";
@@ -71,6 +72,7 @@ export class ServedMount {
   readonly #access: MountAccess;
   readonly #state: StateTables;
   readonly #holds: Holds | undefined;
+  readonly #stores: PageStores;
   readonly #closing = new AbortController();
   #serving:
     | { readonly fileSystem: FileSystem; readonly session: Session; readonly prefetcher?: Prefetcher }
@@ -90,6 +92,7 @@ export class ServedMount {
     const access = parts.accessFor(() => this.credentials);
     this.#access = record.view.kind === "commit" && record.view.isAdmitted === true ? admittedAccess(access) : access;
     this.#state = new StateTables(parts.memory);
+    this.#stores = new PageStores(parts.linux, () => this.#requireKeeper());
     this.#holds = cache && new Holds(cache, clock);
   }
 
@@ -126,7 +129,7 @@ export class ServedMount {
         ? async (descriptor) => (await this.#keeper?.call("openBacking", null, [descriptor]))?.value ?? undefined
         : undefined,
       closeBacking: async (id) => void (await this.#requireKeeper().call("closeBacking", id)),
-      store: options.writable === true ? undefined : (node, position, bytes) => this.#store(node, position, bytes),
+      stores: options.writable === true ? undefined : this.#stores,
       onRead: metrics.readBytes,
     });
     const space = () => cache?.space() ?? unknownSpace;
@@ -194,6 +197,7 @@ export class ServedMount {
     await this.#stopWriting(hasEnded, signal);
     await this.#serving?.prefetcher?.close();
     this.#holds?.close();
+    this.#stores.close();
     this.#serving?.fileSystem.files.stop();
     this.#state.close();
     memory.unlock();
@@ -292,17 +296,6 @@ export class ServedMount {
     this.#expiries++;
     const settle = (): void => void this.#expiries--;
     this.#keeper.call("expire", { parent, name }).then(settle, settle);
-  }
-
-  /** Through the keeper, for the same reason: the kernel locks each page, and a waiting read may have that lock. */
-  async #store(node: number, position: number, bytes: Uint8Array): Promise<void> {
-    const keeper = this.#requireKeeper();
-    const file = MemoryFile.create(this.#parts.linux, "headpond-fuse-store", bytes.length, bytes);
-    try {
-      await keeper.call("store", { node, position, lengthBytes: bytes.length }, [file.descriptor]);
-    } finally {
-      file.close();
-    }
   }
 
   #requireKeeper(): ChannelToKeeper {

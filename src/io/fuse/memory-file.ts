@@ -47,6 +47,12 @@ export class MemoryFile {
     if (count < target.length) throw new RangeError(`a memory file has ${count} bytes instead of ${target.length}`);
   }
 
+  /** Overwrites the first bytes. Throws if memory is short. */
+  writeStart(bytes: Uint8Array): void {
+    const count = fs.writeSync(this.descriptor, bytes, 0, bytes.length, 0);
+    if (count < bytes.length) throw new RangeError(`a memory file took ${count} bytes instead of ${bytes.length}`);
+  }
+
   /** Undefined while another holder has the lock. The kernel releases the lock of a process that dies. */
   tryLock(): LockedMemory | undefined {
     const linux = this.#linux;
