@@ -147,6 +147,18 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadFailed }]
   - interval: 1m
     input_series:
+      - { series: 'headpond_fuse_publish_failures_total{instance="a"}', values: "0x55 1x15" }
+      - { series: 'headpond_fuse_publish_failures_total{instance="b"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondFusePublishFailed
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: A file written to a FUSE mount was not published. headpond fuse status shows why.
+              runbook: docs/operations/troubleshooting.md#a-file-written-to-a-fuse-mount-is-missing-on-other-nodes
+  - interval: 1m
+    input_series:
       - { series: 'headpond_master_rollouts_blocked{cause="room"}', values: "1x70" }
     alert_rule_test:
       - eval_time: 1h

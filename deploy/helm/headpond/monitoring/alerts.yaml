@@ -77,6 +77,12 @@ groups:
         annotations:
           summary: A load has failed. headpond jobs ls shows it.
           runbook: docs/operations/troubleshooting.md#a-model-is-not-ready
+      - alert: HeadpondFusePublishFailed
+        expr: sum by (instance) (increase(headpond_fuse_publish_failures_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: A file written to a FUSE mount was not published. headpond fuse status shows why.
+          runbook: docs/operations/troubleshooting.md#a-file-written-to-a-fuse-mount-is-missing-on-other-nodes
       - alert: HeadpondModelBelowTarget
         expr: max(headpond_master_models_below_target) > 0
         for: 30m
