@@ -1,7 +1,8 @@
 /**
  * Benchmark of reading a cached object through the S3 gateway: in one stream, and in 8 MiB ranges over many
- * connections, and in 16 KiB ranges for the cost of one request. Every request's signature is verified. The baselines serve the same file without authentication: nginx,
- * and the worker's bare HTTP server (`lib/bare-server.ts`).
+ * connections, and in 16 KiB ranges for the cost of one request. Every request's signature is verified. The baselines
+ * serve the same file without authentication: nginx, the worker's bare HTTP server (`lib/bare-server.ts`), and for
+ * small ranges a bare node:http server (`lib/node-http-server.ts`).
  */
 
 import { join } from "node:path";
@@ -22,7 +23,14 @@ import {
   withDirectory,
 } from "./lib/processes.ts";
 import { writeRandomFile } from "./lib/random-file.ts";
-import { type MakeHead, plainHead, rangeRequests, readRanges, signedHead } from "./lib/range-readers.ts";
+import {
+  type MakeHead,
+  plainHead,
+  type RangeRequest,
+  rangeRequests,
+  readRanges,
+  signedHead,
+} from "./lib/range-readers.ts";
 import { threadSeconds } from "./lib/thread-seconds.ts";
 
 export const s3Read: Benchmark = {
@@ -40,6 +48,7 @@ type Server = {
   readonly head: MakeHead;
   readonly cpu: () => number;
   readonly mainThread?: () => number;
+  readonly isSmallOnly?: boolean;
 };
 type Figures = Readonly<Record<"streams" | "ranges" | "cpu" | "mainThread" | "smallCpu", number[]>>;
 
@@ -58,9 +67,14 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
   if (nginx === undefined) note("nginx is not installed: nothing to compare with");
   const bareScript = fileURLToPath(new URL("lib/bare-server.ts", import.meta.url));
   const bare = new ServerProcess("node", process.execPath, [bareScript, join(store, "model.safetensors")]);
+  const stockScript = fileURLToPath(new URL("lib/node-http-server.ts", import.meta.url));
+  const stock = new ServerProcess("node-http", process.execPath, [stockScript, join(store, "model.safetensors")]);
   const client = connect({ masters: [master.address] });
   try {
-    const barePort = await firstLine(bare).catch(({ message }: Error) => note(`node is left out: ${message}`));
+    const [barePort, stockPort] = await Promise.all([
+      firstLine(bare).catch(({ message }: Error) => note(`node is left out: ${message}`)),
+      firstLine(stock),
+    ]);
     await client.mount("/store", `file://${store}`, { readOnly: true });
     const { state, failed } = await (await client.load("/store/model.safetensors", { to: "all" })).done();
     if (state !== "succeeded") throw new Error(`load ${state}: ${JSON.stringify(failed)}`);
@@ -72,6 +86,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
       ["headpond", { port: s3Port, head: signedHead(s3Port, "/store/model.safetensors"), ...inNode(worker.process) }],
     ]);
     if (barePort !== undefined) servers.set("node", { port: Number(barePort), head: plainHead, ...inNode(bare) });
+    servers.set("node-http", { port: Number(stockPort), head: plainHead, ...inNode(stock), isSmallOnly: true });
     if (nginx !== undefined) servers.set("nginx", { port: nginx.port, head: plainHead, cpu: () => nginx.cpuSeconds() });
     const figures = new Map<string, Figures>(
       [...servers.keys()].map((name) => [name, { streams: [], ranges: [], cpu: [], mainThread: [], smallCpu: [] }]),
@@ -84,6 +99,13 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
       const isWarmUp = i === 0 && runs > 1;
       for (const [name, server] of inTurn(servers, i)) {
         const { port, head } = server;
+        const of = figures.get(name) as Figures;
+        const small = rangeRequests(head, smallRequests, smallBytes, fileBytes);
+        if (server.isSmallOnly === true) {
+          const smallCpu = await cpuPerRequestUs(server, connections, small);
+          if (!isWarmUp) of.smallCpu.push(smallCpu);
+          continue;
+        }
         const whole = rangeRequests(head, 1, fileBytes, fileBytes);
         const parts = rangeRequests(head, isWarmUp ? warmUpRequests : requests, rangeBytes, fileBytes);
         const began = performance.now();
@@ -96,17 +118,13 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
         const rangeSeconds = (performance.now() - rangesBegan) / 1000;
         const rangeCpu = server.cpu() - cpuBegan;
         const rangeMain = (server.mainThread?.() ?? 0) - mainBegan;
-        const small = rangeRequests(head, smallRequests, smallBytes, fileBytes);
-        const smallBegan = server.cpu();
-        await readRanges(port, connections, small);
-        const smallCpu = server.cpu() - smallBegan;
+        const smallCpu = await cpuPerRequestUs(server, connections, small);
         if (name === "headpond") gets += whole.length + parts.length + small.length;
         if (isWarmUp) continue;
-        const of = figures.get(name) as Figures;
         of.streams.push(fileBytes / streamSeconds);
         of.ranges.push(requests / rangeSeconds);
         const gb = (requests * rangeBytes) / 1e9;
-        of.smallCpu.push((smallCpu / smallRequests) * 1e6);
+        of.smallCpu.push(smallCpu);
         of.cpu.push(rangeCpu / gb);
         if (server.mainThread !== undefined) of.mainThread.push(rangeMain / gb);
       }
@@ -135,9 +153,20 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
     await client.close();
     await nginx?.close();
     await bare.stop();
+    await stock.stop();
     await worker.process.stop();
     await master.process.stop();
   }
+}
+
+async function cpuPerRequestUs(
+  server: Server,
+  connections: number,
+  requests: readonly RangeRequest[],
+): Promise<number> {
+  const began = server.cpu();
+  await readRanges(server.port, connections, requests);
+  return ((server.cpu() - began) / requests.length) * 1e6;
 }
 
 async function masterRequests(http: string): Promise<number> {

@@ -48,7 +48,7 @@ class LazyTimer implements Timer {
   constructor(durationMs: number, callback: () => void) {
     this.#durationMs = durationMs;
     this.#callback = callback;
-    if (LazyTimer.#unstarted.push(this) === 1) setImmediate(LazyTimer.#startAll);
+    if (LazyTimer.#unstarted.push(this) === 1) setImmediate(() => LazyTimer.#startAll());
   }
 
   clear(): void {

@@ -28,11 +28,8 @@ export function queryHeaders(request: HttpRequest): Readonly<Record<string, stri
 
 /** Joins the values of a repeated header with bare commas, the form in which they are signed and stored. */
 export function joinRepeated(request: HttpRequest): void {
-  const { headers } = request;
-  for (const name in headers) {
-    if (!name.startsWith("x-amz-") || headers[name]?.includes(", ") !== true) continue;
-    const values = request.valuesOf(name);
-    if (values.length > 1)
-      request.headers = { ...request.headers, [name]: values.map((each) => each.trim()).join(",") };
+  if (request.repeated === undefined) return;
+  for (const [name, values] of request.repeated) {
+    if (name.startsWith("x-amz-")) request.headers = { ...request.headers, [name]: values.join(",") };
   }
 }

@@ -33,11 +33,11 @@ export class ObjectOpener {
     const pending: PendingOpen = { next: undefined };
     this.#pending.set(path, pending);
     const result = openObject(this.#client, path, this.#options);
-    const done = (): void => {
+    const startNext = (): void => {
       if (pending.next === undefined) this.#pending.delete(path);
       else pending.next.resolve(this.#start(path));
     };
-    result.then(done, done);
+    result.then(startNext, startNext);
     return result;
   }
 }

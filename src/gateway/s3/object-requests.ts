@@ -43,7 +43,7 @@ export class ObjectRequests {
     switch (request.method) {
       case "GET":
       case "HEAD":
-        return this.#read(exchange);
+        return await this.#read(exchange);
       case "PUT":
         return this.#put(exchange);
       case "DELETE":
@@ -103,7 +103,7 @@ export class ObjectRequests {
     const { request, response, bucketPath, key } = exchange;
     const path = objectPath(bucketPath, key);
     if (path === undefined) throw noSuchKey(key);
-    if (!key.endsWith("/")) return readObject(this.#parts.reading, path, exchange);
+    if (!key.endsWith("/")) return await readObject(this.#parts.reading, path, exchange);
     const { kind, modifiedMs } = await this.#parts.client.stat(path, { signal: request.signal });
     if (kind !== "directory") throw noSuchKey(key);
     answerDirectory(request, response, modifiedMs);

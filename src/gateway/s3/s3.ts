@@ -169,7 +169,7 @@ export class S3Gateway {
     let servers = this.#servers.get(client);
     if (servers === undefined) this.#servers.set(client, (servers = this.#serversFor(client)));
     const exchange = { request, response, checked, bucket, bucketPath: path, key };
-    return key === "" ? servers.buckets.serve(exchange) : servers.objects.serve(exchange);
+    return await (key === "" ? servers.buckets : servers.objects).serve(exchange);
   }
 
   async #listBuckets(client: GatewayClient, request: HttpRequest, response: HttpResponse): Promise<void> {

@@ -3,7 +3,18 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
-import { crc32, crc32Of, Digest, digestHex, equalSecrets, hmacSha256, Xxh64, xxh64, xxh64Hex } from "./hash.ts";
+import {
+  crc32,
+  crc32Of,
+  Digest,
+  digestHex,
+  equalSecrets,
+  hmacSha256,
+  hmacSha256Hex,
+  Xxh64,
+  xxh64,
+  xxh64Hex,
+} from "./hash.ts";
 
 test("xxh64 agrees with its published vectors in all three forms", () => {
   assert.equal(xxh64Hex(Buffer.from("")), "ef46db3751d8e999");
@@ -58,5 +69,14 @@ test("the CRC of a piece is the same whether it is short or long, wherever it be
     const end = start + random.between(0, round % 10 === 0 ? 1000 : 220);
     const previous = random.uint32();
     assert.equal(crc32Of(bytes, view, start, end, previous), crc32(bytes.subarray(start, end), previous));
+  }
+});
+
+test("the hexadecimal HMAC equals the native one for all lengths of key and text", () => {
+  for (const keyBytes of [0, 1, 32, 64, 65]) {
+    const key = Uint8Array.from({ length: keyBytes }, (_, i) => i * 7 + 1);
+    for (const text of ["", "a", "é😀", "€".repeat(320), "€".repeat(321), "x".repeat(2000)]) {
+      assert.equal(hmacSha256Hex(key, text), Buffer.from(hmacSha256(key, text)).toString("hex"));
+    }
   }
 });

@@ -1,13 +1,30 @@
 /** An HTTP request as a handler sees it. The body is read at most once, and always with a size limit. */
 
-import type { IncomingMessage, ServerResponse } from "node:http";
+import type net from "node:net";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../clock.ts";
 import type { PeerCertificate } from "../network.ts";
 import type { PendingRead } from "../read-waits.ts";
-import { socketAddress } from "../tcp-connection.ts";
 import { handshakeOf } from "../tls/handshake.ts";
 import type { HttpLimits } from "./limits.ts";
+import type { RequestBody } from "./request-body.ts";
+import type { RequestHead } from "./request-parser.ts";
+
+/** What a request and its response need from their connection. */
+export type ExchangeConnection = {
+  readonly socket: net.Socket;
+  readonly remote: string;
+  readonly limits: HttpLimits;
+  readonly clock: Clock;
+  /** Fires if the client disconnects during any of the connection's responses. */
+  readonly signal: AbortSignal;
+  /** Whether the server is shutting down. */
+  readonly isClosing: boolean;
+  /** Sends `100 Continue`, unless the response has begun. */
+  sendContinue(): void;
+  /** The kernel has the last byte of the response. */
+  finish(keepsAlive: boolean): void;
+};
 
 export class HttpRequest {
   readonly method: string;
@@ -23,49 +40,56 @@ export class HttpRequest {
   caller: string | undefined;
   /** Set for a read at a gateway. The handler adds what is being read. */
   read: PendingRead | undefined;
-  readonly #incoming: IncomingMessage;
-  readonly #limits: HttpLimits;
-  readonly #clock: Clock;
-  readonly #gone = new AbortController();
-  /** Sends `100 Continue`. Deferred until the body is read, so that a rejected request never uploads one. */
-  #askForBody: (() => void) | undefined;
+  readonly #head: RequestHead;
+  readonly #body: RequestBody | undefined;
+  readonly #connection: ExchangeConnection;
+  /** Created on demand, because a signal costs more than parsing the request. */
+  #gone: AbortController | undefined;
+  #isContinueOwed: boolean;
   #query: URLSearchParams | undefined;
 
-  constructor(incoming: IncomingMessage, outgoing: ServerResponse, limits: HttpLimits, clock: Clock) {
-    this.#incoming = incoming;
-    this.#limits = limits;
-    this.#clock = clock;
-    this.method = incoming.method ?? "GET";
-    this.target = originForm(incoming.url ?? "/");
+  constructor(head: RequestHead, body: RequestBody | undefined, connection: ExchangeConnection) {
+    this.#head = head;
+    this.#body = body;
+    this.#connection = connection;
+    this.method = head.method;
+    this.target = originForm(head.target);
     const mark = this.target.indexOf("?");
     this.path = mark === -1 ? this.target : this.target.slice(0, mark);
-    this.headers = incoming.headers as Record<string, string | undefined>;
-    this.remote = socketAddress(incoming.socket);
-    if (incoming.headers.expect?.toLowerCase() === "100-continue") this.#askForBody = () => outgoing.writeContinue();
-    outgoing.once("close", () => {
-      if (!outgoing.writableFinished) this.#gone.abort(clientGone(this.remote));
-    });
+    this.headers = head.headers;
+    this.remote = connection.remote;
+    this.#isContinueOwed = head.expectsContinue;
   }
 
   /** The identity in the client's certificate; undefined without a trusted one. */
   get certificate(): PeerCertificate | undefined {
-    return handshakeOf(this.#incoming.socket)?.certificate;
+    return handshakeOf(this.#connection.socket)?.certificate;
   }
 
   /** Whether it arrived over TLS, directly or according to a proxy. */
   get isEncrypted(): boolean {
     return (
-      handshakeOf(this.#incoming.socket) !== undefined || /^https\b/i.test(this.headers["x-forwarded-proto"] ?? "")
+      handshakeOf(this.#connection.socket) !== undefined || /^https\b/i.test(this.headers["x-forwarded-proto"] ?? "")
     );
   }
 
   /** Fires if the client disconnects before the response is sent. */
   get signal(): AbortSignal {
+    this.#gone ??= new AbortController();
     return this.#gone.signal;
   }
 
+  /**
+   * Like `signal`, but shared by all requests of the connection, which makes it free. Only for work that ends before
+   * the response does, and that removes its listeners.
+   */
   get connectionSignal(): AbortSignal {
-    return this.signal;
+    return this.#connection.signal;
+  }
+
+  /** Whether the client waits for `100 Continue`. It is sent on reading the body, so a rejected request uploads none. */
+  get isContinueOwed(): boolean {
+    return this.#isContinueOwed;
   }
 
   get hasQuery(): boolean {
@@ -77,9 +101,9 @@ export class HttpRequest {
     return this.#query;
   }
 
-  /** The separate values of a repeated header, which `headers` joins. */
-  valuesOf(name: string): readonly string[] {
-    return this.#incoming.headersDistinct[name] ?? [];
+  /** The separate values of the headers that occur more than once, which `headers` joins. */
+  get repeated(): RequestHead["repeated"] {
+    return this.#head.repeated;
   }
 
   /** `Content-Length`, if the client gave one. */
@@ -90,7 +114,7 @@ export class HttpRequest {
 
   /** Whether the whole body has arrived. */
   get complete(): boolean {
-    return this.#incoming.complete;
+    return this.#body?.isComplete ?? true;
   }
 
   /**
@@ -99,42 +123,40 @@ export class HttpRequest {
    */
   async *stream(bytesMax: number): AsyncGenerator<Uint8Array, void, undefined> {
     if ((this.lengthBytes ?? 0) > bytesMax) throw this.#tooLarge(bytesMax);
-    this.#askForBody?.();
-    this.#askForBody = undefined;
+    const { socket, clock, limits } = this.#connection;
+    if (this.#isContinueOwed) this.#connection.sendContinue();
+    this.#isContinueOwed = false;
+    const body = this.#body;
+    if (body === undefined) return;
     let count = 0;
-    let timedOut = false;
-    const watch = (): { clear(): void } =>
-      this.#clock.timer(this.#limits.bodyTimeoutMs, () => {
-        timedOut = true;
-        this.#incoming.destroy();
-      });
-    let timer = watch();
-    try {
-      // The server drains what a reader leaves, so the stream must stay intact.
-      for await (const chunk of this.#incoming.iterator({ destroyOnReturn: false }) as AsyncIterable<Buffer>) {
-        timer.clear();
+    const onStall = (): void => {
+      const message = `${this.method} ${this.path}: the body paused for ${limits.bodyTimeoutMs} ms after ${count} bytes`;
+      body.fail(new HeadpondError("timeout", message));
+      socket.destroy();
+    };
+    for (;;) {
+      const chunk = body.take();
+      if (chunk !== undefined) {
         count += chunk.length;
         if (count > bytesMax) throw this.#tooLarge(bytesMax);
         yield chunk;
-        timer = watch();
+      } else if (body.isComplete) return;
+      else {
+        const timer = clock.timer(limits.bodyTimeoutMs, onStall);
+        await body.changed();
+        timer.clear();
       }
-    } catch (error) {
-      const code = (error as NodeJS.ErrnoException).code;
-      if (timedOut) {
-        const message = `${this.method} ${this.path}: the body paused for ${this.#limits.bodyTimeoutMs} ms after ${count} bytes`;
-        throw new HeadpondError("timeout", message, { cause: error });
-      }
-      if (code === "ECONNRESET" || code === "ERR_STREAM_PREMATURE_CLOSE" || code === "ABORT_ERR") {
-        throw clientGone(this.remote, error);
-      }
-      throw error;
-    } finally {
-      timer.clear();
     }
-    if (!this.complete) throw clientGone(this.remote);
   }
 
-  async bytes(bytesMax: number = this.#limits.bodyBytesMax): Promise<Buffer> {
+  /** Called by the connection when the client has disconnected. */
+  abort(error: HeadpondError): void {
+    this.#body?.fail(error);
+    this.#gone ??= new AbortController();
+    this.#gone.abort(error);
+  }
+
+  async bytes(bytesMax: number = this.#connection.limits.bodyBytesMax): Promise<Buffer> {
     const chunks: Uint8Array[] = [];
     for await (const chunk of this.stream(bytesMax)) chunks.push(chunk);
     return Buffer.concat(chunks);

@@ -3,11 +3,10 @@
  * or `pump`, then `end`. Bodies are sent from reused buffers, with backpressure.
  */
 
-import type { ServerResponse } from "node:http";
+import { writeSync } from "node:fs";
 import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { Clock } from "../clock.ts";
 import { runInline } from "../io-threads.ts";
 import { descriptorOf } from "../low-water.ts";
 import type { FileSender } from "../sendfile/file-sender.ts";
@@ -16,8 +15,9 @@ import type { BufferPool } from "../system/aligned-buffer.ts";
 import { refOf } from "../system/shared-buffers.ts";
 import { ThreadSocket } from "../tls/thread-socket.ts";
 import type { Span } from "../tracing/span.ts";
-import type { HttpLimits } from "./limits.ts";
-import { clientGone, type HttpRequest } from "./request.ts";
+import { clientGone, type ExchangeConnection, type HttpRequest } from "./request.ts";
+import type { RequestHead } from "./request-parser.ts";
+import { dateLine, ResponseFields, statusLine } from "./response-head.ts";
 
 export type HttpHeaders = Readonly<Record<string, string | number | readonly string[]>>;
 
@@ -33,7 +33,7 @@ export type ThreadSenders = {
 };
 
 export type SendOptions = {
-  /** Default: the request's signal. */
+  /** Default: fires if the client disconnects. */
   readonly signal?: AbortSignal;
   /** Counts sent bytes. With `stepBytes` it is called after that many, and a returned promise pauses the send. */
   readonly onSent?: (bytes: number) => Promise<void> | void;
@@ -45,6 +45,8 @@ const progressMs = 500;
 /** Buffers in flight per response: one being read, one queued and one being written. More gain nothing. */
 const buffersPerPump = 3;
 const nothing = Buffer.alloc(0);
+/** Small writes are assembled here and given to the kernel directly: the socket's stream costs more than the copy. */
+const assembly = Buffer.allocUnsafeSlow(64 * 1024);
 /**
  * Concurrent writes on a TLS connection. Node concatenates two or more queued writes before encrypting them, which
  * costs a quarter of a large body's CPU time.
@@ -59,32 +61,31 @@ export class HttpResponse {
   /** The error that the response reports or was cut short by, for the span. */
   failure: unknown;
   readonly #request: HttpRequest;
-  readonly #outgoing: ServerResponse;
-  readonly #limits: HttpLimits;
-  readonly #clock: Clock;
+  readonly #requestHead: RequestHead;
+  readonly #connection: ExchangeConnection;
+  readonly #fields = new ResponseFields();
+  #status = 200;
   #headMs: number | undefined;
+  /** The head, from `head` until it goes out with the first bytes of the body. */
+  #unsent = "";
+  #framing: "none" | "plain" | "chunked" = "plain";
+  #keepsAlive = false;
+  /** `ended`: the handler has ended it. `closed`: the kernel has all of it, or the client is gone. */
+  #state: "open" | "ended" | "closed" = "open";
   /** Writes that have not reached the kernel yet. */
-  readonly #unflushed = new Set<(error: Error) => void>();
+  readonly #unflushed: ((error: Error) => void)[] = [];
   /** Writes held back by `encryptedWritesMax`, in order. */
   readonly #held: (() => void)[] = [];
-  #handedOn = 0;
 
-  constructor(request: HttpRequest, outgoing: ServerResponse, limits: HttpLimits, clock: Clock) {
+  constructor(request: HttpRequest, requestHead: RequestHead, connection: ExchangeConnection) {
     this.#request = request;
-    this.#outgoing = outgoing;
-    this.#limits = limits;
-    this.#clock = clock;
-    outgoing.once("close", () => {
-      this.#held.length = 0;
-      for (const reject of this.#unflushed) reject(clientGone(request.remote));
-    });
-    // Socket errors surface in reads and writes; an unhandled event would end the process.
-    outgoing.on("error", () => {});
+    this.#requestHead = requestHead;
+    this.#connection = connection;
   }
 
   /** 200 before `head`. */
   get status(): number {
-    return this.#outgoing.statusCode;
+    return this.#status;
   }
 
   /** Monotonic time at which `head` was called. */
@@ -93,31 +94,49 @@ export class HttpResponse {
   }
 
   get headSent(): boolean {
-    return this.#outgoing.headersSent;
+    return this.#headMs !== undefined;
   }
 
   get ended(): boolean {
-    return this.#outgoing.writableEnded || this.#outgoing.destroyed;
+    return this.#state !== "open";
   }
 
   /** Sets headers for any response, including an error. */
   set(headers: HttpHeaders): void {
-    for (const [name, value] of Object.entries(headers)) this.#outgoing.setHeader(name, value as string);
+    assert(!this.headSent, "headers are set before the head");
+    for (const name in headers) this.#fields.set(name, headers[name] as HttpHeaders[string]);
   }
 
   /** Status and headers. Without `content-length` the body goes in chunks, and may have trailers. */
   head(status: number, headers: HttpHeaders = {}): void {
     this.set(headers);
     const { span } = this;
-    if (span !== undefined && (status >= 400 || span.hasId))
-      this.#outgoing.setHeader(traceIdHeader, span.context.traceId);
-    this.#outgoing.writeHead(status);
-    this.#headMs = this.#clock.monotonicMs();
+    const fields = this.#fields;
+    const { clock, limits, isClosing } = this.#connection;
+    if (span !== undefined && (status >= 400 || span.hasId)) fields.set(traceIdHeader, span.context.traceId);
+    const hasBody = this.#request.method !== "HEAD" && status !== 204 && status !== 304;
+    const hasLength = !hasBody || fields.hasLength;
+    // HTTP/1.0 has no chunks, so the end of the connection ends the body.
+    const isChunked = !hasLength && !this.#requestHead.isHttp10;
+    // A client that was not asked for its body may or may not send it.
+    const isBodyInDoubt = this.#request.isContinueOwed;
+    this.#keepsAlive =
+      this.#requestHead.keepAlive && !isClosing && !isBodyInDoubt && !fields.closes && (hasLength || isChunked);
+    this.#framing = isChunked ? "chunked" : hasBody ? "plain" : "none";
+    const connection = this.#keepsAlive
+      ? `Connection: keep-alive\r\nKeep-Alive: timeout=${Math.floor(limits.idleTimeoutMs / 1000)}\r\n`
+      : "Connection: close\r\n";
+    const date = fields.hasDate ? "" : dateLine();
+    const encoding = isChunked ? "Transfer-Encoding: chunked\r\n" : "";
+    this.#unsent = `${statusLine(status)}${fields.text()}${date}${connection}${encoding}\r\n`;
+    this.#status = status;
+    this.#headMs = clock.monotonicMs();
   }
 
   /** Sends the head immediately, for a body whose first bytes will be slow. */
   flushHead(): void {
-    this.#outgoing.flushHeaders();
+    if (!this.headSent) this.head(200);
+    if (this.#unsent !== "" && this.#isWritable()) this.#put(nothing, "");
   }
 
   /**
@@ -125,38 +144,34 @@ export class HttpResponse {
    * saturate the link. Throws `cancelled` if the client disconnects, and `timeout` if it stops reading.
    */
   write(bytes: Uint8Array): Promise<void> {
-    return new Promise((resolve, reject) => {
-      if (this.#outgoing.destroyed) {
-        reject(clientGone(this.#request.remote));
-        return;
-      }
-      const settle = (error: Error | null | undefined): void => {
-        if (!this.#unflushed.delete(settle)) return;
-        timer.clear();
-        this.#handedOn--;
-        this.#held.shift()?.();
-        if (error === null || error === undefined) resolve();
-        else reject(error instanceof HeadpondError ? error : clientGone(this.#request.remote, error));
-      };
-      const timer = this.#clock.timer(this.#limits.stallTimeoutMs, () => {
-        const message = `the client ${this.#request.remote} took no bytes for ${this.#limits.stallTimeoutMs} ms`;
-        settle(new HeadpondError("timeout", message));
-        this.destroy();
-      });
-      this.#unflushed.add(settle);
-      const handOn = (): void => {
-        this.#handedOn++;
-        this.#outgoing.write(bytes, settle);
-      };
-      const isEncrypted = (this.#outgoing.socket as Partial<tls.TLSSocket> | null)?.encrypted === true;
-      if (isEncrypted && this.#handedOn >= encryptedWritesMax) this.#held.push(handOn);
-      else handOn();
+    const { socket, clock, limits, remote } = this.#connection;
+    if (!this.#isWritable()) return Promise.reject(clientGone(remote));
+    if (!this.headSent) this.head(200);
+    const isHeld =
+      (socket as Partial<tls.TLSSocket>).encrypted === true && this.#unflushed.length >= encryptedWritesMax;
+    const settle = (error?: Error | null): void => {
+      const index = this.#unflushed.indexOf(settle);
+      if (index === -1) return;
+      this.#unflushed.splice(index, 1);
+      timer.clear();
+      this.#held.shift()?.();
+      if (error === null || error === undefined) resolve();
+      else reject(error instanceof HeadpondError ? error : clientGone(remote, error));
+    };
+    if (isHeld) this.#held.push(() => this.#put(bytes, "", settle));
+    else if (this.#put(bytes, "", settle)) return Promise.resolve();
+    const { promise, resolve, reject } = Promise.withResolvers<void>();
+    const timer = clock.timer(limits.stallTimeoutMs, () => {
+      settle(new HeadpondError("timeout", `the client ${remote} took no bytes for ${limits.stallTimeoutMs} ms`));
+      this.destroy();
     });
+    this.#unflushed.push(settle);
+    return promise;
   }
 
   /** Whether an I/O thread can send the body: it has a fixed length, and its socket is accessible. Valid after `head`. */
   get canSendFile(): boolean {
-    return this.#sendableSocket() !== undefined && !this.#outgoing.chunkedEncoding;
+    return this.#sendableSocket() !== undefined && this.#framing === "plain";
   }
 
   /**
@@ -164,8 +179,8 @@ export class HttpResponse {
    * Returns the number of bytes sent. Rejects like `write`; nothing can be sent after that.
    */
   async send(sender: FileSender | undefined, body: Body, options: SendOptions = {}): Promise<number> {
-    const { signal = this.#request.signal, stepBytes, onSent = () => {} } = options;
-    const order = { body, stepBytes, progressMs, stallTimeoutMs: this.#limits.stallTimeoutMs };
+    const { signal = this.#request.connectionSignal, stepBytes, onSent = () => {} } = options;
+    const order = { body, stepBytes, progressMs, stallTimeoutMs: this.#connection.limits.stallTimeoutMs };
     const call = { signal, onUpdate: onSent };
     const write = (bytes: Uint8Array): Promise<void> => this.write(bytes);
     const posted = this.canSendFile ? postable(body) : undefined;
@@ -190,18 +205,28 @@ export class HttpResponse {
 
   /** Ends the body. Trailers require a chunked body and the `trailer` header. */
   end(trailers?: Readonly<Record<string, string>>): void {
-    for (const handOn of this.#held.splice(0)) handOn();
-    if (trailers !== undefined) this.#outgoing.addTrailers(trailers);
-    this.#outgoing.end();
+    if (!this.headSent) this.head(200, { "content-length": 0 });
+    const fields = trailers === undefined ? undefined : new ResponseFields();
+    for (const [name, value] of trailers === undefined ? [] : Object.entries(trailers)) fields?.set(name, value);
+    this.#end(nothing, this.#framing === "chunked" ? `0\r\n${fields?.text() ?? ""}\r\n` : "");
   }
 
   /** Closes the connection without completing the response. */
   destroy(): void {
-    this.#outgoing.destroy();
+    if (this.#state === "closed") return;
+    this.#state = "closed";
+    this.#connection.socket.destroy();
+  }
+
+  /** Called by the connection when the client has disconnected. */
+  abort(error: HeadpondError): void {
+    this.#state = "closed";
+    this.#held.length = 0;
+    for (const settle of [...this.#unflushed]) settle(error);
   }
 
   empty(status: number, headers: HttpHeaders = {}): void {
-    this.#whole(status, headers, Buffer.alloc(0));
+    this.#whole(status, headers, nothing);
   }
 
   text(status: number, body: string, headers: HttpHeaders = {}): void {
@@ -281,29 +306,88 @@ export class HttpResponse {
 
   /** Flushes Node's stream and returns the socket for direct writes. */
   async #bareSocket(): Promise<number | ThreadSocket> {
-    assert(this.headSent && this.#unflushed.size === 0, "the body follows the head, and nothing is on its way");
-    this.#outgoing.flushHeaders();
-    const socket = this.#outgoing.socket;
+    assert(this.headSent && this.#unflushed.length === 0, "the body follows the head, and nothing is on its way");
+    this.flushHead();
+    const { socket } = this.#connection;
     // The head may still be queued in the stream, and would then be sent after the body.
-    if (socket !== null && socket.writableLength > 0) {
-      await new Promise<void>((resolve) => void socket.write(nothing, () => resolve()));
-    }
+    if (socket.writableLength > 0) await new Promise<void>((resolve) => void socket.write(nothing, () => resolve()));
     const bare = this.#sendableSocket();
-    if (this.#outgoing.destroyed || bare === undefined) throw clientGone(this.#request.remote);
+    if (bare === undefined) throw clientGone(this.#request.remote);
     return bare;
   }
 
-  /** Undefined if an earlier pipelined response has the socket, or if it is closed or encrypted on this thread. */
+  /** Undefined if the socket is closed, or encrypted on this thread. */
   #sendableSocket(): number | ThreadSocket | undefined {
-    const { socket } = this.#outgoing;
-    if (socket === null || socket.destroyed) return undefined;
+    const { socket } = this.#connection;
+    if (!this.#isWritable()) return undefined;
     return socket instanceof ThreadSocket ? socket : descriptorOf(socket);
+  }
+
+  #isWritable(): boolean {
+    return this.#state === "open" && this.#connection.socket.writable;
+  }
+
+  /**
+   * Hands the unsent head, a piece of the body and `after` to the socket in one system call. Returns true if the kernel
+   * has taken them all; otherwise `done` is called later.
+   */
+  #put(piece: Uint8Array, after: string, done?: (error?: Error | null) => void): boolean {
+    const { socket } = this.#connection;
+    const bytes = this.#framing === "none" ? nothing : piece;
+    const isChunk = this.#framing === "chunked" && bytes.length > 0;
+    const prefix = isChunk ? `${this.#unsent}${bytes.length.toString(16)}\r\n` : this.#unsent;
+    const suffix = isChunk ? `\r\n${after}` : after;
+    this.#unsent = "";
+    const length = prefix.length + bytes.length + suffix.length;
+    const descriptor = length <= assembly.length && socket.writableLength === 0 ? descriptorOf(socket) : undefined;
+    if (descriptor !== undefined) {
+      assembly.write(prefix, "latin1");
+      assembly.set(bytes, prefix.length);
+      if (suffix !== "") assembly.write(suffix, prefix.length + bytes.length, "latin1");
+      const sent = tryWrite(descriptor, length);
+      if (sent === length) return true;
+      socket.write(Buffer.from(assembly.subarray(sent, length)), done);
+    } else if (prefix === "" && suffix === "") socket.write(bytes, done);
+    else if (bytes.length === 0) socket.write(prefix + suffix, "latin1", done);
+    else {
+      socket.cork();
+      socket.write(prefix, "latin1");
+      socket.write(bytes, suffix === "" ? done : undefined);
+      if (suffix !== "") socket.write(suffix, "latin1", done);
+      socket.uncork();
+    }
+    return false;
+  }
+
+  #end(last: Uint8Array, after: string): void {
+    const { socket } = this.#connection;
+    if (this.#state !== "open") return;
+    this.#state = "ended";
+    // The connection is closing, and will call `abort`.
+    if (!socket.writable) return;
+    for (const handOn of this.#held.splice(0)) handOn();
+    const finish = (error?: Error | null): void => {
+      if (this.#state !== "ended" || (error !== null && error !== undefined)) return;
+      this.#state = "closed";
+      this.#connection.finish(this.#keepsAlive);
+    };
+    const isAllSent = socket.writableLength === 0 && this.#unsent === "" && last.length === 0 && after === "";
+    if (isAllSent || this.#put(last, after, finish)) finish();
   }
 
   #whole(status: number, headers: HttpHeaders, body: Uint8Array): void {
     assert(!this.headSent, "a response has one head");
     const hasLength = status !== 204 && status !== 304 && status >= 200 && !Object.hasOwn(headers, "content-length");
     this.head(status, hasLength ? { ...headers, "content-length": body.length } : headers);
-    this.#outgoing.end(body);
+    this.#end(body, "");
+  }
+}
+
+/** Writes the start of `assembly` to a non-blocking socket. A full buffer and any failure are left to the stream. */
+function tryWrite(descriptor: number, length: number): number {
+  try {
+    return writeSync(descriptor, assembly, 0, length);
+  } catch {
+    return 0;
   }
 }

@@ -328,3 +328,93 @@ test("a client that reads only after it has sent its whole body gets the error, 
   );
   assert.match(String(Buffer.concat(await socket.toArray())), /^HTTP\/1.1 507 .*the disk is full/s);
 });
+
+test("pipelined requests are answered in order, and a body that is not read is skipped", async (context) => {
+  const { port } = await start(context, async ({ path }, response) => {
+    if (path === "/1") await new NodeClock().sleep(5);
+    response.text(200, `<${path}>`);
+  });
+  const hidden = `GET /hidden HTTP/1.1\r\nhost: x\r\n\r\n${"x".repeat(2_000_000)}`;
+  const answer = await raw(
+    port,
+    `GET /1 HTTP/1.1\r\nhost: x\r\n\r\nPUT /2 HTTP/1.1\r\nhost: x\r\ncontent-length: ${hidden.length}\r\n\r\n${hidden}\r\n` +
+      "HEAD /3 HTTP/1.1\r\nhost: x\r\n\r\nGET /4 HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\nGET /5 HTTP/1.1\r\nhost: x\r\n\r\n",
+  );
+  assert.deepEqual(answer.match(/<.*?>/g), ["</1>", "</2>", "</4>"]);
+  assert.equal(answer.match(/HTTP\/1\.1 200/g)?.length, 4);
+});
+
+test("an HTTP/1.0 client gets no chunks, and a client that half-closes still gets a prompt response", async (context) => {
+  const { port } = await start(context, async (_request, response) => {
+    response.head(200);
+    void response.write(Buffer.from("abc"));
+    response.end();
+  });
+  const socket = net.connect(port, "127.0.0.1").end("GET / HTTP/1.0\r\n\r\n");
+  assert.match(String(Buffer.concat(await socket.toArray())), /Connection: close\r\n\r\nabc$/);
+});
+
+test("an idle connection and a stalled body time out", async (context) => {
+  const failed = Promise.withResolvers<unknown>();
+  const handler: HttpHandler = async (request, response) => {
+    await request.bytes().catch(failed.resolve);
+    response.empty(204);
+  };
+  const { port } = await start(context, handler, { idleTimeoutMs: 20, bodyTimeoutMs: 20 });
+  assert.match(await raw(port, "GET / HTTP/1.1\r\nhost: x\r\n\r\n"), /^HTTP\/1\.1 204 [^]*keep-alive[^]*\r\n\r\n$/);
+  assert.equal(await raw(port, "PUT / HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\na"), "");
+  assert.equal(((await failed.promise) as HeadpondError).code, "timeout");
+});
+
+test("a body is received only as fast as it is read, and a malformed chunk fails its reader", async (context) => {
+  const mayRead = Promise.withResolvers<void>();
+  const failed = Promise.withResolvers<unknown>();
+  let count = 0;
+  const { port } = await start(context, async (request, response) => {
+    await mayRead.promise;
+    try {
+      for await (const piece of request.stream(2 ** 30)) count += piece.length;
+    } catch (error) {
+      failed.resolve(error);
+    }
+    response.empty(204);
+  });
+  const body = Buffer.alloc(32 * 2 ** 20);
+  const socket = net.connect(port, "127.0.0.1");
+  socket.write(`PUT / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n${body.length.toString(16)}\r\n`);
+  socket.write(body);
+  await new NodeClock().sleep(100);
+  assert.ok(socket.writableLength > 0, "the server has stopped reading");
+  mayRead.resolve();
+  while (count < body.length) await new NodeClock().sleep(5);
+  socket.write("\r\nnot a size\r\n");
+  assert.match(String(Buffer.concat(await socket.toArray())), /^HTTP\/1\.1 400 /);
+  assert.equal(((await failed.promise) as HeadpondError).code, "cancelled");
+});
+
+test("a header value cannot start another line, and a later header replaces an earlier one", async (context) => {
+  const { url } = await start(context, async ({ query }, response) => {
+    response.set({ "X-Name": "first" });
+    response.text(200, "", { "x-name": query.get("name") ?? "", "set-cookie": ["a=1", "b=2"] });
+  });
+  const { headers } = await fetch(`${url}/?name=second`);
+  assert.equal(headers.get("x-name"), "second");
+  assert.deepEqual(headers.getSetCookie(), ["a=1", "b=2"]);
+  assert.equal((await fetch(`${url}/?name=a%0D%0Ax-other:%201`)).status, 500);
+});
+
+test("many small writes arrive complete and in order at a client that reads late", async (context) => {
+  const content = new Random(7).bytes(16_000_000);
+  const { url } = await start(context, async (_request, response) => {
+    response.head(200);
+    const buffer = Buffer.alloc(40_000);
+    for (let at = 0; at < content.length; at += buffer.length) {
+      buffer.set(content.subarray(at, at + buffer.length));
+      await response.write(buffer);
+    }
+    response.end();
+  });
+  const response = await fetch(url);
+  await new NodeClock().sleep(50);
+  assert.ok(Buffer.from(await response.arrayBuffer()).equals(content));
+});

@@ -108,10 +108,8 @@ export class ThreadAcceptor {
 export class ThreadSocket extends Duplex {
   readonly thread: IoThread;
   readonly id: number;
-  bytesWritten = 0;
   readonly #aborter = new AbortController();
   #wanted: PromiseWithResolvers<void> | undefined;
-  #idleTimer: NodeJS.Timeout | undefined;
 
   constructor(thread: IoThread, id: number) {
     super({ decodeStrings: true });
@@ -126,14 +124,7 @@ export class ThreadSocket extends Duplex {
 
   /** Returns a promise if the stream wants no more for now. */
   receive(bytes: Uint8Array): Promise<void> | undefined {
-    this.#idleTimer?.refresh();
     return this.push(bytes) ? undefined : (this.#wanted ??= Promise.withResolvers()).promise;
-  }
-
-  setTimeout(timeoutMs: number): this {
-    clearTimeout(this.#idleTimer);
-    this.#idleTimer = timeoutMs > 0 ? setTimeout(() => this.emit("timeout"), timeoutMs).unref() : undefined;
-    return this;
   }
 
   /** The thread has set both options. */
@@ -156,7 +147,6 @@ export class ThreadSocket extends Duplex {
 
   override _writev(chunks: readonly { readonly chunk: Buffer }[], done: (error?: Error) => void): void {
     const bytes = joined(chunks.map(({ chunk }) => chunk));
-    this.bytesWritten += bytes.length;
     void this.#write(bytes, done);
   }
 
@@ -165,7 +155,6 @@ export class ThreadSocket extends Duplex {
   }
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
-    clearTimeout(this.#idleTimer);
     this.#aborter.abort(closed);
     done(error);
   }

@@ -130,7 +130,11 @@ export class FileRoutes {
 
 /** A remote client computes the block checksums itself. */
 function stateInHeader(response: HttpResponse): DigestCheck {
-  return { begin: (state) => void response.set({ [digestStateHeader]: state }), block: () => {} };
+  const begin: DigestCheck["begin"] = (state) => {
+    response.set({ [digestStateHeader]: state });
+    return undefined;
+  };
+  return { begin, block: () => {} };
 }
 
 /** Follows the error table, except that permanently lost content is `410`, not a failed precondition. */

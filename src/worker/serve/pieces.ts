@@ -3,11 +3,13 @@
 import type { Loan } from "../fill/buffers.ts";
 
 export class PiecesUnderWay {
-  readonly #writes = new Set<Promise<void>>();
+  #count = 0;
+  /** Wakes the one caller that waits. */
+  #onSent: (() => void) | undefined;
   #failure: { readonly error: unknown } | undefined;
 
   get count(): number {
-    return this.#writes.size;
+    return this.#count;
   }
 
   get hasFailed(): boolean {
@@ -19,24 +21,25 @@ export class PiecesUnderWay {
   }
 
   add(piece: Loan, sending: Promise<void>): void {
-    const write = sending
-      .catch((error: unknown) => {
-        this.#failure ??= { error };
-      })
-      .finally(() => {
-        this.#writes.delete(write);
-        piece.giveBack();
-      });
-    this.#writes.add(write);
+    this.#count++;
+    const release = (): void => {
+      this.#count--;
+      piece.giveBack();
+      this.#onSent?.();
+    };
+    sending.then(release, (error: unknown) => {
+      this.#failure ??= { error };
+      release();
+    });
   }
 
   /** Resolves when fewer than `countMax` are in flight. */
   async fewerThan(countMax: number): Promise<void> {
-    while (this.#writes.size >= countMax) await Promise.race(this.#writes);
+    while (this.#count >= countMax) await new Promise<void>((resolve) => (this.#onSent = resolve));
   }
 
   /** Resolves when all have been sent or have failed. */
-  async all(): Promise<void> {
-    if (this.#writes.size > 0) await Promise.all(this.#writes);
+  all(): Promise<void> {
+    return this.fewerThan(1);
   }
 }

@@ -210,7 +210,9 @@ export class Reader {
         this.#count(file, at, piece.bytes.length, missed);
         at += piece.bytes.length;
         onSent(at);
-        await this.#give(piece, pieces, sink);
+        const send = piece.bytes.length >= limits.sendFileBytesMin ? threadFor(piece.bytes, sink) : undefined;
+        if (send === undefined) pieces.add(piece, sink.write(piece.bytes));
+        else await sendAlone(piece, pieces, send);
       }
     } finally {
       bulk.end();
@@ -222,16 +224,6 @@ export class Reader {
   #report(file: CachedFile, block: BlockIndex, check: DigestCheck): void {
     const checksum = file.has(block) ? file.checksum(block) : this.#deps.fetcher.current(file, block)?.checksum;
     if (checksum !== undefined) check.block(block, checksum);
-  }
-
-  /** Resolves when the next piece may follow. */
-  async #give(piece: Loan, pieces: PiecesUnderWay, sink: ByteSink): Promise<void> {
-    const send = piece.bytes.length >= this.#deps.limits.sendFileBytesMin ? threadFor(piece.bytes, sink) : undefined;
-    if (send === undefined) return pieces.add(piece, sink.write(piece.bytes));
-    await pieces.all();
-    if (pieces.hasFailed) return piece.giveBack();
-    pieces.add(piece, send(piece.bytes));
-    return pieces.all();
   }
 
   /**
@@ -248,7 +240,7 @@ export class Reader {
     sink?: ByteSink,
   ): Promise<Loan> {
     const { fetcher, buffers, pool } = this.#deps;
-    const options = { priority: readerPriority, ...(signal === undefined ? {} : { signal }) };
+    const options = signal === undefined ? { priority: readerPriority } : { priority: readerPriority, signal };
     const offset = at - block * file.descriptor.blockSizeBytes;
     if (!fetcher.isReady(file, block)) await untilAborted(fetcher.start(file, block, options).verified, signal);
     const fill = fetcher.current(file, block);
@@ -366,6 +358,18 @@ export class Reader {
     }
     return block;
   }
+}
+
+/** A thread writes to the socket itself, so no other piece may be in flight. */
+async function sendAlone(
+  piece: Loan,
+  pieces: PiecesUnderWay,
+  send: (bytes: Uint8Array) => Promise<void>,
+): Promise<void> {
+  await pieces.all();
+  if (pieces.hasFailed) return piece.giveBack();
+  pieces.add(piece, send(piece.bytes));
+  return pieces.all();
 }
 
 /** The sink's threaded send function, if it can send these bytes. */

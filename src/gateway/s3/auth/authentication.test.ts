@@ -224,3 +224,35 @@ test("a Signature Version 2 URL allows only the request that was signed, until i
   await refuses({ target: download.replace(accessKeyId, "AKIAUNKNOWN") }, "InvalidAccessKeyId");
   await refuses({ target: `${download}&x-amz-meta-a=1%0Ax-amz-meta-b:2` }, "InvalidArgument");
 });
+
+test("a credential that is cached from a valid request excuses nothing in the next one", async () => {
+  let secretAccessKey = secret;
+  const keys = {
+    find: () => ({ secretAccessKey, caller: { name: "a", mayWrite: true } }),
+    anonymous: () => undefined,
+  };
+  const authentication = new Authentication({ keys, clock: new ClockAt("2013-05-24T00:00:00Z") });
+  const send = (changed: Record<string, string> = {}): Promise<CheckedRequest> => {
+    const { target: path } = getObject;
+    const headers = { host: "examplebucket.s3.amazonaws.com", ...getObject.headers, ...changed };
+    const request = { method: "GET", target: path, path, query: new URLSearchParams(), headers };
+    return authentication.check(request, readTarget(path, headers.host, "s3.amazonaws.com"));
+  };
+  await send();
+  await send();
+  const signedWith = (signature: string) => ({
+    authorization: authorization("host;range;x-amz-content-sha256;x-amz-date", signature),
+  });
+  for (const [changed, code] of [
+    [{ range: "bytes=0-10" }, "SignatureDoesNotMatch"],
+    [signedWith("0".repeat(64)), "SignatureDoesNotMatch"],
+    [signedWith("g".repeat(64)), "AuthorizationHeaderMalformed"],
+    [{ "x-amz-date": "20130524T010000Z" }, "RequestTimeTooSkewed"],
+    [{ "x-amz-date": "20130523T235959Z" }, "AuthorizationHeaderMalformed"],
+    [{ "x-amz-acl": "private" }, "AccessDenied"],
+  ] as const) {
+    await assert.rejects(send(changed), { code });
+  }
+  secretAccessKey = "rotated";
+  await assert.rejects(send(), { code: "SignatureDoesNotMatch" });
+});
