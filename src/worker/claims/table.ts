@@ -48,6 +48,7 @@ export type ClaimLimits = LagLimits &
 export const claimLimits: ClaimLimits = {
   claimsMax: 9,
   claimsInLongRingMax: 8,
+  claimsMin: 3,
   claimsPerWorkerMax: 4,
   readsPerWorkerMax: 32,
   runMs: 1800,

@@ -17,8 +17,8 @@ function pace(window: ClaimWindow, rate: (claims: number, ms: number) => number,
 test("workers that are slower than the origin take few, long runs, however their throughput wanders", () => {
   const window = new ClaimWindow(claimLimits);
   const most = pace(window, (_, ms) => 10 + ms / 100 + (ms % 1000 < 500 ? 0 : 20), true);
-  assert.equal(most, 4);
-  assert.deepEqual(window.size, { claims: 4, run: 16 });
+  assert.equal(most, 3);
+  assert.deepEqual(window.size, { claims: 3, run: 16 });
 });
 
 test("the window grows again when the origin becomes the limit", () => {

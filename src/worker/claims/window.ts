@@ -17,6 +17,8 @@ export type WindowLimits = {
   /** Initial number of concurrent claims, and that for a long ring, whose blocks are in flight at more workers. */
   readonly claimsMax: number;
   readonly claimsInLongRingMax: number;
+  /** If the workers are slower than the origin, the window starts with a claim per worker, but at least this many. */
+  readonly claimsMin: number;
   /** The window grows to at most this many claims per worker. */
   readonly readsPerWorkerMax: number;
   /** Target duration of a run. */
@@ -38,6 +40,7 @@ export class ClaimWindow {
   /** Follows `rate` up at once and down slowly, so that a short pause does not shrink the window. */
   #steadyRate = 0;
   #isOriginAhead = false;
+  #wasOriginAhead = false;
   readonly #limits: WindowLimits;
   readonly #concurrency: AdaptiveConcurrency;
   readonly #received: Progress = { marks: [], progress: 0, progressMs: 0 };
@@ -67,10 +70,11 @@ export class ClaimWindow {
    * origin reads get bytes faster than it takes them; undefined if it has none.
    */
   adjust(workers: number, missing: number, isOriginAhead = this.#isOriginAhead): void {
-    const { claimsMax, claimsInLongRingMax, readsPerWorkerMax, runBlocksMax, coveredMs } = this.#limits;
+    const { claimsMax, claimsMin, claimsInLongRingMax, readsPerWorkerMax, runBlocksMax, coveredMs } = this.#limits;
     this.#isOriginAhead = isOriginAhead;
-    // A short ring is kept busy by a claim for each worker, and one that is about to start.
-    const least = Math.min(workers + 1, workers > longRing ? claimsInLongRingMax : claimsMax);
+    this.#wasOriginAhead ||= isOriginAhead;
+    const initial = workers > longRing ? claimsInLongRingMax : claimsMax;
+    const least = this.#wasOriginAhead ? Math.min(initial, Math.max(claimsMin, workers)) : initial;
     const most = workers * readsPerWorkerMax;
     const covering = Math.min(most, Math.ceil((this.#steadyRate * coveredMs) / runBlocksMax));
     this.#concurrency.setBounds(Math.max(least, covering), most);
