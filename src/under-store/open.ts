@@ -475,7 +475,7 @@ export function parseBucketUri(
   secrets: string,
 ): { readonly bucket: string; readonly prefix: string } {
   const [, bucket = "", path = ""] = /^[a-z0-9]+:\/\/([^/]*)\/?(.*)$/is.exec(uri) ?? [];
-  if (bucket.includes("@")) throw secretsInUri(scheme, secrets);
+  if (bucket.includes("@") || (bucket.includes(":") && path.includes("@"))) throw secretsInUri(scheme, secrets);
   if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,254}$/.test(bucket)) {
     throw new HeadpondError(
       "invalid",
@@ -531,6 +531,8 @@ function decodePart(uri: string, text: string): string {
 export function shownUri(uri: string): string {
   return JSON.stringify(
     uri
+      // A password may contain slashes, as many AWS secret keys do.
+      .replace(/[^/]*:(?!\/\/).*@/s, "@")
       .replace(/[^/]*@/g, "***@")
       .replace(/[?#].*$/s, "?***")
       .slice(0, 200),

@@ -20,7 +20,8 @@ export function isClusterUri(uri: string): boolean {
 export function parseClusterUri(uri: string): ClusterPlace {
   const [, hosts = "", rest = ""] = /^[a-z]+:\/\/([^/]*)(.*)$/is.exec(uri) ?? [];
   const advice = "write headpond://host:port/path, with several masters headpond://h1:7070,h2:7070/path";
-  if (hosts.includes("@")) {
+  // A slash in a password moves the @ into the path, and leaves a colon without a port.
+  if (hosts.includes("@") || (rest.includes("@") && /:(?!\d+$)[^:\],;]*$/.test(hosts))) {
     throw new HeadpondError("invalid", `a headpond:// URI is visible to all users and takes no credentials: ${advice}`);
   }
   const masters = parseMasterAddresses(hosts).map(formatAddress);
