@@ -52,6 +52,11 @@ test("every cause of a load is produced", () => {
   for (const state of ["succeeded", "cancelled"]) assert.deepEqual(loadWaits(factsOf({ job: { state } })), []);
 });
 
+test("a pause that the mount's rate limit explains is not a stall", () => {
+  const causes = [50_000, 500_000_000].map((rate) => only({ originBytesPerSecond: rate, worker: { idleMs } }).cause);
+  assert.deepEqual(causes, ["origin-slow", "stalled"]);
+});
+
 test("a file that is retried after long throttling is still throttled, and no error", () => {
   assert.equal(only({ retries: failure("overloaded"), isThrottled: true }).cause, "origin-throttled");
 });

@@ -1,5 +1,6 @@
 /** Gives each worker of a load, and each rollout, one cause for its wait. Workers with one cause are grouped. Pure. */
 
+import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import type { JobFailure, JobStatus, JobWorkerProgress, ModelStatus, WorkerLimit } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { isErrorCode } from "../../base/errors.ts";
@@ -46,6 +47,8 @@ export type LoadFacts = {
   readonly budget: Pick<BudgetStatus, "name" | "reason" | "untilMs"> | undefined;
   /** Whether the job's under store has throttled requests recently. */
   readonly isThrottled: boolean;
+  /** The lowest `originRate` of the job's mounts. */
+  readonly originBytesPerSecond?: number;
   readonly worker: (id: WorkerId) => WorkerFacts;
   readonly nowMs: number;
 };
@@ -178,7 +181,8 @@ function causeOfError(code: string | undefined): LoadCause {
   return (isErrorCode(code) ? errorCauses[code] : undefined) ?? "error";
 }
 
-function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, { budget, isThrottled }: LoadFacts): LoadCause {
+function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, facts: LoadFacts): LoadCause {
+  const { job, budget, isThrottled, originBytesPerSecond = Number.POSITIVE_INFINITY } = facts;
   if (part.bytesDone >= part.bytesTotal) return "verifying";
   if (budget !== undefined && (part.bytesDone === 0 || worker.idleMs >= waitCauseLimits.budgetIdleMs)) return "budget";
   // A worker that is saturated itself finds every peer slow.
@@ -189,7 +193,10 @@ function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, { budget,
   }
   if (worker.isBusy) return "queued";
   if (isThrottled) return "origin-throttled";
-  return worker.hasProblems ? "worker-problem" : "stalled";
+  if (worker.hasProblems) return "worker-problem";
+  // The workers share a mount's rate limit, and each pauses after a block until its share has paid for it.
+  const pauseMs = (1000 * job.workers.length * blockSizeBytesDefault) / originBytesPerSecond;
+  return worker.idleMs < waitCauseLimits.stalledMs + pauseMs ? "origin-slow" : "stalled";
 }
 
 /** `load` is the most urgent wait among the version's loads. A rollout that depends on them has its cause. */

@@ -227,13 +227,14 @@ export class Waits {
     const { jobs, registry, budgets, originLimits, clock } = this.#deps;
     const nowMs = clock.monotonicMs();
     const isRunning = job.state === "running";
+    const origins = isRunning ? originLimits.states().filter(({ mount }) => overlaps(mount, job.path)) : [];
     return loadWaits({
       job,
       pods: pods.map(({ job: _job, ...pod }) => pod),
       retries: jobs.retries(job.id),
       budget: isRunning ? budgets.refusing(job.path) : undefined,
-      isThrottled:
-        isRunning && originLimits.states().some((each) => each.isThrottled && overlaps(each.mount, job.path)),
+      isThrottled: origins.some(({ isThrottled }) => isThrottled),
+      originBytesPerSecond: Math.min(...origins.map(({ rates }) => rates.bytesPerSecond ?? Number.POSITIVE_INFINITY)),
       worker: (id) => {
         const worker = registry.get(id);
         return {
