@@ -63,6 +63,14 @@ test("a load that does not fit beside what is pinned or in use says so in its pl
   assert.match(plan.problems[0] ?? "", /^worker w1 .* of which 400 B are pinned or in use, the load takes 700 B/);
 });
 
+test("a load that fits on none of many workers is refused with a short message, and its plan lists all", () => {
+  const live = Array.from({ length: 100 }, (_, i) => worker(`w${i}`));
+  const made = planner("all", live, [file(1, 2000)]);
+  const plan = made.finish();
+  assert.equal(plan.problems.length, 100);
+  assert.throws(() => made.refuseProblems(plan), { code: "no-space", message: /^.{0,600}; and 97 more, which/ });
+});
+
 test("a path without files says so, and that there are objects which were left out", () => {
   const made = planner("all", [worker("w1")], []);
   const { problems, inexpressible } = made.finish(3);

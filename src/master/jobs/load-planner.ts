@@ -53,6 +53,9 @@ export type LoadRates = {
   readonly linkBytesPerSecond?: number;
 };
 
+/** Problems that the error of a refused load spells out. There can be one for each worker. */
+const problemsNamedMax = 3;
+
 const freeOfCharge: LoadPrices = { prices: new Prices(defaultTable), storeOf: () => ownNetwork };
 /** The default rate: 10 Gbit/s. */
 export const assumedBytesPerSecond = 1.25e9;
@@ -214,7 +217,10 @@ export class LoadPlanner {
   refuseProblems({ problems, path }: LoadPlan): void {
     if (this.#obstacle === undefined) return;
     const options = this.#isElsewhere ? { retryable: false } : {};
-    throw new HeadpondError(this.#obstacle, `cannot load ${path}: ${problems.join("; ")}`, options);
+    const named = problems.slice(0, problemsNamedMax);
+    const left = problems.length - named.length;
+    if (left > 0) named.push(`and ${left} more, which \`headpond load --plan\` lists`);
+    throw new HeadpondError(this.#obstacle, `cannot load ${path}: ${named.join("; ")}`, options);
   }
 
   #choose(problems: string[]): readonly PlannedWorker[] {
