@@ -13,7 +13,7 @@ export function checkVoters({ masters }: ClusterStatus): Finding {
   const voters = masters.filter(({ voter }) => voter);
   const live = voters.filter(({ reachable }) => reachable !== false).length;
   const majority = Math.floor(voters.length / 2) + 1;
-  const message = `${live} of ${voters.length} live, ${majority} decide`;
+  const message = `${live} of ${voters.length} live, ${majority} needed`;
   if (live < majority) return { check: "voters", state: "problem", message: `${message}: nothing can be changed` };
   if (live > majority) return { check: "voters", state: "ok", message };
   const advice = live < voters.length ? "bring back or replace the dead one" : "add one more master";

@@ -55,7 +55,7 @@ export const overview: View = async (visit) => {
     title: "Overview",
     section: "",
     body: [
-      verdict(problems, waits, running.length),
+      verdict(problems, waits, "jobs" in jobs ? running.length : undefined),
       tiles(
         ["Workers", `${serving.length} of ${cluster.workers.length}`, `in ${formatCount(regions.size, "region")}`],
         [
@@ -126,13 +126,15 @@ export const search: View = async (visit) => {
   return { ...page, body: found.some(Boolean) ? found : empty("No model, worker, load or waiting client matches.") };
 };
 
-function verdict(problems: readonly Problem[], waits: readonly Wait[], runningCount: number): Html {
+/** A standby does not know `runningCount`. */
+function verdict(problems: readonly Problem[], waits: readonly Wait[], runningCount: number | undefined): Html {
   const tones = [...problems.map(({ isSevere }) => (isSevere ? "bad" : "warn")), ...waits.map(toneOf)];
   const [severe = 0, warnings = 0] = ["bad", "warn"].map((wanted) => tones.filter((tone) => tone === wanted).length);
   const counts = [severe > 0 && formatCount(severe, "problem"), warnings > 0 && formatCount(warnings, "warning")];
   const readers = waits.reduce((sum, { readerCount = 0 }) => sum + readerCount, 0);
   const notes = [
-    runningCount === 0 ? "No load is running." : `${formatCount(runningCount, "load")} running.`,
+    runningCount !== undefined &&
+      (runningCount === 0 ? "No load is running." : `${formatCount(runningCount, "load")} running.`),
     readers > 0 && ` ${formatCount(readers, "client")} waiting.`,
   ];
   const tone = severe > 0 ? "bad" : warnings > 0 ? "warn" : "good";

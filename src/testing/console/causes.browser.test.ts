@@ -117,6 +117,9 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
         await writeModel(join(directory, "store"), { "acme/cold/model.bin": Buffer.from("weights") });
         await cluster.ok("mount", "/models", `file://${join(directory, "store")}`);
         const [standby] = await masters.standbys();
+        const overview = await (await fetch(`http://${standby?.http}/`)).text();
+        assert.match(overview, /Only the leader has this/);
+        assert.doesNotMatch(overview, /No load is running/);
         await (await masters.leader()).kill();
         const url = `${workers[0]?.ready.endpoints["files"]}/models/acme/cold/model.bin`;
         const why = (word: string, kind: string) => async () => {
