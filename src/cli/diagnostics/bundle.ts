@@ -102,6 +102,7 @@ export class Bundle {
     const noLeader = (): Promise<never> => Promise.reject(new HeadpondError("unavailable", "there is no leader"));
     await Promise.all([
       this.#addJson("cluster.json", status),
+      this.#addPart("why", () => client.why(options)),
       this.#addPart("journal", () => client.journalStatus(options)),
       this.#addPart("mounts", () => client.mounts({ ...options, consistency: "local" })),
       ...Object.entries(fromLeader).map(([name, read]) => this.#addPart(name, hasLeader ? read : noLeader)),

@@ -138,7 +138,7 @@ test("only an administrator changes log levels or gets a report", options, async
 
 test("the level changes on the chosen nodes, reverts by itself and is audited", options, async () => {
   assert.equal(await levels("debug --json --node m2 w1"), "m2=debug w1=debug");
-  assert.equal(await levels("error --for 200ms --json --node w2"), "w2=error");
+  assert.equal(await levels("--for 200ms --json --node w2 error"), "w2=error");
   while (!(roles.get("w2")?.process.log ?? "").includes('"from":"error","to":"info"')) await sleep(50);
   assert.equal(await levels("--json"), "m1=info m2=debug w1=debug w2=info");
   assert.match(await ok("logs level debug"), /m1 +master +debug +back to info in/);
@@ -217,5 +217,6 @@ test(
     const files = await unpack("part.tar.gz");
     assert.match(files.get("mounts.json") ?? "", /"\/bucket"/);
     assert.match(files.get("doctor.json") ?? "", /there is no leader/);
+    assert.match(files.get("why.json") ?? "", /"cause": "no-leader"/);
   },
 );

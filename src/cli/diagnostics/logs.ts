@@ -27,8 +27,11 @@ export function addLogs({ program, signal }: Commands): void {
     .option("--for <duration>", `How long the level lasts, at most 7d (default: ${durationDefault})`)
     .option("--node <ids...>", "Only these masters and workers (default: all)")
     .run(signal, async (given, flags, level: string | undefined) => {
-      const change = parseChange(level, flags["for"] as string | undefined);
-      const ids = flags["node"] as readonly string[] | undefined;
+      const words = flags["node"] as readonly string[] | undefined;
+      // In `--node m1 debug`, the option has taken the level too.
+      const endsWithLevel = level === undefined && levelOf(words?.slice(1).at(-1)) !== undefined;
+      const change = parseChange(endsWithLevel ? words?.at(-1) : level, flags["for"] as string | undefined);
+      const ids = endsWithLevel ? words?.slice(0, -1) : words;
       const answers = await withShortTimeout(given, async (context) => {
         const status = await askMasters(context);
         const nodes = ids === undefined ? status : namedNodes(status, ids);
@@ -40,8 +43,12 @@ export function addLogs({ program, signal }: Commands): void {
     });
 }
 
+function levelOf(word: string | undefined): (typeof levels)[number] | undefined {
+  return levels.find((each) => each === word?.trim().toLowerCase());
+}
+
 function parseChange(word: string | undefined, duration: string | undefined): LogLevelChange | undefined {
-  const level = levels.find((each) => each === word?.trim().toLowerCase());
+  const level = levelOf(word);
   if (word !== undefined && level === undefined) {
     throw new HeadpondError("invalid", `${JSON.stringify(word)} is not a log level: use ${levels.join(", ")}`);
   }

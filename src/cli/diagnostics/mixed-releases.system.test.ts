@@ -102,8 +102,9 @@ test("with a master of 0.2.0, a traced command works, and a report has the clust
   await collector.span("load file");
   const { nodes, missing, text } = await report();
   assert.deepEqual(nodes, []);
+  assert.partialDeepStrictEqual(missing.at(-1), { what: "why", code: "unsupported" });
   assert.deepEqual(
-    missing.map(({ what, code, message }) => `${what}: ${code}: ${message}`),
+    missing.slice(0, -1).map(({ what, code, message }) => `${what}: ${code}: ${message}`),
     [
       "master m1: unsupported: it runs a release before 0.3.0: upgrade it",
       "worker w4: unavailable: the master runs a release before 0.3.0, and cannot authorize the request: upgrade it",
