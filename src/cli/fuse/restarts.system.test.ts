@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
@@ -57,6 +57,25 @@ test("restarts, with and without passthrough", options, (t) =>
     await t.test("must hold 16: a worker that is stopped and started fails no call", step, () =>
       survives(() => cluster.restartWorker(0, "SIGTERM")),
     );
+
+    await t.test("Ctrl-C ends a lookup that waits, and a timer's signal does not", step, async () => {
+      const [timed, interrupted] = [stage.reader(), stage.reader()];
+      await timed.call("signal_often");
+      await interrupted.call("list_names", directories[0]);
+      await cluster.master.process.stop("SIGKILL");
+      const outcome = timed.call("list_names", join(directories[0] ?? "", "missing"));
+      try {
+        interrupted.call("list_names", join(directories[1] ?? "", "missing")).catch(() => {});
+        const { pid } = interrupted.child;
+        await until("the lookup waits", () => /request_wait|fuse/.test(readFileSync(`/proc/${pid}/wchan`, "utf8")));
+        interrupted.child.kill("SIGINT");
+        assert.match((await interrupted.ended).stderr, /KeyboardInterrupt/);
+      } finally {
+        await cluster.restartMaster();
+      }
+      assert.equal(await outcome, "ENOENT");
+      assert.match(cluster.workers[0]?.process.log ?? "", /"cause":"[^"]+".*a call to a FUSE mount is slow/);
+    });
 
     await t.test("a killed master fails no call", step, async () => {
       await cluster.master.process.stop("SIGKILL");

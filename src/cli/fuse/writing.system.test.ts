@@ -61,7 +61,9 @@ test("writable mounts", options, (t) =>
       await mkdir(join(cluster.directory, "frozen"));
       await client.mount("/data/frozen", `file://${join(cluster.directory, "frozen")}`, { readOnly: true });
       await writing.start("refusals", root.here).succeeds();
-      assert.match(await problems(root.here), /under no mount: mount an under store/);
+      const shown = await problems(root.here);
+      assert.match(shown, /under no mount: mount an under store/);
+      assert.doesNotMatch(shown, /EPERM/, "a program that tries a hard link is no problem");
     });
 
     await t.test("must hold 13: a full spool is ENOSPC and leaves the old content", step, async () => {

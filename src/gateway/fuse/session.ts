@@ -11,7 +11,7 @@ import { KiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { FuseDevice } from "../../io/fuse/device.ts";
 import type { Watch } from "../../io/fuse/linux.ts";
-import type { Logger } from "../../io/logger.ts";
+import type { LogFields, Logger } from "../../io/logger.ts";
 import type { PendingRead } from "../../io/read-waits.ts";
 import { errnoFor, retrying } from "./failures.ts";
 import type { FuseMetrics } from "./metrics.ts";
@@ -53,7 +53,12 @@ export type Operations = {
   pathOf(node: number): string | undefined;
 };
 
-export type ThreadInfo = { readonly name: string; readonly isDying: boolean };
+export type ThreadInfo = {
+  readonly name: string;
+  readonly isDying: boolean;
+  /** A signal such as SIGINT waits for its handler. Absent before 0.4.0. */
+  readonly isAskedToStop?: boolean;
+};
 
 export type Problem = {
   readonly timeMs: number;
@@ -212,7 +217,7 @@ export class Session {
   report(problem: Omit<Problem, "timeMs">): void {
     const last = this.problems.at(-1);
     if (last?.path === problem.path && last.message === problem.message) this.problems.pop();
-    else this.#parts.logger.warn("a call to a FUSE mount failed", problem);
+    else this.#parts.logger.warn("a call to a FUSE mount failed", logFieldsOf(problem));
     this.problems.push({ ...problem, timeMs: this.#parts.clock.wallMs() });
     if (this.problems.length > sessionLimits.problemsMax) this.problems.shift();
   }
@@ -300,7 +305,9 @@ export class Session {
     if (this.#isStopped || !this.#calls.has(call.request.unique)) return;
     const errno = errnoFor(error);
     const isOrdinary = ordinary.has(errno) && (call.request.op !== "read" || errno === "EINTR");
-    if (!isOrdinary) this.report(this.#describe(call, error));
+    // Git tries a hard link for every object before it renames it, which would push the real errors out of the list.
+    const isProbe = call.request.op === "refused" && errno === "EPERM";
+    if (!isOrdinary && !isProbe) this.report(this.#describe(call, error));
     this.#answer(call, emptyReply(), isOrdinary || call.request.op !== "read" ? errno : "EIO");
   }
 
@@ -332,14 +339,16 @@ export class Session {
 
   /**
    * The kernel sends INTERRUPT for every signal, and only once. EINTR would turn a page fault into SIGBUS, and programs do
-   * not repeat a close, so reads and changes are abandoned only for a dying thread. Other calls are abandoned if they stay slow.
+   * not repeat a close, so reads and changes are abandoned only for a dying thread. Other calls are abandoned if they
+   * stay slow and the thread is asked to stop, or its signals are unknown. SA_RESTART does not apply to a reply of EINTR, so
+   * a timer or a child's exit must not cause one.
    */
   async #considerInterrupt(call: Call, nowMs: number): Promise<void> {
     const { op, pid } = call.request;
     const isOverdue = nowMs - (call.interruptedMs ?? nowMs) >= sessionLimits.slowMs;
-    const thread = await this.#parts.describeThread(pid).catch(() => ({ isDying: false }));
+    const thread = await this.#parts.describeThread(pid).catch((): ThreadInfo => ({ name: "", isDying: false }));
     const mayFail = !isChange(call.request) && (op !== "read" || thread === undefined);
-    const isGivenUp = thread?.isDying === true || (isOverdue && mayFail);
+    const isGivenUp = thread?.isDying === true || (isOverdue && mayFail && thread?.isAskedToStop !== false);
     if (isGivenUp) this.#abandon(call, new FuseError("EINTR"));
   }
 
@@ -354,7 +363,8 @@ export class Session {
     call.isLogged = true;
     this.#slowLoggedMs = nowMs;
     const { pid } = call.request;
-    const fields = { ...this.#describe(call, call.cause ?? "waiting for the cluster"), pid, waiting: this.#calls.size };
+    const problem = this.#describe(call, call.cause ?? "waiting for the cluster");
+    const fields = { ...logFieldsOf(problem), pid, waiting: this.#calls.size };
     void this.#parts
       .describeThread(pid)
       .catch(() => undefined)
@@ -368,4 +378,9 @@ export class Session {
     const path = "name" in request ? `${parent.replace(/\/$/, "")}/${request.name}` : parent;
     return { operation: request.op, path, message: toHeadpondError(error).message };
   }
+}
+
+/** A log line has a `message` of its own. */
+function logFieldsOf({ message, ...rest }: Omit<Problem, "timeMs">): LogFields {
+  return { ...rest, cause: message };
 }

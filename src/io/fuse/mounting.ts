@@ -67,13 +67,21 @@ export function setReadAhead(device: string, kibibytes: number): boolean {
   return tryWrite(`/sys/class/bdi/${device}/read_ahead_kb`, String(kibibytes));
 }
 
-/** A thread's name, and whether a fatal signal waits for its system call. Undefined if it is not visible. */
-export function describeThread(id: number): { readonly name: string; readonly isDying: boolean } | undefined {
+/** A thread's name, and what the signals that wait for its system call mean. Undefined if it is not visible. */
+export function describeThread(
+  id: number,
+): { readonly name: string; readonly isDying: boolean; readonly isAskedToStop: boolean } | undefined {
   try {
     const status = fs.readFileSync(`/proc/${id}/status`, "utf8");
-    // The kernel turns every fatal signal into a pending SIGKILL, which is bit 8.
     const masks = Array.from(status.matchAll(/^(?:SigPnd|ShdPnd):\s*(\w+)$/gm), ([, mask]) => BigInt(`0x${mask}`));
-    return { name: /^Name:\s*(.*)$/m.exec(status)?.[1] ?? "", isDying: masks.some((mask) => (mask & 0x100n) !== 0n) };
+    const isPending = (signal: NodeJS.Signals): boolean =>
+      masks.some((mask) => ((mask >> BigInt(constants.signals[signal] - 1)) & 1n) === 1n);
+    return {
+      name: /^Name:\s*(.*)$/m.exec(status)?.[1] ?? "",
+      // The kernel turns every fatal signal into a pending SIGKILL.
+      isDying: isPending("SIGKILL"),
+      isAskedToStop: (["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM"] as const).some(isPending),
+    };
   } catch {
     return undefined;
   }

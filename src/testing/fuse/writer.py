@@ -179,6 +179,7 @@ def refusals(root):
     fails(errno.EROFS, put, f"{root}/frozen/file", b"x")
     put(f"{root}/runs/crossing", b"x")
     fails(errno.EXDEV, os.rename, f"{root}/runs/crossing", f"{root}/disk/crossing")
+    fails(errno.EPERM, os.link, f"{root}/runs/crossing", f"{root}/runs/linked")
 
 
 def permissions(allowed, other):
