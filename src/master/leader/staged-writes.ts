@@ -221,7 +221,11 @@ export class StagedWriteService {
       if (handle !== undefined) {
         await (await this.#stagingOf(mount)).discard(key, handle).catch((error: unknown) => {
           if (toHeadpondError(error).retryable) throw error;
-          logger.warn("cannot delete the staged object of an aborted write: delete it by hand", { objectKey: key, handle, error });
+          logger.warn("cannot delete the staged object of an aborted write: delete it by hand", {
+            objectKey: key,
+            handle,
+            error,
+          });
         });
         if (!this.#discardedOnce.has(id)) {
           this.#discardedOnce.add(id);
