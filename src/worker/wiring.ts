@@ -526,6 +526,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       startRun: (file, blocks, options) =>
         inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, options)),
       underWay: (file) => fetcher.underWay(file),
+      isOriginAhead: (file) => fetcher.isOriginAhead(file),
     },
   });
   const readerLoads = new ReaderLoads({ clock, limits: limits.readerLoads, claims, scheduler });

@@ -263,6 +263,7 @@ export class FleetWorker {
         bringsInAll: false,
         startRun: (file, blocks) => this.#startRun(file, blocks),
         underWay: (file) => file.underWay(),
+        isOriginAhead: () => undefined,
       },
     });
     this.#outside = new CrossRegionSources({

@@ -28,6 +28,14 @@ test("the window grows again when the origin becomes the limit", () => {
   assert.ok(window.size.claims >= 24, `${window.size.claims} claims`);
 });
 
+test("a grown window shrinks until its runs are full, and no further, when the workers become the limit", () => {
+  const window = new ClaimWindow(claimLimits);
+  pace(window, (claims) => Math.min(100, 2 * claims), false);
+  assert.ok(window.size.claims >= 36 && window.size.run < 16, JSON.stringify(window.size));
+  pace(window, () => 100, true);
+  assert.deepEqual(window.size, { claims: 11, run: 16 });
+});
+
 test("a short pause does not shorten the runs", () => {
   const window = new ClaimWindow(claimLimits);
   pace(window, () => 50, true);

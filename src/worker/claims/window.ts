@@ -70,7 +70,8 @@ export class ClaimWindow {
    * origin reads get bytes faster than it takes them; undefined if it has none.
    */
   adjust(workers: number, missing: number, isOriginAhead = this.#isOriginAhead): void {
-    const { claimsMax, claimsMin, claimsInLongRingMax, readsPerWorkerMax, runBlocksMax, coveredMs } = this.#limits;
+    const { claimsMax, claimsMin, claimsInLongRingMax, readsPerWorkerMax, runMs, runBlocksMax, coveredMs } =
+      this.#limits;
     this.#isOriginAhead = isOriginAhead;
     this.#wasOriginAhead ||= isOriginAhead;
     const initial = workers > longRing ? claimsInLongRingMax : claimsMax;
@@ -78,6 +79,9 @@ export class ClaimWindow {
     const most = workers * readsPerWorkerMax;
     const covering = Math.min(most, Math.ceil((this.#steadyRate * coveredMs) / runBlocksMax));
     this.#concurrency.setBounds(Math.max(least, covering), most);
+    // Claims that were added before the backlog showed are given up again, as far as they shorten the runs.
+    const fullRuns = Math.max(least, Math.floor((this.#steadyRate * runMs) / runBlocksMax));
+    if (isOriginAhead && this.#concurrency.atOnce > fullRuns) this.#concurrency.set(fullRuns, this.#received.progress);
     const worthTrying = isOriginAhead ? 0 : missing;
     this.#concurrency.look(this.#received.progress, worthTrying, this.#received.progressMs);
   }

@@ -43,6 +43,7 @@ function setUp() {
     fetcher: {
       bringsInAll: true,
       underWay: () => [],
+      isOriginAhead: () => undefined,
       startRun: (file, blocks) => {
         const { promise: stored, resolve, reject: fail } = Promise.withResolvers<void>();
         const finish = (): void => {

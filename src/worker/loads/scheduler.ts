@@ -67,7 +67,7 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
       options: { readonly priority: Priority },
     ): readonly { readonly stored: Promise<void> }[];
     underWay(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
-    isOriginAhead?(file: F): boolean | undefined;
+    isOriginAhead(file: F): boolean | undefined;
   };
 };
 
@@ -309,7 +309,7 @@ class MountQueue<F extends ScheduledFile> {
     if (view.pacer.worker !== view.self) return this.#window.follow(view.pacer.claims);
     const missing = this.#entries.reduce((sum, entry) => sum + entry.missing, 0);
     const isOriginAhead = this.#entries
-      .map(({ file, running }) => (running > 0 ? this.#deps.fetcher.isOriginAhead?.(file) : undefined))
+      .map(({ file, running }) => (running > 0 ? this.#deps.fetcher.isOriginAhead(file) : undefined))
       .find((isAhead) => isAhead !== undefined);
     this.#window.adjust(view.participants.length, missing, isOriginAhead);
     // Regular reports would be too late when there is room for another run.

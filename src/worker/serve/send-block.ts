@@ -87,6 +87,8 @@ export class BlockSender {
     const { fetcher } = this.#deps;
     const { file, block, from, priority, signal } = order;
     const onDisk = (): boolean => file.has(block) && file.isChecked(block);
+    const run = order.isInLoad ? this.#runAhead(order) : undefined;
+    if (run !== undefined) return this.#fromRing(response, order, run.ring, run.at);
     if (onDisk()) return this.#fromFile(response, order);
     const known = fetcher.current(file, block);
     if (known?.ring === undefined && order.isInLoad && file.isUnread(block)) return this.#fromFile(response, order);
@@ -96,6 +98,16 @@ export class BlockSender {
     if (fill.ring !== undefined) return this.#fromRing(response, order, fill.ring, fill.ringBlock);
     fill.throwIfFailed();
     return 0;
+  }
+
+  /**
+   * The ring that the block has already passed through, if the rest of its run is still arriving. Following it makes
+   * the run wait for a requester that came late, which would otherwise read all of it from the disk.
+   */
+  #runAhead({ file, block, endBlock }: BlockSend): { readonly ring: Ring; readonly at: number } | undefined {
+    const { ring, ringBlock = 0, phase } = this.#deps.fetcher.current(file, (endBlock - 1) as BlockIndex) ?? {};
+    const at = ringBlock - (endBlock - 1 - block);
+    return ring !== undefined && phase === "filling" && at >= 0 && at < ring.get("written") ? { ring, at } : undefined;
   }
 
   async #fromFile(response: HttpResponse, order: BlockSend): Promise<number> {

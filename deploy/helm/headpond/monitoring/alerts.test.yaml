@@ -354,7 +354,7 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondBlockMapFull }]
   - interval: 1m
     input_series:
-      - { series: "headpond_worker_oldest_wait_seconds{cause=\"budget\"}", values: "121x70" }
+      - { series: 'headpond_worker_oldest_wait_seconds{cause="budget"}', values: "121x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondReaderWaiting
@@ -365,7 +365,7 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-reader-is-waiting
   - interval: 1m
     input_series:
-      - { series: "headpond_worker_oldest_wait_seconds{cause=\"transferring\"}", values: "600x70" }
+      - { series: 'headpond_worker_oldest_wait_seconds{cause="transferring"}', values: "600x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondReaderWaiting }]
   - interval: 1m
     input_series:
@@ -399,7 +399,7 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterDiskFull }]
   - interval: 1m
     input_series:
-      - { series: "headpond_worker_directory_state{state=\"failed\"}", values: "1x70" }
+      - { series: 'headpond_worker_directory_state{state="failed"}', values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondCacheDirectoryFailed
@@ -410,5 +410,5 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-disk-is-full-or-has-failed
   - interval: 1m
     input_series:
-      - { series: "headpond_worker_directory_state{state=\"failed\"}", values: "0x70" }
+      - { series: 'headpond_worker_directory_state{state="failed"}', values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCacheDirectoryFailed }]

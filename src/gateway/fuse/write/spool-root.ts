@@ -36,7 +36,11 @@ export class SpoolRoot {
     const lock = await disk.lock(`${path}/lock`);
     if (lock === undefined) throw new HeadpondError("unavailable", `${path} is in use by the mount's previous server`);
     const release = async (isRemoved: boolean): Promise<void> => {
-      await (isRemoved ? disk.removeTree(path) : Promise.resolve()).finally(() => lock.release());
+      try {
+        if (isRemoved) await disk.removeTree(path);
+      } finally {
+        await lock.release();
+      }
     };
     return { disk, space, path, release };
   }
