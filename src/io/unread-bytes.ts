@@ -1,4 +1,4 @@
-/** What a socket has received that this process has not read yet. */
+/** Measures the bytes that a socket has received and this process has not read yet. */
 
 import type net from "node:net";
 import type { Arrivals, SystemCalls } from "./system/system-calls.ts";

@@ -88,7 +88,7 @@ export function describeThread(
 }
 
 /**
- * Fails all calls on a live connection, wherever it is mounted and whoever holds it. Where `fusectl` is not mounted,
+ * Fails all calls on a live connection, in every mount and process that holds it. Where `fusectl` is not mounted,
  * root mounts it for a moment in `scratchDirectory`. Without permission it does nothing.
  */
 export async function abortConnection(linux: Linux, device: string, scratchDirectory: string): Promise<void> {

@@ -58,7 +58,7 @@ export type SpanOptions = {
 };
 
 export const spanLimits = {
-  /** Waits with one cause become one span if they are at most this far apart. A read waits anew for every block. */
+  /** Waits with one cause become one span if they are at most this far apart. A read waits again for every block. */
   waitGapMs: 1000,
   /** Wait spans per operation. After that, all further waits with one cause become one span. */
   waitSpansMax: 32,

@@ -5,7 +5,7 @@
  *
  * Arriving blocks go to all workers at once, so with a fast origin a few claims saturate the links. An object store has
  * a low throughput per connection, so the window also grows while that raises the worker's throughput. If the worker's
- * CPU or disk is the limit, more claims would only make the runs shorter and dearer. A run takes a fixed time, which
+ * CPU or disk is the limit, more claims would only make the runs shorter and more costly. A run takes a fixed time, which
  * makes it one block on slow links.
  */
 

@@ -230,7 +230,7 @@ export class NamespaceWriter {
       try {
         return await step((await access.caller()).client);
       } catch (error) {
-        // Space comes back only if somebody removes files, so a writer should not wait for it.
+        // Space comes back only when files are removed, so a writer should not wait for it.
         throw isHeadpondError(error, "no-space") ? new FuseError("ENOSPC", error.message) : error;
       }
     };
