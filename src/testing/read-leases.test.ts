@@ -153,6 +153,6 @@ test("there are no leases below feature level 7, or on a mount that checks its s
     const reader = client(true);
     for (let i = 0; i < 20; i++) await sleep(5, await reader.open(path));
     assert.equal(await granted(), 0);
-    assert.equal(master.namespace.featureLevel, master === old.master ? 6 : 7);
+    assert.equal(master.namespace.featureLevel < 7, master === old.master);
   }
 });

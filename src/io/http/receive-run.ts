@@ -28,8 +28,12 @@ export type ReceiveOutcome =
   | "no-checksum"
   | WriteFailure;
 
-/** With this much waiting in the socket in the middle of a block, the source is not the bottleneck. */
+/**
+ * The source is not the bottleneck if this much waits in the socket in the middle of a block, and the first half came
+ * this quickly. Even a slow source fills the socket while this thread is not scheduled.
+ */
 const backlogBytes = 256 * KiB;
+const halfBlockMs = 100;
 
 /** Continues at the ring's next byte. Updates are byte counts. Settles when no write is in progress. */
 export async function receiveRun(
@@ -62,12 +66,15 @@ async function receiveBlocks(
 ): Promise<ReceiveOutcome> {
   const { ring } = writer;
   let sampledBlock = -1;
+  let begun = { block: -1, atMs: 0 };
   const onBytes = (bytes: Uint8Array): void => {
     writer.advance(bytes);
     const { block } = writer;
+    if (block !== begun.block) begun = { block, atMs: performance.now() };
     if (block !== sampledBlock && 2 * ring.receivedOf(block) >= ring.lengthOf(block)) {
       sampledBlock = block;
-      ring.set("backlog", response.queuedBytes >= backlogBytes ? 1 : -1);
+      const isQuick = performance.now() - begun.atMs <= halfBlockMs;
+      ring.set("backlog", isQuick && response.queuedBytes >= backlogBytes ? 1 : -1);
     }
     progress.add(bytes.length);
   };

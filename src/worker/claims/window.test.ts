@@ -16,8 +16,8 @@ function pace(window: ClaimWindow, rate: (claims: number, ms: number) => number,
 
 test("workers that are slower than the origin take few, long runs, however their throughput wanders", () => {
   const window = new ClaimWindow(claimLimits);
-  const most = pace(window, (_, ms) => 10 + ms / 100 + (ms % 1000 < 500 ? 0 : 20), true);
-  assert.equal(most, 3);
+  const most = pace(window, (_, ms) => 20 + ms / 100 + (ms % 1000 < 500 ? 0 : 20), true);
+  assert.equal(most, claimLimits.claimsMax, "it never grew");
   assert.deepEqual(window.size, { claims: 3, run: 16 });
 });
 
@@ -34,6 +34,12 @@ test("a grown window shrinks until its runs are full, and no further, when the w
   assert.ok(window.size.claims >= 36 && window.size.run < 16, JSON.stringify(window.size));
   pace(window, () => 100, true);
   assert.deepEqual(window.size, { claims: 11, run: 16 });
+});
+
+test("a slow store keeps the full window, even if its sockets once had a backlog", () => {
+  const window = new ClaimWindow(claimLimits);
+  pace(window, (claims) => claims, true);
+  assert.equal(window.size.claims, claimLimits.claimsMax);
 });
 
 test("a short pause does not shorten the runs", () => {

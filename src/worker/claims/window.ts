@@ -75,7 +75,9 @@ export class ClaimWindow {
     this.#isOriginAhead = isOriginAhead;
     this.#wasOriginAhead ||= isOriginAhead;
     const initial = workers > longRing ? claimsInLongRingMax : claimsMax;
-    const least = this.#wasOriginAhead ? Math.min(initial, Math.max(claimsMin, workers)) : initial;
+    // If a few claims do not even make runs of half the length, they may be what limits the throughput.
+    const fewSuffice = this.#wasOriginAhead && 2 * this.#steadyRate * runMs >= claimsMin * runBlocksMax;
+    const least = fewSuffice ? Math.min(initial, Math.max(claimsMin, workers)) : initial;
     const most = workers * readsPerWorkerMax;
     const covering = Math.min(most, Math.ceil((this.#steadyRate * coveredMs) / runBlocksMax));
     this.#concurrency.setBounds(Math.max(least, covering), most);
