@@ -135,9 +135,14 @@ export async function share(linux: Linux, previous: ControlChannel): Promise<Sha
   return adopt(linux, await previous.call("share", null));
 }
 
+/** How long a retired keeper may take to give up its socket. */
+const retireMs = 5000;
+
 export async function retire(previous: ControlChannel): Promise<void> {
   // It may exit before its reply is sent.
   await previous.call("retire", null).catch(() => {});
+  // It removes its socket before it closes the channel, and could otherwise remove its successor's.
+  await untilAborted(previous.closed, AbortSignal.timeout(retireMs)).catch(() => {});
 }
 
 /** A worker keeps serving a mount whose keeper has exited. Undefined if it does not have it: then the mount is dead. */

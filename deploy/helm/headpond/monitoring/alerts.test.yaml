@@ -147,8 +147,11 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLoadFailed }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_fuse_publish_failures_total{instance="a"}', values: "0x55 1x15" }
       - { series: 'headpond_fuse_publish_failures_total{instance="b"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFusePublishFailed }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_fuse_publish_failures_total{instance="a"}', values: "0x55 1x15" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondFusePublishFailed
