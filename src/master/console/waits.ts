@@ -1,4 +1,4 @@
-/** The view and the card that say why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
+/** The view and the panel that say why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
 
 import { describeReader, type Wait, type WaitCause } from "../../base/status/waits.ts";
 import { formatCount } from "../../base/units.ts";
