@@ -175,8 +175,7 @@ async function useCluster(project: string): Promise<void> {
 
 /** With `declaration`, the compiler must write down the types that it inferred: it can only if the package exports their names. */
 async function compile(project: string): Promise<void> {
-  const declarations = await readFile(join(project, "node_modules/headpond/dist/client/client.d.ts"), "utf8");
-  const calls = [...declarations.matchAll(/^ {4}(?:get )?(\w+)\(/gm)].map(([, name]) => name);
+  const calls = await declaredCalls(join(project, "node_modules/headpond/dist/client/client.d.ts"));
   assert.ok(calls.length > 30, "the calls of a client are found");
   await writeFile(
     join(project, "program.mts"),
@@ -200,6 +199,16 @@ export const inferred = (client: HeadpondClient) => [${calls.map((name) => `clie
   ]) {
     await succeed(project, process.execPath, compiler, ...strict, ...resolution, "program.mts");
   }
+}
+
+/** The methods and getters of the class in a declaration file, including inherited ones. */
+async function declaredCalls(file: string): Promise<string[]> {
+  const text = await readFile(file, "utf8");
+  const own = [...text.matchAll(/^ {4}(?:get )?(\w+)\(/gm)].map(([, name]) => name as string);
+  const parent = /class \w+ extends (\w+)/.exec(text)?.[1];
+  if (parent === undefined) return own;
+  const source = new RegExp(`import {[^}]*\\b${parent}\\b[^}]*} from "(.+)\\.[jt]s"`).exec(text)?.[1];
+  return [...own, ...(await declaredCalls(join(dirname(file), `${source}.d.ts`)))];
 }
 
 /** Runs a program in `cwd` and answers what it printed. */
