@@ -24,8 +24,8 @@ type State =
   | { readonly kind: "trailers" }
   | { readonly kind: "ended" };
 
-/** Limit for a chunk-size line, including extensions. */
-const chunkLineBytesMax = 1024;
+/** Limit for a chunk-size line, including extensions, as in node:http. */
+const chunkLineBytesMax = 16 * 1024;
 /** More input than this is searched for the end of the head before it is decoded. */
 const decodedBytesMax = 4096;
 const noTrailers: Readonly<Record<string, string>> = Object.freeze({});
@@ -187,7 +187,7 @@ export abstract class HttpMessageParser {
       this.#state = { kind: "chunk-size" };
       return to;
     }
-    const match = /^([0-9a-fA-F]{1,12})[ \t]*(;[^\r\n]*)?\r\n$/.exec(line);
+    const match = /^0*([0-9a-fA-F]{1,12})[ \t]*(;[^\r\n]*)?\r\n$/.exec(line);
     if (match === null) throw this.malformed(`${JSON.stringify(line.slice(0, 20))} is not the size of a chunk`);
     const size = Number.parseInt(match[1] ?? "", 16);
     this.#state = size === 0 ? { kind: "trailers" } : { kind: "chunk-data", left: size };

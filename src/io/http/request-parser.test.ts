@@ -121,3 +121,19 @@ test("requests that a proxy could frame differently are refused", () => {
     for (const pieceBytes of [1, text.length]) assert.equal(parse(text, pieceBytes), "refused", JSON.stringify(text));
   }
 });
+
+test("unusual but unambiguous requests parse as with node:http", async () => {
+  const put = "PUT / HTTP/1.1\r\nhost: h\r\n";
+  const chunked = `${put}transfer-encoding: chunked\r\n\r\n`;
+  for (const text of [
+    `${chunked}0000000000000001\r\na\r\n0000000000000000\r\n\r\n`,
+    `${chunked}1;signature=${"x".repeat(4000)}\r\na\r\n0\r\n\r\n`,
+    `${put}content-length: 00000000000000000001\r\n\r\na`,
+    `${put}host: h\r\n\r\n`,
+    `${put}expect: 100-continue\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\na`,
+    "GET  /a  HTTP/1.1\r\nhost: h\r\n\r\n",
+  ]) {
+    const expected = (await parseWithNode(text)) ?? "refused by node:http";
+    for (const pieceBytes of [1, text.length]) assert.deepEqual(parse(text, pieceBytes), expected, text.slice(0, 100));
+  }
+});

@@ -27,7 +27,7 @@ export type RequestHandlers = BodyHandlers & { readonly onHead: (head: RequestHe
 /** Header fields per request. */
 const fieldsMax = 1000;
 
-const requestLine = /[A-Z][A-Z-]{0,19} (?:\/[!-~]*|\*|[A-Za-z]+:\/\/[!-~]*) HTTP\/1\.[01](?=\r\n|$)/y;
+const requestLine = /[A-Z][A-Z-]{0,19} +(?:\/[!-~]*|\*|[A-Za-z]+:\/\/[!-~]*) +HTTP\/1\.[01](?=\r\n|$)/y;
 const fields = /(?:\r\n[!#$%&'*+\-.^_`|~0-9A-Za-z]+:[\t\x20-\x7e\x80-\xff]*)*/y;
 /** Headers that are not lists. If one is repeated, the first value counts. */
 const singleValued = new Set([
@@ -61,6 +61,7 @@ export class HttpRequestParser extends HttpMessageParser {
         headers[name] = value;
         return;
       }
+      if (name === "host" && value === earlier) return;
       if (name === "content-length" || name === "host") throw this.malformed(`it has two ${name} headers`);
       repeated ??= new Map();
       getOrCreate(repeated, name, () => [earlier]).push(value);
@@ -68,7 +69,7 @@ export class HttpRequestParser extends HttpMessageParser {
     });
     if (!isHttp10 && headers["host"] === undefined) throw this.malformed("it has no host header");
     const expect = isHttp10 ? undefined : headers["expect"];
-    if (expect !== undefined && expect.toLowerCase() !== "100-continue") {
+    if (expect !== undefined && !/^100-continue(?:[ \t]*,[ \t]*100-continue)*$/i.test(expect)) {
       throw new Refusal(417, "the only supported expectation is 100-continue");
     }
     const body = this.#framing(headers, isHttp10);
@@ -77,7 +78,7 @@ export class HttpRequestParser extends HttpMessageParser {
     this.expectBody(body);
     this.#handlers.onHead({
       method: text.slice(0, space),
-      target: text.slice(space + 1, lineEnd - " HTTP/1.1".length),
+      target: text.slice(space + 1, lineEnd - " HTTP/1.1".length).trim(),
       isHttp10,
       headers,
       repeated,
@@ -108,7 +109,7 @@ export class HttpRequestParser extends HttpMessageParser {
         throw this.malformed("its transfer-encoding is not supported");
       return { kind: "chunk-size" };
     }
-    if (length !== undefined && !/^[0-9]{1,15}$/.test(length))
+    if (length !== undefined && !/^0*[0-9]{1,15}$/.test(length))
       throw this.malformed("its content-length is not a number");
     return { kind: "length", left: length === undefined ? 0 : Number(length) };
   }

@@ -22,6 +22,8 @@ export type ExchangeConnection = {
   readonly isClosing: boolean;
   /** Sends `100 Continue`, unless the response has begun. */
   sendContinue(): void;
+  /** The response has ended, but its last bytes still wait for the client. */
+  awaitFlush(): void;
   /** The kernel has the last byte of the response. */
   finish(keepsAlive: boolean): void;
 };

@@ -117,7 +117,7 @@ test("what two sides could read differently is refused", () => {
     `${ok}transfer-encoding: chunked\r\n\r\n-5\r\n`,
     `${ok}transfer-encoding: chunked\r\n\r\n5\nabcde`,
     `${ok}transfer-encoding: chunked\r\n\r\n5\r\nabcdefgh\r\n`,
-    `${ok}transfer-encoding: chunked\r\n\r\n${"0".repeat(2000)}`,
+    `${ok}transfer-encoding: chunked\r\n\r\n${"0".repeat(20_000)}`,
     `${ok}x: ${"y".repeat(5000)}\r\n\r\n`,
   ]) {
     assert.throws(

@@ -373,6 +373,7 @@ export class HttpResponse {
     };
     const isAllSent = socket.writableLength === 0 && this.#unsent === "" && last.length === 0 && after === "";
     if (isAllSent || this.#put(last, after, finish)) finish();
+    else this.#connection.awaitFlush();
   }
 
   #whole(status: number, headers: HttpHeaders, body: Uint8Array): void {

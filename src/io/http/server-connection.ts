@@ -4,6 +4,7 @@
  */
 
 import type net from "node:net";
+import { MiB } from "../../base/units.ts";
 import type { Clock } from "../clock.ts";
 import { socketAddress } from "../tcp-connection.ts";
 import type { HttpLimits } from "./limits.ts";
@@ -50,6 +51,8 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
   #request: HttpRequest | undefined;
   #response: HttpResponse | undefined;
   #isPaused = false;
+  /** Whether the client has announced that no request follows the current one. */
+  #isLastRequest = false;
 
   constructor(socket: net.Socket, host: ConnectionHost) {
     this.socket = socket;
@@ -94,6 +97,11 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     if (this.#response?.headSent === false && this.socket.writable) this.socket.write("HTTP/1.1 100 Continue\r\n\r\n");
   }
 
+  awaitFlush(): void {
+    const mebibytes = Math.max(1, this.socket.writableLength / MiB);
+    if (this.#phase === "serving") this.#leftMs = mebibytes * this.limits.stallTimeoutMs;
+  }
+
   finish(keepsAlive: boolean): void {
     const isCurrent = this.#phase === "serving";
     if (this.#request === undefined) return;
@@ -105,10 +113,10 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     if (isCurrent && keepsAlive && !this.isClosing) {
       this.#enter("idle", this.limits.idleTimeoutMs);
       this.#parse();
-    } else if (body === undefined) this.#close();
+    } else if (!isCurrent || (body === undefined && this.#isLastRequest)) this.#close();
     else {
       // Lingering close (RFC 9112, section 9.6). Closing a socket with unread data resets the connection, and a client
-      // that is still sending would see a broken pipe instead of the response.
+      // that is still sending a body or pipelined requests would lose the response.
       this.#enter("closing", lingerMs);
       this.#setPaused(false);
       this.socket.end();
@@ -125,6 +133,7 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
 
   onHead(head: RequestHead): void {
     this.#body = head.hasBody ? new RequestBody(() => this.#throttle()) : undefined;
+    this.#isLastRequest = !head.keepAlive;
     this.#request = new HttpRequest(head, this.#body, this);
     this.#response = new HttpResponse(this.#request, head, this);
     // A large body may take hours, so only its stalls are limited, by its reader.
@@ -192,6 +201,8 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     // An error cannot be sent in the middle of a response, or as a second response to a request.
     const isDue = this.#phase === "head" || this.#response?.headSent === false;
     if (isDue && this.socket.writable) this.socket.write(refusal.toResponse());
+    // Aborting a response frees its buffers for other requests, so its queued writes must not be flushed.
+    if (this.#response?.headSent === true) this.socket.destroy();
     this.#close();
     this.#abort();
   }

@@ -418,3 +418,56 @@ test("many small writes arrive complete and in order at a client that reads late
   await new NodeClock().sleep(50);
   assert.ok(Buffer.from(await response.arrayBuffer()).equals(content));
 });
+
+test("a request that turns malformed during its response gets no bytes from buffers that were given back", async (context) => {
+  const isBlocked = Promise.withResolvers<void>();
+  const isReused = Promise.withResolvers<void>();
+  const { port } = await start(context, async (_request, response) => {
+    const buffer = Buffer.alloc(32 * 2 ** 20, "a");
+    response.head(200, { "content-length": buffer.length });
+    const writing = response.write(buffer);
+    isBlocked.resolve();
+    await writing.catch(() => {});
+    buffer.fill("#");
+    isReused.resolve();
+    response.destroy();
+  });
+  const socket = net.connect(port, "127.0.0.1").on("error", () => {});
+  socket.write("GET / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n");
+  await isBlocked.promise;
+  socket.write("not a size\r\n");
+  await isReused.promise;
+  let sawReused = false;
+  socket.on("data", (bytes: Buffer) => (sawReused ||= bytes.includes("#")));
+  await new Promise((resolve) => socket.on("close", resolve));
+  assert.equal(sawReused, false);
+});
+
+test("a client that does not read a response that was given whole is cut off too", async (context) => {
+  const gone = Promise.withResolvers<void>();
+  const handler: HttpHandler = async (request, response) => {
+    request.signal.addEventListener("abort", () => gone.resolve());
+    response.bytes(200, Buffer.alloc(32 * 2 ** 20));
+  };
+  const { port } = await start(context, handler, { stallTimeoutMs: 1, idleTimeoutMs: 20 });
+  const socket = net.connect(port, "127.0.0.1").on("error", () => {});
+  context.after(() => socket.destroy());
+  socket.write("GET / HTTP/1.1\r\nhost: x\r\n\r\n");
+  await gone.promise;
+});
+
+test("a response that closes the connection arrives whole at a client that pipelines", async (context) => {
+  const body = Buffer.alloc(8 * 2 ** 20);
+  const { port } = await start(context, async (_request, response) =>
+    response.bytes(200, body, { connection: "close" }),
+  );
+  const socket = net.connect(port, "127.0.0.1");
+  const request = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
+  socket.write(request);
+  let count = 0;
+  for await (const bytes of socket as AsyncIterable<Buffer>) {
+    count += bytes.length;
+    if (socket.writable) socket.write(request);
+  }
+  assert.ok(count > body.length, `${count} bytes`);
+});
