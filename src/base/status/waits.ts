@@ -71,7 +71,7 @@ export const WaitingReader = Type.Object({
   /** The Hub repository or the directory that is read; the requested path until a master has resolved it. */
   path: PathSchema,
   why: ReadCause,
-  /** Requests that are waiting. 0: the last one has failed. */
+  /** Requests that are waiting. 0: the last one has failed with this cause, even if the client is trying again. */
   reads: Count,
   /** From the start of the wait until a read last waited or failed, and the time since then. */
   waitedMs: Count,

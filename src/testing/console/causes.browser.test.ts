@@ -13,29 +13,30 @@ import { bottleneckScenes, type Scene, scenes, Troubles } from "./troubles.ts";
 
 /** Without the byte counts, which change between two looks. */
 const steady = (message: string): string => message.replace(/, at [\d.]+ \w+ of [\d.]+ \w+/, "");
+const isOf = ({ cause, kind }: Scene, wait: Wait): boolean => wait.cause === cause && wait.kind === kind;
 
 describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 }, () => {
   let troubles: Troubles;
   let browser: Browser;
   let page: Page;
   const paths = new Map<Scene, string>();
-  const shown = new Map<string, Wait["cause"]>();
+  const shown = new Set<Wait["cause"]>();
 
+  const isOnPage = async ({ cause, message }: Wait): Promise<boolean> => {
+    const texts = await page.locator(`[data-cause="${cause}"] .message`).allInnerTexts();
+    return texts.map(steady).includes(steady(sentence(message)));
+  };
   /** Waits until the live page has the sentence that `why` gives for the cause. */
-  const read = async (url: string, why: () => Promise<Wait | undefined>): Promise<Wait> => {
+  const read = async (url: string, why: () => Promise<Wait | undefined>): Promise<void> => {
     await page.goto(url);
     const wait = await troubles.until(`why and ${url} agree`, async () => {
       const found = await why();
-      if (found === undefined) return undefined;
-      const texts = await page.locator(`[data-cause="${found.cause}"] .message`).allInnerTexts();
-      return texts.map(steady).includes(steady(sentence(found.message))) && found;
+      return found !== undefined && (await isOnPage(found)) && found;
     });
-    shown.set(steady(wait.message), wait.cause);
-    return wait;
+    shown.add(wait.cause);
   };
-  const readScene = async ({ cause, kind }: Scene, path: string): Promise<void> => {
-    const why = async () =>
-      (await troubles.client.why({ path })).find((wait) => wait.cause === cause && wait.kind === kind);
+  const readScene = async (scene: Scene, path: string): Promise<void> => {
+    const why = async () => (await troubles.client.why({ path })).find((wait) => isOf(scene, wait));
     await read(`${troubles.cluster.master.http}/search?q=${path}`, why).catch(async (error: Error) =>
       assert.fail(`${error.message}; why says ${JSON.stringify(await troubles.client.why({ path }))}`),
     );
@@ -54,18 +55,24 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
 
   for (const scene of scenes) it(`${scene.kind}: ${scene.cause}`, () => readScene(scene, paths.get(scene) as string));
 
+  // Sentences change with time: a load fails a minute after it has lost its worker. So both sides are read anew.
   it("the command gives the same sentences", async () => {
     const masters = troubles.cluster.masters.join();
-    await troubles.until("headpond why lists them all", async () => {
-      const { waits } = JSON.parse((await runCli(["why", "--json", "--masters", masters], ".")).stdout) as {
-        waits: Wait[];
-      };
-      const listed = new Map(waits.map(({ message, cause }) => [steady(message), cause]));
-      // Without a path, models for which nothing waits are left out.
-      return [...shown].every(
-        ([message, cause]) => listed.get(message) === cause || /^(ready|not-requested)$/.test(cause),
-      );
-    });
+    // Without a path, models for which nothing waits are left out.
+    const unmatched = new Map([...paths].filter(([{ kind }]) => kind !== "model"));
+    await page.goto(`${troubles.cluster.master.http}/waits`);
+    const compare = async (): Promise<boolean> => {
+      const { stdout } = await runCli(["why", "--json", "--masters", masters], ".");
+      const { waits } = JSON.parse(stdout) as { waits: Wait[] };
+      for (const [scene, path] of unmatched) {
+        const wait = waits.find((each) => isOf(scene, each) && each.path.startsWith(path));
+        if (wait !== undefined && (await isOnPage(wait))) unmatched.delete(scene);
+      }
+      return unmatched.size === 0;
+    };
+    await troubles
+      .until("headpond why and the console agree", compare)
+      .catch((error: Error) => assert.fail(`${error.message} on ${[...unmatched.values()].join(", ")}`));
   });
 
   it("a client is found by its address", async () => {
@@ -136,6 +143,6 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
     ));
 
   it("no cause of the closed list is left out", () => {
-    assert.deepEqual(new Set(shown.values()), new Set(waitCauses));
+    assert.deepEqual(shown, new Set(waitCauses));
   });
 });

@@ -78,6 +78,20 @@ test("a client that retries has one wait, which ends when it reads that file or 
   assert.deepEqual(listed(), []);
 });
 
+test("the answer for a client that keeps failing does not change while it tries again", () => {
+  const { state, begin, pass, listed } = setUp();
+  state.cause = spent;
+  Object.assign(begin("a"), { error: spent }).end();
+  begin("a");
+  for (let i = 0; i < 5; i++) {
+    pass(1000);
+    assert.deepEqual(listed(), ["10.1.0.7 /models/acme/chat budget 0"]);
+  }
+  state.cause = slow;
+  pass(3000);
+  assert.deepEqual(listed(), ["10.1.0.7 /models/acme/chat origin-slow 1"]);
+});
+
 test("a read that times out keeps the cause for which it waited", () => {
   const { begin, pass, listed } = setUp();
   const read = begin("a");

@@ -107,7 +107,8 @@ export class WaitingReaders implements ReadObserver {
       return {
         ...identity,
         why: cause,
-        reads: isWaiting ? reads : 0,
+        // Otherwise the answer would change with every retry.
+        reads: isWaiting && cause.cause !== failure?.cause.cause ? reads : 0,
         waitedMs,
         idleMs: Math.round(nowMs - sinceMs) - waitedMs,
       };
