@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
+import { mkdir, readdir, rm, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { test } from "node:test";
-import { KiB, MiB } from "../../base/units.ts";
+import { formatBytes, KiB, MiB } from "../../base/units.ts";
 import { stateLimits } from "../../gateway/fuse/mount-state.ts";
 import { transferBytesMax } from "../../gateway/fuse/protocol.ts";
 import { writerLimits } from "../../gateway/fuse/write/namespace-writer.ts";
@@ -10,11 +10,12 @@ import { spoolLimits } from "../../gateway/fuse/write/spool.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { until } from "../../testing/fuse/mount-stage.ts";
 import { servedBy, WriteStage } from "../../testing/fuse/write-stage.ts";
+import { type Memory, measureMemory, memoryProbeEnvironment } from "../../testing/processes/memory-probe.ts";
 import { withSmallDisk } from "../../testing/processes/small-disk.ts";
 
 const options = { skip: whyNoFuse(), timeout: 1_200_000 };
 const step = { timeout: 300_000 };
-const environment: Record<string, string> = {};
+const environment: Record<string, string> = { ...memoryProbeEnvironment };
 const smallSecondCache = (index: number, directory: string) =>
   index === 1 ? { dirs: [{ path: join(directory, "worker-1"), capacity: "48MiB" }] } : {};
 
@@ -76,24 +77,35 @@ test("writable mounts", options, (t) =>
       writing.run("rename_directory", remote, 20),
     );
 
-    await t.test("must hold 15: memory stays bounded for 2,000 files, also when the store refuses", step, () =>
+    await t.test("must hold 15: memory stays bounded for 2,000 files, also when the store refuses", step, (t) =>
       withSmallDisk(1, async (full) => {
         await writeFile(join(full, "filling"), Buffer.alloc(MiB));
         await client.mount("/data/full", `file://${full}`);
-        const residentBytes = async (): Promise<number> => {
-          const status = await readFile(`/proc/${(await stage.status(root.here))?.server?.pid}/status`, "utf8");
-          return [...status.matchAll(/^Rss(?:Anon|Shmem):\s*(\d+)/gm)].reduce(
-            (sum, [, kib]) => sum + Number(kib) * KiB,
-            0,
+        const [fileBytes, failures] = [128 * KiB, await stage.metric("publish_failures_total")];
+        const memoryAfter = async (count: number): Promise<Memory> => {
+          const stored = writing.start(
+            "many_files",
+            (await writing.directory("runs")).here,
+            count,
+            fileBytes,
+            "stored",
           );
+          const refused = writing.start("many_files", `${root.here}/full`, count, fileBytes, "refused");
+          await Promise.all([stored.succeeds(), refused.succeeds()]);
+          return measureMemory(cluster.workers[0]?.process.pid ?? assert.fail("no worker"));
         };
-        const limitBytes =
-          stateLimits.largeWritesMax * transferBytesMax + writerLimits.uploadsMax * 2 * spoolLimits.pieceBytes;
-        const [before, failures] = [await residentBytes(), await stage.metric("publish_failures_total")];
-        await writing.start("many_files", (await writing.directory("runs")).here, 1000, 128 * KiB, "stored").succeeds();
-        await writing.start("many_files", `${root.here}/full`, 1000, 128 * KiB, "refused").succeeds();
-        const grownBytes = (await residentBytes()) - before;
-        assert.ok(grownBytes < limitBytes, `the worker has grown by ${grownBytes / MiB} MiB`);
+        // The first files fill the cache's buffer pools, which have limits of their own.
+        const [before, after] = [await memoryAfter(50), await memoryAfter(950)];
+        const limits: Memory = {
+          residentBytes:
+            stateLimits.largeWritesMax * transferBytesMax + writerLimits.uploadsMax * 2 * spoolLimits.pieceBytes,
+          liveBytes: (2000 * fileBytes) / 8,
+        };
+        for (const kind of ["residentBytes", "liveBytes"] as const) {
+          const growth = `${kind} of the worker grew by ${formatBytes(after[kind] - before[kind])}`;
+          t.diagnostic(growth);
+          assert.ok(after[kind] - before[kind] < limits[kind], growth);
+        }
         assert.equal((await stage.metric("publish_failures_total")) - failures, 1000);
         await until("the spool is empty", async () => (await spoolFiles()).length === 0);
       }),
