@@ -1,7 +1,8 @@
 /**
- * Baseline for a worker's unavoidable work: receives ranges of a file, hashes them (xxh64), writes them with direct I/O
- * and forwards them as they arrive. A client sends one GET for a range of whole blocks, which is passed upstream. With
- * the prefix `LAST ` nothing is forwarded, and the connection closes when all has arrived (`take-from-relay.ts`).
+ * Baseline for a worker's unavoidable work: receives ranges of a file, hashes them (xxh64), writes them with direct I/O,
+ * syncs them and forwards them as they arrive. A client sends one GET for a range of whole blocks, which is passed
+ * upstream. With the prefix `LAST ` nothing is forwarded, and the connection closes when all is durable
+ * (`take-from-relay.ts`).
  *
  * Usage: `node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST] [OPTIONS]`. Prints its port.
  *
@@ -10,7 +11,7 @@
  * - `--digest ALGORITHM`: also compute this digest of each range.
  */
 
-import { close, constants, open, readFileSync, write } from "node:fs";
+import { close, constants, fdatasync, open, readFileSync, write } from "node:fs";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { connect as connectTls, createServer as createTlsServer } from "node:tls";
 import { parseArgs, promisify } from "node:util";
@@ -26,6 +27,8 @@ const blockBytes = 4 * MiB;
 const blocksPerConnection = 3;
 /** Small enough to be still in the CPU cache when it is hashed. */
 const readBytesMax = 512 * KiB;
+/** Syncs during the transfer, so that the last one is short. */
+const blocksPerSync = 32;
 const headBytesMax = 16 * KiB;
 const last = "LAST ";
 
@@ -43,6 +46,14 @@ const batchBytesMin = ca === undefined ? 1 : 256 * KiB;
 const calls = await systemCalls();
 const descriptor = await openDirect(file);
 const freeBuffers: Buffer[] = [];
+let writtenBlocks = 0;
+let lastSync = Promise.resolve();
+
+/** One at a time, so that syncs leave the thread pool to the writes. */
+function sync(): Promise<void> {
+  lastSync = lastSync.then(() => promisify(fdatasync)(descriptor));
+  return lastSync;
+}
 
 /** File systems in memory refuse O_DIRECT. */
 async function openDirect(path: string): Promise<number> {
@@ -77,7 +88,7 @@ function relay(requester: Socket, request: string): void {
   const release = (used: Block): void => {
     if (--used.users > 0) return;
     freeBuffers.push(used.bytes);
-    if (--blocksInUse === 0) requester.end();
+    if (--blocksInUse === 0) void sync().then(() => requester.end());
     else if (blocksInUse === blocksPerConnection) upstream.resume();
   };
   const retain = (used: Block): (() => void) => {
@@ -98,6 +109,7 @@ function relay(requester: Socket, request: string): void {
     const stored = retain(current);
     write(descriptor, current.bytes, 0, blockBytes, current.position, (error) => {
       if (error !== null) throw error;
+      if (++writtenBlocks % blocksPerSync === 0) void sync();
       stored();
     });
     const next = current.position + blockBytes;
