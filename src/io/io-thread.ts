@@ -8,6 +8,7 @@ import { endSha256, scanBlocks } from "./hash/scan-blocks.ts";
 import { closeHttpClient, httpRequest } from "./http/client.ts";
 import { drainUrl } from "./http/drain-url.ts";
 import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
+import { receiveFile } from "./ring/receive-file.ts";
 import { hashBlock } from "./ring/writer.ts";
 import { sendBody } from "./sendfile/send.ts";
 import { joinMemory } from "./system/shared-buffers.ts";
@@ -19,6 +20,7 @@ const operations: readonly Operation<never, unknown, unknown, never>[] = [
   closeHttpClient,
   acceptConnection,
   writeToConnection,
+  receiveFile,
   sendBody,
   hashBlock,
   drainUrl,

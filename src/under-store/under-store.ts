@@ -14,6 +14,7 @@ import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import type { ContentDigest } from "../base/file.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
+import type { FileRange } from "../io/ring/receive-file.ts";
 import type { ObjectStaging } from "./staging.ts";
 
 export type ObjectInfo = {
@@ -80,12 +81,12 @@ export type ReadOptions = {
    */
   readonly into?: Uint8Array;
   /**
-   * Takes the bytes directly from an HTTP response, in place of `onChunk`. A store with `traits.streamsRanges` may call
-   * it, with a body that starts at the next missing byte; `endsBody` is false if the body continues after the range. It
-   * must count with `onBytes` what it takes. An error that is not the response's must be a `CallerError`.
+   * Takes the bytes directly from an HTTP response or a file, in place of `onChunk`. A store with `traits.streamsRanges`
+   * may call it, with a source that starts at the next missing byte; `endsBody` is false if it continues after the range.
+   * It must count with `onBytes` what it takes. An error that is not the source's must be a `CallerError`.
    */
   readonly receive?: (
-    response: HttpClientResponse,
+    source: HttpClientResponse | FileRange,
     body: { readonly endsBody: boolean; readonly onBytes: (bytes: number) => void },
   ) => Promise<void>;
   readonly budget?: ReadBudget;
@@ -162,7 +163,7 @@ export type UnderStoreTraits = {
   readonly listPageMax: number;
   /** The read size at which the store is efficient. */
   readonly readBytesPreferred: number;
-  /** A read checks the version before its first byte, so the start of a long range may be used before its end. */
+  /** `receive` gets only bytes of the wanted version, so the start of a long range may be used before its end. */
   readonly streamsRanges?: boolean;
   /** The mount's idle timeout for reads, if it has one. */
   readonly silenceMsMax?: number;

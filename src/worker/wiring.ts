@@ -19,7 +19,6 @@ import type { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { ReadWaits } from "../io/read-waits.ts";
-import { hashOnThread } from "../io/ring/writer.ts";
 import type { FileSender } from "../io/sendfile/file-sender.ts";
 import { BufferPool } from "../io/system/aligned-buffer.ts";
 import type { MachineLoad } from "../io/system/machine-load.ts";
@@ -405,7 +404,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     logger,
     members,
     buffers,
-    sum: (bytes) => hashOnThread(given.threads, bytes),
+    threads: given.threads,
     bandwidth: peering.bandwidth,
     crcs: { crcFor: (file) => digests.crcFor(file), onCrc: (...block) => digests.onCrc(...block) },
     peers,

@@ -383,7 +383,7 @@ export const httpRequest: Operation<ThreadRequest, ExchangeResult, ExchangeUpdat
     known.client ??= counterpartOf(known.options);
     const goesOn = asks ? async () => (await call.ask({ kind: "silent" })) === true : undefined;
     // The SDK includes this file and must load with `require`, but the hash modules use top-level await.
-    const { receiveRun } = await import("./receive-run.ts");
+    const { receiveRun } = await import("../ring/receive-run.ts");
     const response = await known.client.request(Object.assign(request, { signal: call.signal, goesOn }));
     return serveExchange(response, call, receiveRun);
   },

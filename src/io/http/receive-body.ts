@@ -1,8 +1,9 @@
-/** Receives the body of any response into a ring, on an I/O thread if the response is on one. */
+/** Receives the body of any response, or a range of a file, into a ring: on an I/O thread where that is possible. */
 
-import { type Call, type CallOptions, runInline } from "../io-threads.ts";
+import { type Call, type CallOptions, type IoThreads, runInline } from "../io-threads.ts";
+import { type FileRange, receiveFile } from "../ring/receive-file.ts";
+import { type ReceiveOrder, type ReceiveOutcome, receiveRun } from "../ring/receive-run.ts";
 import type { HttpClientResponse } from "./client-response.ts";
-import { type ReceiveOrder, type ReceiveOutcome, receiveRun } from "./receive-run.ts";
 import { exchangeOf } from "./thread-exchange.ts";
 
 /** `order` makes the order for this or for another thread. */
@@ -16,6 +17,19 @@ export function receiveBody(
   if (exchange !== undefined && posted !== undefined && canPost(posted)) return exchange.receive(posted, options);
   const run = (given: ReceiveOrder, call: Call<number, unknown>) => receiveRun(response, given, call);
   return runInline({ name: "receive-run", run }, order(false), options);
+}
+
+/** `order` makes the order for this or for another thread. */
+export function receiveRange(
+  range: FileRange,
+  order: (isPosted: boolean) => ReceiveOrder,
+  threads: IoThreads,
+  options: CallOptions<number, unknown>,
+): Promise<ReceiveOutcome> {
+  const file = typeof range.file === "number" ? range.file : range.file.descriptor;
+  const posted = order(true);
+  if (file === undefined || !canPost(posted)) return runInline(receiveFile, { range, order: order(false) }, options);
+  return threads.run(receiveFile, { range: { ...range, file }, order: posted }, options);
 }
 
 function canPost({ ring, target }: ReceiveOrder): boolean {

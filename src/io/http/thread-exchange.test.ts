@@ -9,12 +9,12 @@ import { xxh64 } from "../hash/hash.ts";
 import { type CallOptions, IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
 import { NodeClock } from "../node-clock.ts";
+import type { ReceiveOrder, ReceiveOutcome } from "../ring/receive-run.ts";
 import { Ring } from "../ring/ring.ts";
 import { sharedBuffer } from "../system/shared-buffers.ts";
 import { HttpClient } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { receiveBody } from "./receive-body.ts";
-import type { ReceiveOrder, ReceiveOutcome } from "./receive-run.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
 
 const clock = new NodeClock();

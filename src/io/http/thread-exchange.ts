@@ -6,8 +6,8 @@
 import { present } from "../../base/assert.ts";
 import { KiB } from "../../base/units.ts";
 import type { Call, CallOptions } from "../io-threads.ts";
+import type { ReceiveOrder, ReceiveOutcome, receiveRun } from "../ring/receive-run.ts";
 import { HttpClientResponse } from "./client-response.ts";
-import type { ReceiveOrder, ReceiveOutcome, receiveRun } from "./receive-run.ts";
 
 type Fields = Readonly<Record<string, string>>;
 

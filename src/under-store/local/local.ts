@@ -2,7 +2,7 @@
  * A directory as an under store: a local disk or any mounted file system (NFS, Lustre, ...) that masters and workers
  * see under the same path.
  *
- * The etag is inode, size and mtime in microseconds. It is checked before and after each range read, which detects
+ * The etag is inode, size and mtime in microseconds. It is checked before each range read and after each block, which detects
  * concurrent changes, except two of equal size within one tick of the file system's clock. Writes go to a temporary
  * file, are flushed, and get their name atomically. Symbolic links are followed only inside the mount unless
  * `links=all` is set. That check prevents mistakes; it does not stop a user with write access to the directory who
@@ -71,6 +71,7 @@ export class LocalUnderStore implements UnderStore {
     exclusiveWrites: true,
     rename: "atomic",
     digestsByHead: false,
+    streamsRanges: true,
     listPageMax,
     readBytesPreferred: 4 * MiB,
   };
@@ -175,7 +176,7 @@ export class LocalUnderStore implements UnderStore {
     }
   }
 
-  async read(key: string, { position, length, etag, signal, onChunk, budget }: ReadOptions): Promise<void> {
+  async read(key: string, { position, length, etag, signal, onChunk, receive, budget }: ReadOptions): Promise<void> {
     checkFileKey(key);
     throwIfCancelled(signal);
     await budget?.beforeRequest(signal);
@@ -183,16 +184,22 @@ export class LocalUnderStore implements UnderStore {
       return this.#readSmall(key, length, etag, signal, onChunk);
     }
     let file: DiskFile | undefined;
-    const buffer = this.#spareBuffers.pop() ?? Buffer.allocUnsafeSlow(readChunkBytes);
+    let buffer: Uint8Array | undefined;
     try {
       const path = await this.#resolve(key);
       // Opening a FIFO would block until it has a writer.
       checkKind(key, await this.#disk.stat(path));
       file = await this.#disk.open(path, "read");
-      const { sizeBytes } = await checkUnchanged(file, key, etag);
+      const version = await checkUnchanged(file, key, etag);
+      const { sizeBytes } = version;
       if (position < 0 || length < 0 || position + length > sizeBytes) {
         throw new HeadpondError("invalid", `${key} has ${sizeBytes} bytes, not ${position} + ${length}`);
       }
+      if (receive !== undefined) {
+        const range = { file, name: key, position, lengthBytes: length, version };
+        return await receive(range, { endsBody: true, onBytes: () => {} });
+      }
+      buffer = this.#spareBuffers.pop() ?? Buffer.allocUnsafeSlow(readChunkBytes);
       for (let done = 0; done < length; ) {
         const wanted = buffer.subarray(0, Math.min(readChunkBytes, length - done));
         const count = await file.read(wanted, position + done);
@@ -208,7 +215,7 @@ export class LocalUnderStore implements UnderStore {
     } catch (error) {
       throw this.#failure(error, key);
     } finally {
-      if (this.#spareBuffers.length < spareBuffersMax) this.#spareBuffers.push(buffer);
+      if (buffer !== undefined && this.#spareBuffers.length < spareBuffersMax) this.#spareBuffers.push(buffer);
       await file?.close();
     }
   }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
+import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -204,7 +205,7 @@ test("http: a reader that takes the response itself gets a new one from where th
     await store.read("model", {
       ...{ position: 0, length: 8000, etag, onChunk: () => assert.fail() },
       receive: (response, { onBytes }) =>
-        response.consume((piece) => {
+        (response as HttpClientResponse).consume((piece) => {
           pieces.push(Buffer.from(piece));
           onBytes(piece.length);
         }),

@@ -9,8 +9,10 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Ring } from "../../io/ring/ring.ts";
+import { hashOnThread } from "../../io/ring/writer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
@@ -103,8 +105,7 @@ export type FetcherDependencies = {
   readonly logger: Logger;
   readonly members: Members;
   readonly buffers: FillBuffers;
-  /** xxh64 of a block, by another thread; absent: by this one. */
-  readonly sum?: ((bytes: Uint8Array) => Promise<Uint8Array>) | undefined;
+  readonly threads: IoThreads;
   readonly holders: Holders;
   readonly claims: FileClaims;
   readonly peers: PeerClient;
@@ -156,8 +157,7 @@ export class Fetcher {
 
   constructor(dependencies: FetcherDependencies) {
     this.#deps = dependencies;
-    const { buffers, limits } = dependencies;
-    this.#room = new FillCapacity(buffers, limits, dependencies.crcs, this.#closing.signal);
+    this.#room = new FillCapacity(dependencies, this.#closing.signal);
     this.#sources = new BlockSources({ ...dependencies, room: this.#room });
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
     this.#owned = new OwnedFetch({
@@ -553,7 +553,7 @@ export class Fetcher {
     await resources.takeSlot(this.#room.diskReads);
     const buffer = await resources.takeBuffer();
     try {
-      await file.readBlock(block, buffer, this.#deps.sum);
+      await file.readBlock(block, buffer, (bytes) => hashOnThread(this.#deps.threads, bytes));
     } catch (error) {
       if (!isHeadpondError(error, "corrupt")) throw error;
       resources.giveUp();

@@ -12,7 +12,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
-import type { ReceiveOrder } from "../../io/http/receive-run.ts";
+import type { ReceiveOrder } from "../../io/ring/receive-run.ts";
 import { traceHeaders } from "../../io/tracing/span.ts";
 import {
   checksumHeader,

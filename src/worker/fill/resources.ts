@@ -5,6 +5,7 @@
 
 import type { BlockIndex } from "../../base/ids.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { type Priority, readerPriority, Slots } from "../slots.ts";
 import type { FillBuffers } from "./buffers.ts";
@@ -42,6 +43,13 @@ export type BlockCrcs = {
   onCrc(file: CachedFile, block: BlockIndex, crc: string, checksum: Uint8Array): void;
 };
 
+export type FillDependencies = {
+  readonly buffers: FillBuffers;
+  readonly limits: FillLimits;
+  readonly crcs: BlockCrcs;
+  readonly threads: IoThreads;
+};
+
 /** Reads that have permanent buffers. */
 export function readsKept(limits: FillLimits): number {
   return ownReadsKept(limits) + Math.min(limits.peerReadsMax, limits.peerReadsKept);
@@ -70,10 +78,12 @@ export class FillCapacity {
   readonly diskWrites: Slots;
   readonly limits: FillLimits;
   readonly digests: BlockCrcs;
+  readonly threads: IoThreads;
   #writesBeside = 0;
 
-  constructor(buffers: FillBuffers, limits: FillLimits, digests: BlockCrcs, signal: AbortSignal) {
-    this.digests = digests;
+  constructor({ buffers, limits, crcs, threads }: FillDependencies, signal: AbortSignal) {
+    this.digests = crcs;
+    this.threads = threads;
     this.buffers = buffers;
     this.signal = signal;
     this.limits = limits;

@@ -13,8 +13,9 @@ import type { BlockIndex } from "../../base/ids.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
-import { receiveBody } from "../../io/http/receive-body.ts";
-import type { ReceiveOrder, ReceiveOutcome } from "../../io/http/receive-run.ts";
+import { receiveBody, receiveRange } from "../../io/http/receive-body.ts";
+import type { FileRange } from "../../io/ring/receive-file.ts";
+import type { ReceiveOrder, ReceiveOutcome } from "../../io/ring/receive-run.ts";
 import { Ring } from "../../io/ring/ring.ts";
 import { RingWriter, type WriteFailure, type WriteOrder } from "../../io/ring/writer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -112,9 +113,9 @@ export class Run {
     this.current.keepLastByteMissing();
   }
 
-  /** Receives missing bytes from a response body. Rejects if reading the body or writing to the disk fails. */
+  /** Receives missing bytes from a response body or a file. Rejects if reading them or writing to the disk fails. */
   async receive(
-    response: HttpClientResponse,
+    source: HttpClientResponse | FileRange,
     { signal, onBytes, ...options }: ReceiveOptions,
   ): Promise<Exclude<ReceiveOutcome, WriteFailure>> {
     signal.throwIfAborted();
@@ -128,7 +129,9 @@ export class Run {
       const order = (isPosted: boolean): ReceiveOrder => {
         return { isUrgent, progressMs: isPosted ? progressMs : 0, ...options, ...write(isPosted) };
       };
-      const outcome = await receiveBody(response, order, { signal, onUpdate });
+      const outcome = await ("file" in source
+        ? receiveRange(source, order, this.#last.capacity.threads, { signal, onUpdate })
+        : receiveBody(source, order, { signal, onUpdate }));
       if (typeof outcome === "object") throw this.#writeFailed(outcome);
       return outcome;
     });

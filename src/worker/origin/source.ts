@@ -174,7 +174,7 @@ async function readOnce(
     attempt.abort(new ReadRestarted());
     return undefined;
   };
-  const receive: NonNullable<ReadOptions["receive"]> = async (response, { endsBody, onBytes: count }) => {
+  const receive: NonNullable<ReadOptions["receive"]> = async (source, { endsBody, onBytes: count }) => {
     let countedTo = run.filledBytes;
     const onProgress = (bytes: number): Promise<void> | undefined => {
       countedTo += bytes;
@@ -183,7 +183,7 @@ async function readOnce(
       return onReceived(bytes);
     };
     const order = { checksums: "none", endsBody, stepBytes, signal: attempt.signal, onBytes: onProgress } as const;
-    const outcome = await run.receive(response, order).catch((error: unknown) => {
+    const outcome = await run.receive(source, order).catch((error: unknown) => {
       // The store resumes at the bytes that it has counted, and a thread that died may have received more.
       const mayResume = !run.hasDiskFailed && !attempt.signal.aborted && countedTo === run.filledBytes;
       throw mayResume ? error : new CallerError(error);

@@ -1,11 +1,19 @@
-/** Receives a run of blocks from a response body into a ring, on the thread that owns the connection. */
+/** Receives a run of blocks into a ring, from a response body on the thread that owns its connection, or from a file. */
 
 import { KiB } from "../../base/units.ts";
 import type { Call } from "../io-threads.ts";
-import { Progress, type ProgressOptions } from "../ring/progress.ts";
-import { checksumBytes } from "../ring/ring.ts";
-import { RingWriter, type WriteFailure, type WriteOrder } from "../ring/writer.ts";
-import type { HttpClientResponse } from "./client-response.ts";
+import { Progress, type ProgressOptions } from "./progress.ts";
+import { checksumBytes } from "./ring.ts";
+import { RingWriter, type WriteFailure, type WriteOrder } from "./writer.ts";
+
+/** A stream of bytes, as `HttpClientResponse` describes it. */
+export type RunSource = {
+  readonly queuedBytes: number;
+  readonly headers: Readonly<Record<string, string | undefined>>;
+  readonly trailers: Readonly<Record<string, string | undefined>>;
+  readInto(target: Uint8Array, onBytes?: (bytes: Uint8Array) => void): Promise<number>;
+  destroy(): void;
+};
 
 export type ReceiveOrder = WriteOrder &
   ProgressOptions & {
@@ -37,29 +45,29 @@ const halfBlockMs = 100;
 
 /** Continues at the ring's next byte. Updates are byte counts. Settles when no write is in progress. */
 export async function receiveRun(
-  response: HttpClientResponse,
+  source: RunSource,
   order: ReceiveOrder,
   call: Call<number, unknown>,
 ): Promise<ReceiveOutcome> {
   const progress = new Progress(call, order);
   const writer = new RingWriter(order, () => (order.isUrgent ? progress.report() : progress.add(0)));
-  const onAbort = (): void => response.destroy();
+  const onAbort = (): void => source.destroy();
   call.signal.addEventListener("abort", onAbort, { once: true });
   try {
-    return await receiveBlocks(response, order, writer, progress);
+    return await receiveBlocks(source, order, writer, progress);
   } catch (error) {
     await writer.settled();
     if (writer.failure === undefined) throw error;
     return writer.failure;
   } finally {
     call.signal.removeEventListener("abort", onAbort);
-    response.destroy();
+    source.destroy();
     progress.end();
   }
 }
 
 async function receiveBlocks(
-  response: HttpClientResponse,
+  source: RunSource,
   { checksums, endsBody, isUrgent }: ReceiveOrder,
   writer: RingWriter,
   progress: Progress,
@@ -74,21 +82,21 @@ async function receiveBlocks(
     if (block !== sampledBlock && 2 * ring.receivedOf(block) >= ring.lengthOf(block)) {
       sampledBlock = block;
       const isQuick = performance.now() - begun.atMs <= halfBlockMs;
-      ring.set("backlog", isQuick && response.queuedBytes >= backlogBytes ? 1 : -1);
+      ring.set("backlog", isQuick && source.queuedBytes >= backlogBytes ? 1 : -1);
     }
     progress.add(bytes.length);
   };
   const receiveBlock = async (isLast: boolean): Promise<ReceiveOutcome | undefined> => {
     do {
       const room = (await writer.room())?.subarray(0, progress.allowedBytes);
-      if (room === undefined || (await response.readInto(room, onBytes)) < room.length) return "short";
+      if (room === undefined || (await source.readInto(room, onBytes)) < room.length) return "short";
       await progress.pace();
     } while (!writer.isBlockFull);
     let expected: Uint8Array | undefined = checksums === "tail" ? new Uint8Array(checksumBytes) : undefined;
-    if (expected !== undefined && (await response.readInto(expected)) < checksumBytes) return "no-checksum";
-    if (isLast && endsBody && (await response.readInto(new Uint8Array(1))) > 0) return "long";
+    if (expected !== undefined && (await source.readInto(expected)) < checksumBytes) return "no-checksum";
+    if (isLast && endsBody && (await source.readInto(new Uint8Array(1))) > 0) return "long";
     if (typeof checksums === "object") {
-      const text = response.trailers[checksums.field] ?? response.headers[checksums.field] ?? "";
+      const text = source.trailers[checksums.field] ?? source.headers[checksums.field] ?? "";
       if (!/^[0-9a-f]{16}$/.test(text)) return "no-checksum";
       expected = Buffer.from(text, "hex");
     }

@@ -1,0 +1,75 @@
+/**
+ * Receives a run of blocks from a range of an open file, such as one on NFS. A read cannot be cancelled and may hang,
+ * so it goes into a buffer of its own, and only then into the ring.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { FileStat } from "../disk/disk.ts";
+import { type FileRef, fileAt } from "../disk/node-disk.ts";
+import type { Operation } from "../io-threads.ts";
+import { type ReceiveOrder, type ReceiveOutcome, type RunSource, receiveRun } from "./receive-run.ts";
+
+export type FileRange = {
+  readonly file: FileRef<"read" | "stat">;
+  /** For messages. */
+  readonly name: string;
+  readonly position: number;
+  readonly lengthBytes: number;
+  /** The version to read. A block counts only if the file still has this size and time after it was read. */
+  readonly version: Pick<FileStat, "sizeBytes" | "modifiedMs">;
+};
+
+const chunkBytes = MiB;
+const spareChunksMax = 4;
+const spareChunks: Buffer[] = [];
+
+/** Throws `version-mismatch` if the file changes, and the errors of the file system. */
+export const receiveFile: Operation<{ range: FileRange; order: ReceiveOrder }, ReceiveOutcome, number, unknown> = {
+  name: "receive-file",
+  run: ({ range, order }, call) => receiveRun(new FileSource(range, call.signal), order, call),
+};
+
+class FileSource implements RunSource {
+  readonly queuedBytes = 0;
+  readonly headers = {};
+  readonly trailers = {};
+  readonly #range: FileRange;
+  readonly #signal: AbortSignal;
+  #doneBytes = 0;
+
+  constructor(range: FileRange, signal: AbortSignal) {
+    this.#range = range;
+    this.#signal = signal;
+  }
+
+  async readInto(target: Uint8Array, onBytes?: (bytes: Uint8Array) => void): Promise<number> {
+    const { name, position, lengthBytes, version } = this.#range;
+    const file = fileAt(this.#range.file);
+    const wanted = Math.min(target.length, lengthBytes - this.#doneBytes);
+    if (wanted === 0) return 0;
+    // After a failure a read may still be using the chunk, so it is not returned then.
+    const chunk = spareChunks.pop() ?? Buffer.allocUnsafeSlow(chunkBytes);
+    for (let filled = 0; filled < wanted; ) {
+      const reading = file.read(chunk.subarray(0, wanted - filled), position + this.#doneBytes);
+      const count = await untilAborted(reading, this.#signal);
+      if (count === 0) throw new HeadpondError("version-mismatch", `${name} became shorter while it was read`);
+      if (filled + count === wanted) {
+        const now = await untilAborted(file.stat(), this.#signal);
+        if (now.sizeBytes !== version.sizeBytes || now.modifiedMs !== version.modifiedMs) {
+          throw new HeadpondError("version-mismatch", `${name} changed while it was read`);
+        }
+      }
+      target.set(chunk.subarray(0, count), filled);
+      this.#doneBytes += count;
+      filled += count;
+      onBytes?.(target.subarray(filled - count, filled));
+    }
+    if (spareChunks.length < spareChunksMax) spareChunks.push(chunk);
+    return wanted;
+  }
+
+  /** Reads end by the call's signal, and the caller closes the file. */
+  destroy(): void {}
+}
