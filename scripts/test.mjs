@@ -4,8 +4,8 @@
  *
  *   npm run test:quick               static checks and unit tests
  *   npm test                         those, and the simulation, integration and end-to-end tests
- *   npm run test:system              slow suites: faults, third-party clients, the browser, benchmarks at smoke size,
- *                                    and then the tests on a real Kubernetes cluster
+ *   npm run test:system              slow suites: a real Kubernetes cluster, faults, third-party clients, the browser,
+ *                                    and benchmarks at smoke size
  *   npm test -- --static             static checks only
  *   npm test -- --only unit,types    chosen gates, of any tier
  *   npm test -- --only unit src/io   tests below some paths
@@ -74,7 +74,11 @@ for (const { name, command, args } of staticGates) {
 }
 await gate("audit", ["audit"], () => auditPackages({ cwd: root, env: environment }));
 const kindsAtOnce = testKinds.filter((kind) => kind !== "soak" && kind !== "kubernetes");
+// The Kubernetes tests mostly wait, but their bursts would disturb other tests. So they run first, beside the smoke
+// runs and the installations that the system tests would otherwise begin with.
 const endOfBenches = await startBenches();
+const installs = startInstalls();
+await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 // All kinds share one run, so that CPU-bound files overlap with idle ones.
 await testGate("tests", kindsAtOnce, {
   atOnceMin: Math.min(4, 2 * availableParallelism()),
@@ -83,7 +87,7 @@ await testGate("tests", kindsAtOnce, {
 });
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
-await gate("kubernetes", ["kubernetes"], runOnKubernetes);
+await installs;
 
 console.log(`\n${lines.join("\n")}\n`);
 // Repeated here, because CI shows only the end of a long log.
@@ -161,9 +165,16 @@ async function startBenches() {
   const running = runProgram({ ...program, output: openSync(path, "w") });
   return async () => {
     const result = await running;
-    process.stdout.write(readFileSync(path));
+    // Without the figures, which mean nothing at this size and would fill the end of the log that CI shows.
+    process.stdout.write(readFileSync(path, "utf8").replaceAll(/^\{"bench".*\n/gm, ""));
     return result;
   };
+}
+
+async function startInstalls() {
+  if (!wanted.includes("kubernetes") || !wanted.includes("system") || paths.length > 0) return;
+  await programs;
+  await runProgram({ command: node, args: ["src/testing/processes/install-tools.ts"], cwd: root, env: environment });
 }
 
 /** Runs the files one at a time on one cluster, with one image. The cluster ends with this process at the latest. */

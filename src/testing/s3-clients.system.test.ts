@@ -15,15 +15,15 @@ import {
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { freePortBlock, type StartedRole, startRole } from "../cli/roles/role-process.ts";
-import type { RunResult } from "./processes/hf-clients.ts";
-import { findS3Clients, runS3Client, type S3Clients } from "./processes/s3-clients.ts";
+import type { PythonClient, RunResult } from "./processes/hf-clients.ts";
+import { findS3Clients, findS3TorchConnector, runS3Client, type S3Clients } from "./processes/s3-clients.ts";
 
 const seed = Date.now() % 2 ** 31;
 console.log(`seed ${seed}`);
 const random = new Random(seed);
 const weights = random.bytes(21 * MiB + 7);
 
-let clients: S3Clients;
+let clients: S3Clients & { readonly torch: PythonClient };
 let directory: string;
 let up: StartedRole;
 let endpoint: string;
@@ -31,7 +31,7 @@ let otherEndpoint: string;
 
 before(
   async () => {
-    clients = await findS3Clients();
+    clients = { ...(await findS3Clients()), torch: await findS3TorchConnector() };
     directory = await mkdtemp(join(tmpdir(), "headpond-s3-"));
     await mkdir(join(directory, "store/acme/tiny"), { recursive: true });
     await writeFile(join(directory, "store/acme/tiny/model.safetensors"), weights);
@@ -56,7 +56,7 @@ after(async () => {
 /** Runs a program of an environment; undefined: it is not there, and the test is skipped. */
 async function client(
   context: TestContext,
-  environment: keyof S3Clients,
+  environment: keyof typeof clients,
   program: string,
   ...args: readonly string[]
 ): Promise<RunResult | undefined> {

@@ -9,7 +9,7 @@ import { type TestContext, test } from "node:test";
 import { expectedFailures } from "../../testing/fuse/expected-failures.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage } from "../../testing/fuse/mount-stage.ts";
-import { findCargoProgram } from "../../testing/processes/cargo-program.ts";
+import { findFsx, findPjdfstest } from "../../testing/processes/cargo-program.ts";
 import { sha256 } from "../../testing/processes/cluster.ts";
 
 const seed = Number(process.env["HEADPOND_SEED"] ?? randomInt(1, 2 ** 31));
@@ -76,8 +76,8 @@ entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
 
 test("file system suites pass on a writable mount", { skip: whyNoFuse(), timeout: 1_800_000 }, async (t) => {
   t.diagnostic(`HEADPOND_SEED=${seed}`);
-  const fsx = await findCargoProgram("fsx", "0.3.2");
-  const pjdfstest = await findCargoProgram("pjdfstest", "0.2.2");
+  const fsx = await findFsx();
+  const pjdfstest = await findPjdfstest();
   const noFio = spawnSync("fio", ["--version"]).status !== 0 && "fio is not installed";
   await MountStage.with(1, {}, async (stage) => {
     const store = join(stage.cluster.directory, "store");

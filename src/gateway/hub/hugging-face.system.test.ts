@@ -14,6 +14,8 @@ import { findCondaProgram } from "../../testing/processes/conda-program.ts";
 import {
   clientEnvironment,
   digestsBelow,
+  findHfClient,
+  hfVersions,
   pythonClient,
   type RunResult,
   run,
@@ -97,13 +99,12 @@ function succeeded(result: RunResult): void {
   assert.equal(result.exitCode, 0, `${result.stdout}\n${result.stderr}`);
 }
 
-for (const version of ["2.4.0", "1.33.0", "0.36.2"]) {
+for (const version of hfVersions) {
   suite(`huggingface_hub ${version}`, { concurrency: false }, () => {
     let bin = "";
     let missing: string | undefined;
     before(async () => {
-      const xet = version.startsWith("0.") ? "[hf_xet]" : "";
-      const client = await pythonClient(`hf-${version}`, [`huggingface_hub${xet}==${version}`]);
+      const client = await findHfClient(version);
       if ("missing" in client) missing = client.missing;
       else bin = client.bin;
     });

@@ -10,7 +10,14 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { type FakeHub, startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type MemoryGateways, startMemoryGateways } from "../../testing/memory/gateways.ts";
-import { clientEnvironment, digestsBelow, pythonClient, run, sha256 } from "../../testing/processes/hf-clients.ts";
+import {
+  clientEnvironment,
+  digestsBelow,
+  findHfClient,
+  hfVersions,
+  run,
+  sha256,
+} from "../../testing/processes/hf-clients.ts";
 
 const files: Readonly<Record<string, Uint8Array>> = {
   "config.json": Buffer.from('{"model_type":"bert"}'),
@@ -43,11 +50,9 @@ function newHome(): string {
   return home;
 }
 
-for (const version of ["2.4.0", "1.33.0", "0.36.2"]) {
+for (const version of hfVersions) {
   test(`huggingface_hub ${version}: a gated model arrives whole with a token that may have it, and not at all with another`, async (context) => {
-    const client = await pythonClient(`hf-${version}`, [
-      `huggingface_hub${version.startsWith("0.") ? "[hf_xet]" : ""}==${version}`,
-    ]);
+    const client = await findHfClient(version);
     if ("missing" in client) return context.skip(client.missing);
     const download = (token: string, target: string): ReturnType<typeof run> => {
       const env = { ...clientEnvironment(world.hub, newHome()), HF_TOKEN: token };
@@ -65,7 +70,7 @@ for (const version of ["2.4.0", "1.33.0", "0.36.2"]) {
 }
 
 test("huggingface_hub: tags are listed and download by name, also after a restart during an outage", async (context) => {
-  const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+  const client = await findHfClient("2.4.0");
   if ("missing" in client) return context.skip(client.missing);
   const script = `import huggingface_hub as h
 assert [tag.name for tag in h.list_repo_refs("acme/open").tags] == ["v1.0"]

@@ -39,7 +39,7 @@ export async function startAzureServer(): Promise<AzureServer | { readonly missi
   return { endpoint: `http://127.0.0.1:${port}/${accountName}`, accountName, accountKey, close };
 }
 
-async function findAzurite(): Promise<{ readonly program: string } | { readonly missing: string }> {
+export async function findAzurite(): Promise<{ readonly program: string } | { readonly missing: string }> {
   const places = (process.env["PATH"] ?? "").split(":").map((directory) => path.join(directory, "azurite-blob"));
   const onPath = places.find((file) => fs.existsSync(file));
   if (onPath !== undefined) return { program: fs.realpathSync(onPath) };

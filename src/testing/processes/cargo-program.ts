@@ -12,9 +12,19 @@ import type { GoProgram } from "./go-program.ts";
 import { cacheDirectory, madeOnce } from "./made-once.ts";
 
 const buildTimeoutMs = 15 * 60_000;
+/** Shared by the crates and by all checkouts, like Go's build cache. Cargo decides what in it is still valid. */
+const buildDirectory = path.join(process.env["XDG_CACHE_HOME"] || path.join(os.homedir(), ".cache"), "headpond-cargo");
+
+export function findFsx(): Promise<GoProgram> {
+  return findCargoProgram("fsx", "0.3.2");
+}
+
+export function findPjdfstest(): Promise<GoProgram> {
+  return findCargoProgram("pjdfstest", "0.2.2");
+}
 
 /** The program that has the name of its crate. */
-export function findCargoProgram(crate: string, version: string): Promise<GoProgram> {
+function findCargoProgram(crate: string, version: string): Promise<GoProgram> {
   const root = path.join(cacheDirectory, `${crate}-${version}`);
   const binary = path.join(root, "bin", crate);
   const find = (): GoProgram | undefined => (fs.existsSync(binary) ? { binary } : undefined);
@@ -22,6 +32,7 @@ export function findCargoProgram(crate: string, version: string): Promise<GoProg
     const env = {
       ...process.env,
       PATH: `${process.env["PATH"]}:${path.join(os.homedir(), ".cargo/bin")}`,
+      CARGO_TARGET_DIR: buildDirectory,
       CARGO_INCREMENTAL: "0",
       CARGO_PROFILE_DEV_DEBUG: "false",
     };

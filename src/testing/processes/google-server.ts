@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import http from "node:http";
 import type { AddressInfo } from "node:net";
-import { findGoProgram, type GoSource } from "./go-program.ts";
+import { findGoProgram, type GoProgram, type GoSource } from "./go-program.ts";
 import { startServerProgram } from "./server-program.ts";
 
 export type GoogleServer = {
@@ -27,9 +27,13 @@ const fakeGcsServer: GoSource = {
 
 type Page = { readonly items?: readonly { readonly name: string }[]; readonly prefixes?: readonly string[] };
 
+export function findGoogleServer(): Promise<GoProgram> {
+  return findGoProgram("fake-gcs-server", fakeGcsServer);
+}
+
 /** Its objects are in memory. */
 export async function startGoogleServer(): Promise<GoogleServer | { readonly missing: string }> {
-  const found = await findGoProgram("fake-gcs-server", fakeGcsServer);
+  const found = await findGoogleServer();
   if ("missing" in found) return found;
   const fake = await startServerProgram(found.binary, (port) => ({
     args: ["-backend", "memory", "-scheme", "http", "-host", "127.0.0.1", "-port", String(port), "-log-level", "error"],

@@ -11,27 +11,34 @@ import { cacheDirectory, madeOnce } from "./made-once.ts";
 
 export type PythonClient = { readonly bin: string } | { readonly missing: string };
 
-/** `requirements` as pip takes them, installed as `.cache/<name>`. */
-export async function pythonClient(name: string, requirements: readonly string[]): Promise<PythonClient> {
+/** The versions of `huggingface_hub` that are tested. */
+export const hfVersions = ["2.4.0", "1.33.0", "0.36.2"] as const;
+
+export function findHfClient(version: (typeof hfVersions)[number]): Promise<PythonClient> {
+  return pythonClient(`hf-${version}`, [`huggingface_hub${version.startsWith("0.") ? "[hf_xet]" : ""}==${version}`]);
+}
+
+/** `requirements` as pip takes them, installed as `.cache/<name>`. With `base`, a Python, it also has that one's packages. */
+export async function pythonClient(
+  name: string,
+  requirements: readonly string[],
+  base?: string,
+): Promise<PythonClient> {
   // One pip for all: to install it takes longer than most of what it installs.
   const pip = await environment("pip", (directory) => [["python3", "-m", "venv", directory]]);
   if ("missing" in pip) return pip;
   // What is imported compiles itself, and that is little of it.
   const install = ["install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-compile", ...requirements];
   return environment(name, (directory) => [
-    ["python3", "-m", "venv", "--without-pip", directory],
+    [
+      base ?? "python3",
+      "-m",
+      "venv",
+      "--without-pip",
+      ...(base === undefined ? [] : ["--system-site-packages"]),
+      directory,
+    ],
     [path.join(pip.bin, "pip"), "--python", path.join(directory, "bin/python"), ...install],
-  ]);
-}
-
-/** The same where a part of it is too large on PyPI: `conda` comes from conda-forge, `python` and `pip` among it. */
-export function condaClient(
-  name: string,
-  { conda, requirements }: { readonly conda: readonly string[]; readonly requirements: readonly string[] },
-): Promise<PythonClient> {
-  return environment(name, (directory) => [
-    ["micromamba", "create", "--yes", "--quiet", "--prefix", directory, "--channel", "conda-forge", ...conda],
-    [path.join(directory, "bin/python"), "-m", "pip", "install", "--quiet", "--no-input", ...requirements],
   ]);
 }
 

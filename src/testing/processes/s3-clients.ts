@@ -6,9 +6,10 @@
 
 import { fileURLToPath } from "node:url";
 import { ServerProcess } from "../../cli/roles/role-process.ts";
-import { condaClient, type PythonClient, pythonClient, type RunResult, run } from "./hf-clients.ts";
+import { installPythonEngines } from "../engines/install.ts";
+import { type PythonClient, pythonClient, type RunResult, run } from "./hf-clients.ts";
 
-export type S3Clients = Readonly<Record<"tools" | "s3fs" | "streamer" | "torch", PythonClient>>;
+export type S3Clients = Readonly<Record<"tools" | "s3fs" | "streamer", PythonClient>>;
 
 export type S3Keys = { readonly accessKeyId: string; readonly secretAccessKey: string };
 
@@ -34,11 +35,15 @@ export async function findS3Clients(): Promise<S3Clients> {
     tools: await pythonClient("s3-clients", tools),
     s3fs: await pythonClient("s3fs-2026.9.0", ["s3fs==2026.9.0"]),
     streamer: await pythonClient("runai-streamer-0.18.0", ["--no-deps", ...streamer]),
-    torch: await condaClient("s3torchconnector-1.5.0", {
-      conda: ["python=3.13", "pip", "pytorch=2.10=cpu_generic*"],
-      requirements: ["--no-deps", "s3torchconnector==1.5.0", "s3torchconnectorclient==1.5.0", "tenacity==9.1.2"],
-    }),
   };
+}
+
+/** s3torchconnector, with the PyTorch of the inference engines. */
+export async function findS3TorchConnector(): Promise<PythonClient> {
+  const engines = await installPythonEngines();
+  if ("missing" in engines) return engines;
+  const requirements = ["--no-deps", "s3torchconnector==1.5.0", "s3torchconnectorclient==1.5.0", "tenacity==9.1.2"];
+  return pythonClient("s3torchconnector-1.5.0-venv", requirements, `${engines.bin}/python`);
 }
 
 /** An empty value is an error to some, and the machine's own certificates to others: these variables must be gone. */
