@@ -179,16 +179,19 @@ export class ClaimSession {
     this.view.forget(block);
   }
 
-  /** Workers that hold the block and take no part in the load. */
+  /**
+   * Workers that hold the block and take no part in the load. A participant may be listed for a block that it was only
+   * reading when its claim moved here, and it now waits for this worker.
+   */
   async outsideHolders(block: BlockIndex): Promise<readonly WorkerId[]> {
     const { clock, holders, limits } = this.#deps;
     const now = clock.monotonicMs();
     if (this.#outside === undefined || now - this.#outside.atMs > limits.outsideMs) {
       this.#outside = { atMs: now, holders: holders() };
     }
-    const { ring } = this.view.plan;
-    const maps = await this.#outside.holders;
-    return [...maps].filter(([worker, map]) => map.has(block) && !ring.includes(worker)).map(([worker]) => worker);
+    const having = [...(await this.#outside.holders)].filter(([, map]) => map.has(block)).map(([worker]) => worker);
+    const participants = having.length === 0 ? [] : this.view.participants;
+    return having.filter((worker) => !participants.includes(worker));
   }
 
   /** One of this worker's claims has arrived. In the middle of a run, the next regular report suffices. */

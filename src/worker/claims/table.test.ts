@@ -400,3 +400,19 @@ test("a report that the line held up makes nobody slow, one that was made late d
     assert.deepEqual(claims.plan.ring, isHeldUp ? [a, b, c] : [a, c]);
   }
 });
+
+test("the rest of a slow worker's run moves to one worker", () => {
+  const claims = table();
+  const window = { claims: 3, run: 8 };
+  for (const worker of [a, b, c]) claims.report(report(worker, [], { window }), 0);
+  const run = claimsOf(claims, b);
+  assert.equal(run.length, 8);
+  // Five blocks a second, from the runs of a and c; b gets nothing.
+  const arriving = [...claimsOf(claims, a), ...claimsOf(claims, c)];
+  for (let nowMs = 100; nowMs <= 3000; nowMs += 100) {
+    const have = arriving.slice(0, Math.floor(nowMs / 200));
+    for (const worker of [a, b, c]) claims.report(report(worker, worker === b ? [] : have, { window }), nowMs);
+  }
+  const owners = new Set(run.map((block) => claims.owner(block)));
+  assert.ok(owners.size === 1 && !owners.has(b), [...owners].join());
+});

@@ -557,15 +557,21 @@ export class ClaimTable {
   #relieve(slow: Participant, nowMs: number): void {
     if (!slow.apart || slow.tailedMs !== undefined || slow.claims.size === 0) return;
     const isStuck = slow.progressMs - (slow.marks.at(-1)?.atMs ?? 0) > stuckMs + 3 * this.#lateness.at(nowMs);
+    let run: { readonly to: Participant; readonly first: number; end: number } | undefined;
     for (const [block, sinceMs] of slow.claims) {
       // What is young or soon there ends sooner by itself.
       const bytes = slow.arriving.get(block) ?? 0;
       const ageMs = nowMs - sinceMs;
       const leftMs = bytes === 0 ? Number.POSITIVE_INFINITY : (ageMs * (this.#blockSizeBytes - bytes)) / bytes;
       if (ageMs < this.#limits.lagMs || (leftMs < worthMovingMs && !isStuck)) continue;
-      const better = this.#claimantFor(block, this.runBlocks);
-      if (better === undefined || better.apart) continue;
-      this.#claim(block, better, nowMs, slow);
+      // The rest of a run moves as one, so that it still takes one request.
+      if (run?.end !== block || block - run.first >= this.#window().run) {
+        const better = this.#claimantFor(block, this.runBlocks);
+        if (better === undefined || better.apart) continue;
+        run = { to: better, first: block, end: block };
+      }
+      run.end++;
+      this.#claim(block, run.to, nowMs, slow);
     }
   }
 

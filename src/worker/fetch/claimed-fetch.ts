@@ -221,10 +221,7 @@ async function fromOriginOrOutside<R extends ClaimedResources>(
   }
   fill.readsOrigin = true;
   const skips = (worker: WorkerId): boolean => members.isSuspected(worker);
-  if (await fromHolders(resources, await session.outsideHolders(fill.block), { sources, signal, skips })) {
-    session.brought(fill.block);
-    return true;
-  }
+  const holders = await session.outsideHolders(fill.block);
   const attempt = new AbortController();
   const watch = new ProgressWatchdog({
     clock,
@@ -235,7 +232,11 @@ async function fromOriginOrOutside<R extends ClaimedResources>(
     },
   });
   try {
-    await sources.fromOutside(resources, attempt.signal);
+    const options = { sources, signal, skips, request: { signal: attempt.signal } };
+    if (!(await fromHolders(resources, holders, options))) {
+      attempt.signal.throwIfAborted();
+      await sources.fromOutside(resources, attempt.signal);
+    }
     session.brought(fill.block);
     return true;
   } catch (error) {

@@ -61,7 +61,10 @@ export async function fetchOwnRun(
     const holders = (await session?.outsideHolders(first.fill.block).catch(() => [])) ?? [];
     const worker = holders.find((holder) => !members.isSuspected(holder));
     if (worker === undefined) await sources.runFromOrigin(run, attempt.signal, onArrived);
-    else await sources.runFromPeer(run, { worker, skipped: [], heldOnly: true }, onArrived).catch(() => {});
+    else {
+      const request = { worker, skipped: [], heldOnly: true, signal: attempt.signal };
+      await sources.runFromPeer(run, request, onArrived).catch(() => {});
+    }
     return undefined;
   } catch (error) {
     if (attempt.signal.aborted) return undefined;
