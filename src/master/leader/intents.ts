@@ -67,18 +67,23 @@ export type IntentsDependencies = {
   >;
   readonly journal: Pick<Journal<unknown>, "mayRead" | "readBarrier">;
   readonly stores: UnderStores;
-  readonly sync: Pick<MetadataSync, "refreshLater">;
+  readonly sync: Pick<MetadataSync, "refreshLater" | "refreshCopies">;
   readonly proposer: Proposer;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits?: Partial<IntentLimits>;
 };
 
-type Ending =
+/** `isCopied`: the store has renamed by copying. */
+type Ending = { readonly isCopied?: boolean } & (
   | { readonly outcome: "done"; readonly stored?: StoredContent }
-  | { readonly outcome: "undone"; readonly error: ErrorDocument };
-/** `commit`: the result of the `commit-write` that opened a `publish`. */
-type Ended = Ending & Pick<CommandResults["finish-intent"], "commit">;
+  | { readonly outcome: "undone"; readonly error: ErrorDocument }
+);
+/**
+ * `commit`: the result of the `commit-write` that opened a `publish`. `refreshed`: resolves when the copies that a rename
+ * has made can be read.
+ */
+type Ended = Ending & Pick<CommandResults["finish-intent"], "commit"> & { readonly refreshed?: Promise<void> };
 
 export class Intents {
   readonly #deps: IntentsDependencies;
@@ -126,6 +131,7 @@ export class Intents {
     });
     if (ended === undefined) throw unknownOutcome(intent, undefined);
     if (ended.outcome === "undone") throw errorFromDocument(ended.error);
+    await ended.refreshed;
     return ended.commit;
   }
 
@@ -243,7 +249,7 @@ export class Intents {
           break;
         case "rename":
           await this.#rename(store, intent, isFresh, signal);
-          break;
+          return { outcome: "done", isCopied: store.traits.rename === "copy" };
         default:
           intent.kind satisfies never;
       }
@@ -351,7 +357,7 @@ export class Intents {
   }
 
   /** Undefined: the end could not be journaled, so the caller tries again. Rejects after a leader change. */
-  async #finish(intent: Intent, ending: Ending): Promise<Ended | undefined> {
+  async #finish(intent: Intent, { isCopied = false, ...ending }: Ending): Promise<Ended | undefined> {
     const { proposer, logger } = this.#deps;
     try {
       const { commit } = await proposer.propose({
@@ -360,8 +366,10 @@ export class Intents {
         timeMs: proposer.nowMs(),
         ...ending,
       });
-      if (commit === undefined) this.#refreshEnded(intent);
-      return commit === undefined ? ending : { ...ending, commit };
+      if (commit !== undefined) return { ...ending, commit };
+      if (isCopied) return { ...ending, refreshed: this.#refreshCopies(intent) };
+      this.#refreshEnded(intent);
+      return ending;
     } catch (error) {
       if (!isHeadpondError(error, "overloaded", "unknown-outcome", "not-found", "invalid")) throw error;
       logger.warn("failed to journal the end of a change under a mount", { intentId: intent.id, error });
@@ -369,7 +377,13 @@ export class Intents {
     }
   }
 
-  /** A renamed object may have a new etag, and a write that was undone may have reached the store or lost to another. */
+  /** A copy may have another etag than its source, and a read with the old one fails. */
+  async #refreshCopies({ toPath, mountId }: Intent): Promise<void> {
+    const mount = this.#deps.namespace.mountWithSecrets(mountId);
+    if (toPath !== undefined && mount !== undefined) await this.#deps.sync.refreshCopies(toPath, mount);
+  }
+
+  /** A change that was undone may have reached the store in part, or lost to another. */
   #refreshEnded(intent: Intent): void {
     const path = intent.kind === "create" || intent.kind === "publish" ? intent.path : intent.toPath;
     const mount = this.#deps.namespace.mountWithSecrets(intent.mountId);

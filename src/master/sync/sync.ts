@@ -313,6 +313,26 @@ export class MetadataSync {
     void this.#inBackground(mount, () => this.#lookUp(path, mount));
   }
 
+  /**
+   * Adopts the etags that an object store has given to the copies of a renamed file or tree. Resolves when that is done,
+   * or after `staleTimeoutMs` while it continues. Never rejects.
+   */
+  async refreshCopies(path: Path, mount: SyncedMount): Promise<void> {
+    const { signal } = this.#closing;
+    const refresh = async (): Promise<void> => {
+      await this.refreshPath(path, mount);
+      const inode = this.#deps.view.inode(path);
+      if (inode?.kind !== "directory") return;
+      try {
+        for await (const _ of this.#syncTree({ mount, path, directoryId: inode.inodeId, recursive: true, signal }));
+      } catch (error) {
+        // It has been removed since.
+        if (!isHeadpondError(error, "not-found")) throw error;
+      }
+    };
+    await this.#waitBriefly({ done: this.#orPause(mount, refresh()), isSlow: false });
+  }
+
   close(): void {
     this.#closing.abort(new HeadpondError("cancelled", "this master is no longer the leader, or is closing"));
     this.#closing = new AbortController();
