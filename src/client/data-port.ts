@@ -3,6 +3,7 @@
 import { HeadpondError } from "../base/errors.ts";
 import type { ContentDigest, FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, MountId } from "../base/ids.ts";
+import type { BodyFile } from "../io/disk/body-file.ts";
 import type { Method } from "../rpc/method.ts";
 import type { DigestCheck } from "../rpc/worker-service.ts";
 import type { CallOptions } from "./master-calls.ts";
@@ -32,6 +33,8 @@ export type ObjectPut = {
   readonly ticket?: string | undefined;
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
+  /** @internal */
+  readonly bodyFile?: BodyFile | undefined;
   readonly signal?: AbortSignal | undefined;
 };
 

@@ -5,6 +5,7 @@ import { type ContentMetadata, entityTagRecord } from "../base/content-metadata.
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
+import type { BodyFile } from "../io/disk/body-file.ts";
 import type { Logger } from "../io/logger.ts";
 import type { InodeRef } from "../rpc/master/namespace-changes.ts";
 import type { DataPort } from "./data-port.ts";
@@ -39,6 +40,12 @@ export type WriteOptions = CallOptions & {
   readonly metadata?: ContentMetadata | (() => ContentMetadata);
   /** A second etag for `ifEtag` to match, such as the content's MD5 (`entityTagOf`). Committed like `metadata`. */
   readonly entityTag?: string | (() => string);
+  /**
+   * The file that has the body. Without `sizeBytes` it is still growing, and the write fails with `unsupported` where it
+   * cannot be staged.
+   * @internal
+   */
+  readonly bodyFile?: BodyFile;
 };
 
 /** The file as the write committed it. `etag` is the under store's. */

@@ -39,7 +39,12 @@ export async function writeFile(
 ): Promise<WrittenFile> {
   const source = new WriteSource(path, body, options.sizeBytes);
   await source.prepare().catch((error: unknown) => Promise.reject(toHeadpondError(error)));
-  return (await writeStaged(parts, path, source, options)) ?? writeDirectly(parts, path, source, options);
+  const written = await writeStaged(parts, path, source, options);
+  if (written !== undefined) return written;
+  // A direct write would list and lock the path for as long as a program keeps the file open.
+  if (options.bodyFile !== undefined && source.sizeBytes === undefined)
+    throw new HeadpondError("unsupported", `${path}: a file that is still growing can only be written in stages`);
+  return writeDirectly(parts, path, source, options);
 }
 
 /** Undefined: staged writes are not available, and the body is unread. */
@@ -128,6 +133,7 @@ class StagedWrite {
       ...{ mountId, key, handle, ticket, file: id, ifAbsent: false },
       body: this.#source.chunks(),
       sizeBytes: this.#source.sizeBytes,
+      bodyFile: this.#options.bodyFile,
       signal: AbortSignal.any(signals),
     });
   }

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { mkdir, readdir, rm, writeFile } from "node:fs/promises";
+import { mkdir, readdir, rm, stat, writeFile } from "node:fs/promises";
 import { basename, join } from "node:path";
 import { test } from "node:test";
 import { formatBytes, KiB, MiB } from "../../base/units.ts";
@@ -9,7 +9,7 @@ import { writerLimits } from "../../gateway/fuse/write/namespace-writer.ts";
 import { spoolLimits } from "../../gateway/fuse/write/spool.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { until } from "../../testing/fuse/mount-stage.ts";
-import { servedBy, WriteStage } from "../../testing/fuse/write-stage.ts";
+import { type Directory, servedBy, WriteStage } from "../../testing/fuse/write-stage.ts";
 import { type Memory, measureMemory, memoryProbeEnvironment } from "../../testing/processes/memory-probe.ts";
 import { withSmallDisk } from "../../testing/processes/small-disk.ts";
 
@@ -136,6 +136,71 @@ test("writable mounts", options, (t) =>
           }
           await writer.succeeds();
         }
+      },
+    );
+
+    await t.test(
+      "a large file is uploaded while it is written, and published only as it is at the end",
+      step,
+      async (t) => {
+        if (s3 === undefined) return t.skip("no S3 server can be installed");
+        const cache = join(cluster.directory, "worker-0");
+        const openWrites = async (): Promise<number> => {
+          const text = await (await fetch(`${cluster.master.ready.endpoints["http"]}/metrics`)).text();
+          return Number(/^headpond_master_open_writes\S* (\d+)/m.exec(text)?.[1]);
+        };
+        /** `meanwhile` runs when the early upload has begun. Returns the inode number of the spool. */
+        const write = async (
+          directory: Directory,
+          then: string,
+          outcome: string,
+          meanwhile?: () => Promise<unknown>,
+        ) => {
+          const count = () => stage.metric(`early_uploads_total{outcome="${outcome}"`);
+          await until("no write is open", async () => (await openWrites()) === 0 && (await spoolFiles()).length === 0);
+          const before = await count();
+          const writer = writing.start("checkpoint", directory.here, directory.there, then);
+          await writer.nextLine();
+          await until("the upload has begun", async () => (await openWrites()) > 0 || (await count()) > before);
+          const { ino } = await stat(join(cache, "spool", (await spoolFiles())[0] ?? ""));
+          await meanwhile?.();
+          await writer.succeeds();
+          if (outcome !== "lost") assert.equal((await count()) - before, 1, `${then}: ${outcome}`);
+          return ino;
+        };
+        const cachedFile = async (path: string): Promise<number> => {
+          await using file = await client.open(path);
+          return (await stat(join(cache, "versions", `${file.descriptor.id}.data`))).ino;
+        };
+        for (const [then, outcome, name] of [
+          ["close", "committed", "checkpoint"],
+          ["seek back", "abandoned", "checkpoint"],
+          ["rename", "abandoned", "renamed"],
+        ] as const) {
+          const directory = await writing.directory("bucket");
+          const spool = await write(directory, then, outcome);
+          assert.equal(await cachedFile(`${directory.path}/${name}`), spool, "the spool becomes the cached file");
+          const { mode, attributes } = await client.stat(`${directory.path}/${name}`);
+          assert.deepEqual([mode, attributes], [0o600, {}]);
+        }
+        await write(await writing.directory("disk"), "sync, seek back", "committed");
+
+        const losing = await writing.directory("disk");
+        const store = join(cluster.directory, "store", basename(losing.path));
+        const staged = async () => (await readdir(store)).find((name) => name !== "checkpoint");
+        await write(losing, "close", "failed", async () => {
+          await until("the store has the staged file", async () => (await staged()) !== undefined);
+          await rm(join(store, (await staged()) ?? ""));
+        });
+        await withSmallDisk(1, async (small) => {
+          await client.mount("/data/small", `file://${small}`);
+          await write(
+            { path: "/data/small", here: `${root.here}/small`, there: `${root.there}/small` },
+            "refused",
+            "failed",
+          );
+        });
+        await write(await writing.directory("bucket"), "close", "lost", () => cluster.restartWorker(0, "SIGKILL"));
       },
     );
 

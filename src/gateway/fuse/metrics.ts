@@ -21,6 +21,7 @@ export class FuseMetrics {
   readonly #publishSeconds;
   readonly #publishedBytes;
   readonly #publishFailures;
+  readonly #earlyUploads;
   readonly readBytes: (bytes: number) => void;
   readonly writtenBytes: (bytes: number) => void;
 
@@ -60,6 +61,11 @@ export class FuseMetrics {
       "headpond_fuse_publish_failures_total",
       "Files written to a mount that could not be published. `headpond fuse status` shows the causes.",
     );
+    this.#earlyUploads = metrics.counter(
+      "headpond_fuse_early_uploads_total",
+      "Uploads that began while their file was being written. Unless one is `committed`, the file is uploaded again.",
+      ["outcome"],
+    );
     metrics.gauge(
       "headpond_fuse_unpublished_files",
       "Files whose changes only a mount's spool has.",
@@ -93,6 +99,10 @@ export class FuseMetrics {
 
   publishFailed(): void {
     this.#publishFailures(1);
+  }
+
+  earlyUploadEnded(outcome: "committed" | "abandoned" | "failed"): void {
+    this.#earlyUploads(1, { outcome });
   }
 
   opened(mode: "passthrough" | "cached" | "write"): void {

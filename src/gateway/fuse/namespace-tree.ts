@@ -3,6 +3,7 @@
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import { fileVersionId } from "../../base/ids.ts";
 import { baseName, type Path } from "../../base/path.ts";
+import { committedAttributesOf } from "./committed-attributes.ts";
 import { FuseError } from "./protocol.ts";
 import { below, type Entry, type MountAccess, type NamedEntry, type Opened, type Tree } from "./tree.ts";
 
@@ -59,7 +60,7 @@ export function entryOf(status: FileStatus): Entry {
   if (linkTarget !== undefined) return { ...entry, kind: "symlink", sizeBytes: Buffer.byteLength(linkTarget) };
   if (kind !== "file") return entry;
   const { inodeId, contentVersion } = contentKeyOf(status);
-  return { content: fileVersionId(inodeId, contentVersion), ...entry };
+  return { content: fileVersionId(inodeId, contentVersion), ...entry, ...committedAttributesOf(status) };
 }
 
 function idOf(field: "uid" | "gid", name: string): Pick<Entry, "uid" | "gid"> | undefined {

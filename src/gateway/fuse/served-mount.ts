@@ -28,6 +28,7 @@ import { RequestSlots } from "./request-slots.ts";
 import { Session } from "./session.ts";
 import { admittedAccess, below, type MountAccess, type Tree, within } from "./tree.ts";
 import { commitDirectoryOf, VersionedTree } from "./versioned-tree.ts";
+import type { EarlyUploadPool } from "./write/early-upload.ts";
 import type { ClaimedSpools, SpoolRoot } from "./write/spool-root.ts";
 import { WritableFileSystem } from "./write/writable-file-system.ts";
 
@@ -55,6 +56,7 @@ type MountParts = ServerParts &
     readonly metrics: FuseMetrics;
     readonly credentials: MountCredentials;
     readonly spoolRoot: SpoolRoot;
+    readonly earlyUploads: EarlyUploadPool | undefined;
     readonly onEnded: () => void;
   };
 
@@ -212,12 +214,12 @@ export class ServedMount {
   }
 
   async #resumeWriting(reading: FileSystemParts): Promise<WritableFileSystem> {
-    const { record, spoolRoot, metrics } = this.#parts;
+    const { record, spoolRoot, earlyUploads, metrics } = this.#parts;
     const { id: mountId, view, options, kernel } = record;
     const spools = await spoolRoot.claim(mountId);
     const fileSystem = new WritableFileSystem({
       ...reading,
-      ...{ mountId, options, metrics, spools, root: view.path, access: this.#access },
+      ...{ mountId, options, metrics, spools, earlyUploads, root: view.path, access: this.#access },
       directWrites: kernel.directWrites === true,
       report: (problem) => this.#serving?.session.report(problem),
     });

@@ -12,6 +12,7 @@ import { type FuseGauges, FuseMetrics } from "./metrics.ts";
 import { decodeHeader, headerBytes, type MountView } from "./mount-state.ts";
 import { ServedMount, type ServerParts } from "./served-mount.ts";
 import { versionedTreeLimits } from "./versioned-tree.ts";
+import { type EarlyUploadPool, earlyUploadLimits } from "./write/early-upload.ts";
 import type { SpoolDirectory } from "./write/spool.ts";
 import { SpoolRoot } from "./write/spool-root.ts";
 
@@ -32,6 +33,7 @@ export class FuseServer {
   readonly #parts: FuseServerParts;
   readonly #metrics: FuseMetrics;
   readonly #spoolRoot: SpoolRoot;
+  readonly #earlyUploads: EarlyUploadPool | undefined;
   readonly #stopped = new AbortController();
   /** By the id of their record. */
   readonly #mounts = new Map<string, ServedMount>();
@@ -42,6 +44,11 @@ export class FuseServer {
     this.#parts = parts;
     this.#metrics = new FuseMetrics(parts.metrics, () => this.#gauges());
     this.#spoolRoot = new SpoolRoot(parts.spools, parts);
+    // Only a worker in this process can cache a file whose size is unknown when its upload begins.
+    this.#earlyUploads = parts.cache && {
+      freeCount: earlyUploadLimits.activeMax,
+      stepBytes: earlyUploadLimits.stepBytes,
+    };
   }
 
   /** Takes ownership of a socket to a keeper. */
@@ -163,7 +170,8 @@ export class FuseServer {
       if (memory === undefined) throw new HeadpondError("unavailable", "the mount's previous server is still running");
       const device = new LinuxFuseDevice(linux, descriptors[0] ?? -1);
       const parts = { ...this.#parts, metrics: this.#metrics, record, credentials, device, file, memory };
-      mount = new ServedMount({ ...parts, spoolRoot: this.#spoolRoot, onEnded: () => this.#detach(mount) });
+      const shared = { spoolRoot: this.#spoolRoot, earlyUploads: this.#earlyUploads };
+      mount = new ServedMount({ ...parts, ...shared, onEnded: () => this.#detach(mount) });
     } catch (error) {
       memory?.unlock();
       closeAll(descriptors);

@@ -26,7 +26,10 @@ test("the simulator notices a server that loses the requests of its predecessor"
 });
 
 test("servers that stop and start publish every file whole, when its writer asks for it", async () => {
-  assert.ok((await simulateSeeds(4, (seed) => simulateWrites(seed, { killChance: 0 }))) > 4);
+  const outcomes = new Set<string>();
+  const faults = { killChance: 0, onEarlyUpload: (outcome: string) => void outcomes.add(outcome) };
+  assert.ok((await simulateSeeds(Number(process.env["SEEDS"] ?? 4), (seed) => simulateWrites(seed, faults))) > 4);
+  assert.ok(outcomes.has("committed") && outcomes.has("abandoned"), "the simulation reaches early uploads");
 });
 
 test("servers that are killed at any point fail no write and lose no byte", async () => {

@@ -8,7 +8,9 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus, MountInfo } from "../../base/file.ts";
 import { isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
+import type { AttributeChanges } from "../../client/api/namespace.ts";
 import type { WriteBody, WriteOptions } from "../../client/write-request.ts";
+import { entryOf } from "../../gateway/fuse/namespace-tree.ts";
 import type { MountAccess } from "../../gateway/fuse/tree.ts";
 
 /** A directory has no `bytes`. */
@@ -20,21 +22,26 @@ export type SimInode = {
   readonly bytes?: Buffer;
 };
 
+/** Gets the file as another mount would see it. */
+type OnCommit = (path: string, file: { readonly bytes: Buffer; readonly mode: number }) => void;
+
 type Requested = { readonly requestId?: string };
 
 export class SimNamespace {
   readonly inodes = new Map<string, SimInode>();
   /** Every content that has been committed, by its id. */
   readonly contents = new Map<string, Buffer>();
+  /** Files in `/cache` that are links to a spool, with the bytes that they must keep. */
+  readonly linked = new Map<string, Buffer>();
   /** Steps of calls, which the scheduler runs in any order. */
   readonly delayed: (() => void)[] = [];
   isCalm = false;
   readonly #random: Random;
-  readonly #onCommit: (path: string, bytes: Buffer) => void;
+  readonly #onCommit: OnCommit;
   readonly #results = new Map<string, HeadpondError | undefined>();
   #lastId = 0;
 
-  constructor(random: Random, onCommit: (path: string, bytes: Buffer) => void) {
+  constructor(random: Random, onCommit: OnCommit) {
     this.#random = random;
     this.#onCommit = onCommit;
     this.#add("/", 0o755);
@@ -45,7 +52,7 @@ export class SimNamespace {
     const remote = <T>(apply: () => T): Promise<T> => this.#remote(apply, survives);
     const once = ({ requestId = "" }: Requested, apply: () => void) => remote(() => this.#once(requestId, apply));
     const client = {
-      mounts: () => remote(() => [{ path: "/", uri: "workers://", readOnly: false } as MountInfo]),
+      mounts: () => remote(() => [{ path: "/", uri: "file:///store", readOnly: false } as MountInfo]),
       stat: (path: string) => remote(() => this.#stat(path)),
       open: async (path: string) => {
         const { inodeId, contentVersion, sizeBytes } = await remote(() => this.#stat(path));
@@ -55,10 +62,21 @@ export class SimNamespace {
       write: async (path: string, body: WriteBody, options: WriteOptions) => {
         const pieces: Buffer[] = [];
         for await (const piece of body instanceof Uint8Array ? [body] : body) pieces.push(Buffer.from(piece));
-        return remote(() => this.#commit(path, Buffer.concat(pieces), options));
+        const [bytes, link] = [Buffer.concat(pieces), `/cache/${++this.#lastId}`];
+        if (options.bodyFile !== undefined && this.#random.chance(0.8)) {
+          await options.bodyFile.link(link);
+          this.linked.set(link, bytes);
+        }
+        return remote(() => this.#commit(path, bytes, options));
       },
-      setAttributes: (path: string, { mode }: { readonly mode?: number }) =>
-        remote(() => this.inodes.set(path, { ...this.#get(path), ...(mode !== undefined && { mode }) })),
+      setAttributes: (path: string, { mode, remove = [] }: AttributeChanges) =>
+        remote(() => {
+          const old = this.#get(path);
+          const attributes = Object.fromEntries(
+            Object.entries(old.attributes).filter(([name]) => !remove.includes(name)),
+          );
+          this.inodes.set(path, { ...old, attributes, mode: mode ?? old.mode });
+        }),
       mkdir: (path: string, options: Requested & { readonly mode: number }) =>
         once(options, () => {
           if (this.inodes.has(path)) throw new HeadpondError("already-exists", path);
@@ -120,7 +138,7 @@ export class SimNamespace {
     const inode = { ...old, contentVersion, attributes, bytes };
     this.inodes.set(path, inode);
     this.contents.set(`${inode.inodeId}-${contentVersion}`, bytes);
-    this.#onCommit(path, bytes);
+    this.#onCommit(path, { bytes, mode: entryOf(this.#stat(path)).mode });
     return inode;
   }
 

@@ -32,8 +32,8 @@ const flags = { readWrite: 2, create: 0o100, exclusive: 0o200, truncate: 0o1000 
 const [owner, stranger] = [7n, 8n];
 
 export class SimWriter {
-  /** The content that the mount may commit now. */
-  mayCommit: Buffer | undefined;
+  /** What the mount may commit now. */
+  mayCommit: File | undefined;
   readonly #parts: SimWriterParts;
   readonly #prefix: string;
   readonly #published = new Map<string, File>();
@@ -60,6 +60,7 @@ export class SimWriter {
   async #writeFile(): Promise<void> {
     const { random, nextStep } = this.#parts;
     const file = await this.#open(random.pick(names));
+    if (random.chance(0.5)) await this.#write(file);
     for (let steps = random.uint32() % 7; steps > 0; steps--) await this.#step(file);
     const isFull = random.chance(0.1);
     if (isFull) {
@@ -150,7 +151,9 @@ export class SimWriter {
   /** The larger size needs a large slot. */
   async #write(file: OpenFile): Promise<void> {
     const { random } = this.#parts;
-    const [position, bytes] = [random.uint32() % 3000, Buffer.alloc(random.pick([1, 9000]), random.uint32())];
+    const position =
+      random.chance(0.7) && file.now.bytes.length < 50_000 ? file.now.bytes.length : random.uint32() % 3000;
+    const bytes = Buffer.alloc(random.pick([1, 9000]), random.uint32());
     await this.#call(opcodes.write, file.node, writeBody(file.handle, position, bytes, owner));
     const content = resized(file.now.bytes, Math.max(file.now.bytes.length, position + bytes.length));
     bytes.copy(content, position);
@@ -176,7 +179,7 @@ export class SimWriter {
   }
 
   async #publishing(file: OpenFile, call: () => Promise<unknown>): Promise<void> {
-    this.mayCommit = file.isDirty && file.name !== undefined ? file.now.bytes : undefined;
+    this.mayCommit = file.isDirty && file.name !== undefined ? file.now : undefined;
     await call();
     if (file.isDirty && file.name !== undefined) this.#published.set(file.name, file.now);
     [this.mayCommit, file.isDirty] = [undefined, false];

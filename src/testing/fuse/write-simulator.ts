@@ -1,8 +1,8 @@
 /**
  * Runs the protocol code of a writable mount against models of the kernel and the cluster, from a seed. Processes write,
  * truncate, rename and remove, while the cluster fails and lags, and servers are stopped, or killed at any use of the
- * device, the spool, the cluster or their tables. No call may fail, a file is committed only whole and when its writer
- * asks for it, and nothing is left at the end.
+ * device, the spool, the cluster or their tables. No call may fail, a file is committed only whole, with its mode, and
+ * when its writer asks for it, a spool that the cache has linked never changes, and nothing is left at the end.
  */
 
 import assert from "node:assert/strict";
@@ -17,9 +17,10 @@ import { bytesReply } from "../../gateway/fuse/replies.ts";
 import { RequestSlots } from "../../gateway/fuse/request-slots.ts";
 import { Session } from "../../gateway/fuse/session.ts";
 import { contentOf } from "../../gateway/fuse/tree.ts";
+import type { EarlyUploadPool } from "../../gateway/fuse/write/early-upload.ts";
 import { type SpoolSpace, unmanagedSpace } from "../../gateway/fuse/write/spool.ts";
 import { WritableFileSystem } from "../../gateway/fuse/write/writable-file-system.ts";
-import type { DiskFile } from "../../io/disk/disk.ts";
+import { type DiskFile, readFully } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
@@ -33,17 +34,20 @@ export type WriteFaults = {
   readonly killChance: number;
   /** A planted bug: the next server finds an empty spool. */
   readonly losesSpool?: boolean;
+  readonly onEarlyUpload?: (outcome: string) => void;
 };
 
 type Server = {
   readonly fileSystem: WritableFileSystem;
   readonly session: Session;
   readonly account: { reservedBytes: number };
+  readonly earlyUploads: EarlyUploadPool;
   kill(): void;
 };
 
 const layout = { ...smallLayout, largeWritesMax: 2 };
 const [writerCount, filesPerWriter, stepsMax] = [4, 6, 20_000];
+const earlyUploadsMax = 2;
 const spoolPath = "/spool";
 const timeoutMs = 3_600_000;
 const nothing = (): void => {};
@@ -69,25 +73,36 @@ class WriteSimulation {
   constructor(seed: number, faults: WriteFaults) {
     const random = (this.#random = new Random(seed));
     this.#faults = faults;
-    const namespace = (this.#namespace = new SimNamespace(random, (path, bytes) => {
-      if (this.#writers[Number(path[1])]?.mayCommit?.equals(bytes) !== true) this.#violations.push(path);
+    const namespace = (this.#namespace = new SimNamespace(random, (path, { bytes, mode }) => {
+      const allowed = this.#writers[Number(path[1])]?.mayCommit;
+      if (allowed?.bytes.equals(bytes) !== true || allowed.mode !== mode) this.#violations.push(path);
     }));
     const parts = { kernel: this.#kernel, namespace, random, nextStep: () => this.#clock.sleep(1) };
     this.#writers = Array.from({ length: writerCount }, (_, i) => new SimWriter(parts, `${i}`));
   }
 
   async run(): Promise<number> {
-    await this.#disk.makeDirectory(spoolPath);
+    for (const path of [spoolPath, "/cache"]) await this.#disk.makeDirectory(path);
     await this.#drive(Promise.all(this.#writers.map((writer) => writer.run(filesPerWriter))));
     this.#namespace.isCalm = true;
     await this.#drive(this.#kernel.call(opcodes.getattr, 1, words(0, 0)));
-    const { fileSystem, account } = this.#server as Server;
+    const { fileSystem, account, earlyUploads } = this.#server as Server;
     await this.#drive(fileSystem.drafts.settled());
     assert.deepEqual([...this.#namespace.inodes.keys()], ["/"]);
     assert.deepEqual(
-      [fileSystem.drafts.counts.handles, account.reservedBytes, await this.#disk.list(spoolPath)],
-      [0, 0, []],
+      [
+        fileSystem.drafts.counts.handles,
+        account.reservedBytes,
+        earlyUploads.freeCount,
+        await this.#disk.list(spoolPath),
+      ],
+      [0, 0, earlyUploadsMax, []],
     );
+    for (const [path, bytes] of this.#namespace.linked) {
+      const cached = Buffer.alloc(bytes.length + 1);
+      const count = await readFully(await this.#disk.open(path, "read"), cached, 0);
+      assert.ok(cached.subarray(0, count).equals(bytes), "a spool was changed after the cache had linked it");
+    }
     // A server that is killed between its bookkeeping and its reply leaves a lookup behind.
     if (this.#faults.killChance === 0) assert.equal(fileSystem.reads.nodes.size, 1);
     return this.#replaced;
@@ -100,7 +115,11 @@ class WriteSimulation {
     void work.then(finish, finish);
     for (let step = 0; !isDone; step++) {
       assert.ok(step < stepsMax, "a call never got its reply");
-      assert.deepEqual(this.#violations, [], "a file was committed in part, or when its writer had not asked for it");
+      assert.deepEqual(
+        this.#violations,
+        [],
+        "a file was committed in part, without its mode, or when its writer had not asked for it",
+      );
       if (this.#server === undefined) await this.#startServer();
       if (random.chance(0.7)) this.#kernel.poll();
       delayed.splice(random.uint32() % (delayed.length || 1), 1)[0]?.();
@@ -149,6 +168,7 @@ class WriteSimulation {
     const state = new MortalTables(memory, layout).diesUnless(survives);
     const access = this.#namespace.accessFor(survives);
     const account = { reservedBytes: 0 };
+    const earlyUploads = { freeCount: earlyUploadsMax, stepBytes: 4096 };
     const fileSystem = new WritableFileSystem({
       ...{
         clock,
@@ -164,7 +184,11 @@ class WriteSimulation {
       tree: new NamespaceTree(rootPath, access),
       contents: this.#contents(),
       spools: { disk: fenced(this.#disk, survives), path: spoolPath, space: this.#space(account) },
-      metrics: { opened: nothing, writtenBytes: nothing, published: nothing, publishFailed: nothing },
+      earlyUploads,
+      metrics: {
+        ...{ opened: nothing, writtenBytes: nothing, published: nothing, publishFailed: nothing },
+        earlyUploadEnded: (outcome) => this.#faults.onEarlyUpload?.(outcome),
+      },
       options: { uid: 0, gid: 0, cacheMs: 1000, timeoutMs },
       space: () => ({ totalBytes: 0, freeBytes: 0 }),
     });
@@ -175,7 +199,7 @@ class WriteSimulation {
       describeThread: async () => ({ name: "trainer", isDying: false }),
     });
     await fileSystem.drafts.resume();
-    this.#server = { fileSystem, session, account, kill };
+    this.#server = { fileSystem, session, account, earlyUploads, kill };
     isRunning = true;
     session.start();
     fileSystem.drafts.publishClosed();

@@ -270,6 +270,37 @@ def pending(here, there):
     assert stat.S_IMODE(os.stat(f"{there}/renamed").st_mode) == 0o640
 
 
+def checkpoint(here, there, then):
+    """Writes enough to start an early upload, and after the pause goes on as `then` says."""
+    noise, name = os.urandom(3 * MiB), "checkpoint"
+    pieces = [b"%8d" % number + noise for number in range(6)]
+    expected = b"".join(pieces) + b"tail"
+    put(f"{here}/{name}", b"old")
+    fd = os.open(f"{here}/{name}", os.O_WRONLY | os.O_TRUNC)
+    for piece in pieces:
+        os.write(fd, piece)
+    pause("written")
+    assert get(f"{there}/{name}") == b"old" and os.listdir(there) == [name]
+    os.write(fd, b"tail")
+    os.fchmod(fd, 0o600)
+    if then == "refused":
+        fails(errno.ENOSPC, os.close, fd)
+        assert get(f"{there}/{name}") == b"old"
+        return
+    if then == "sync, seek back":
+        os.fsync(fd)
+    if then.endswith("seek back"):
+        os.pwrite(fd, b"header", 0)
+        expected = b"header" + expected[6:]
+    if then == "rename":
+        name = "renamed"
+        os.rename(f"{here}/checkpoint", f"{here}/{name}")
+    os.close(fd)
+    assert os.listdir(there) == [name]
+    assert get(f"{there}/{name}") == expected and get(f"{here}/{name}") == expected
+    assert stat.S_IMODE(os.stat(f"{there}/{name}").st_mode) == 0o600
+
+
 def busy(here, there):
     """Writes, renames and removes in four threads, until the test ends the pause."""
     is_done = False

@@ -76,6 +76,11 @@ export class Staging {
     };
   }
 
+  /** Of all staged files. */
+  get blockSizeBytes(): number {
+    return this.#deps.limits.blockSizeBytesMax;
+  }
+
   /**
    * Stages a version that is being written to its under store, through this worker (`here`) or another one. The caller
    * adds the bytes, ends the file, and calls `adopt` or `discard`. Undefined if it will not be cached. Never rejects.
@@ -85,6 +90,7 @@ export class Staging {
     path: string,
     sizeBytes: number,
     where: "here" | "elsewhere" = "here",
+    bodyFile?: Receiving["bodyFile"],
   ): Promise<WrittenFile | undefined> {
     const { blockSizeBytesMax: blockSizeBytes, writtenFilesMax } = this.#deps.limits;
     // Fetching a small file later is cheaper than staging it.
@@ -93,7 +99,8 @@ export class Staging {
     if (pool.takenCount + 2 > pool.countMax || this.#written.size >= writtenFilesMax) return undefined;
     const buffers = [present(pool.tryTake(), "a buffer"), present(pool.tryTake(), "another one")] as const;
     const isCopy = where === "elsewhere";
-    const file = await this.#receive({ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy }).catch((error) => {
+    const receiving = { id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy, bodyFile };
+    const file = await this.#receive(receiving).catch((error) => {
       this.#deps.logger.info("a written file is not cached", { id, path, error: toHeadpondError(error).message });
       return undefined;
     });
@@ -111,6 +118,7 @@ export class Staging {
     sizeBytes: number,
     where: "here" | "elsewhere",
     signal?: AbortSignal,
+    bodyFile?: Receiving["bodyFile"],
   ): Promise<WrittenFile> {
     const { blockSizeBytesMax: blockSizeBytes } = this.#deps.limits;
     if (sizeBytes > blocksPerFileMax * blockSizeBytes) {
@@ -120,7 +128,7 @@ export class Staging {
     try {
       const isCopy = where === "elsewhere";
       const file = await this.#receive({
-        ...{ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy },
+        ...{ id, path, sizeBytes, blockSizeBytes, pool, buffers, isCopy, bodyFile },
         replaces: true,
       });
       if (file !== undefined) return file;

@@ -4,6 +4,9 @@
  * so that no reader fetches it elsewhere. It enters the cache once a master confirms its content (`Staging.adopt`);
  * otherwise it is dropped. Workers that replicate it read its bytes as they arrive (`follow`).
  *
+ * A body that is a file on the same file system (`BodyFile`) becomes the data file by a hard link. Its bytes are then
+ * added only for their checksums and for followers, or not at all (`linkWhole`).
+ *
  * A write to an under store does not depend on staging: a full or failing disk only means that the version is not
  * cached. A `workers://` file enters the cache as soon as it is whole, before the writer completes it (`Staging.keep`).
  */
@@ -13,6 +16,7 @@ import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { KiB } from "../../base/units.ts";
+import type { BodyFile } from "../../io/disk/body-file.ts";
 import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { type BufferPool, directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
@@ -35,9 +39,13 @@ export type WrittenFileOptions = {
   readonly buffers: readonly [Buffer, Buffer];
   /** It is written through another worker. */
   readonly isCopy: boolean;
+  readonly bodyFile?: Pick<BodyFile, "link"> | undefined;
 };
 
-type Handles = { readonly buffered: DiskFile; readonly direct: DiskFile };
+type Handles =
+  | { readonly buffered: DiskFile; readonly direct: DiskFile }
+  /** A linked file has all of its bytes, so it is synced while they are uploaded. */
+  | { readonly buffered: DiskFile; readonly synced: Promise<void> };
 
 /** Followers are woken only for at least this many bytes, or at the end. */
 const pieceBytes = 256 * KiB;
@@ -58,6 +66,7 @@ export class WrittenFile {
   readonly directory: CacheDirectory;
   readonly isCopy: boolean;
   readonly #pool: Pick<BufferPool, "give">;
+  readonly #bodyFile: WrittenFileOptions["bodyFile"];
   #buffers: readonly [Buffer, Buffer] | undefined;
   readonly #checksums: Uint8Array;
   /** Bytes received. */
@@ -87,6 +96,7 @@ export class WrittenFile {
     this.directory = directory;
     this.isCopy = isCopy;
     this.#pool = pool;
+    this.#bodyFile = options.bodyFile;
     this.#buffers = buffers;
     this.#checksums = new Uint8Array(Math.ceil(sizeBytes / blockSizeBytes) * checksumBytes);
   }
@@ -106,6 +116,22 @@ export class WrittenFile {
       this.#wakeFollowers();
       if (this.#count === position + length) await this.#write(block, buffer.subarray(0, length));
     }
+  }
+
+  /** Instead of `add`, for a `BodyFile` whose checksums are known. False if it cannot be linked. Never rejects. */
+  async linkWhole(checksums: Uint8Array): Promise<boolean> {
+    if (this.isOver) return false;
+    const link = async (): Promise<void> => {
+      this.#files = await this.#link();
+      if (this.#files === undefined) return;
+      this.#giveBuffers();
+      this.#checksums.set(checksums);
+      this.#count = this.#storedBytes = this.sizeBytes;
+      this.directory.hold(this.sizeBytes);
+      this.#wakeFollowers();
+    };
+    await (this.#writing = link().catch((error: unknown) => this.#writeFailed(error)));
+    return this.#storedBytes > 0;
   }
 
   get arrivedBytes(): number {
@@ -218,25 +244,44 @@ export class WrittenFile {
     // This frees the other buffer.
     await this.#writing;
     if (this.isOver) return;
-    this.#writing = this.#store(block, bytes).catch((error: unknown) => {
-      this.#abandon();
-      // Running out of file descriptors is not a disk fault.
-      if (errnoOf(error) !== "EMFILE" && errnoOf(error) !== "ENFILE") this.directory.writeFailed(error);
-    });
+    this.#writing = this.#store(block, bytes).catch((error: unknown) => this.#writeFailed(error));
+  }
+
+  #writeFailed(error: unknown): void {
+    this.#abandon();
+    // Running out of file descriptors is not a disk fault.
+    if (errnoOf(error) !== "EMFILE" && errnoOf(error) !== "ENFILE") this.directory.writeFailed(error);
   }
 
   async #store(block: BlockIndex, bytes: Uint8Array): Promise<void> {
     this.#checksums.set(xxh64(bytes), block * checksumBytes);
-    this.#files ??= await this.#open();
-    const { buffered, direct } = this.#files;
-    // The unaligned end of a file goes through the page cache.
-    const file = bytes.length % directAlignmentBytes === 0 ? direct : buffered;
-    await file.write(bytes, block * this.blockSizeBytes);
+    const files = (this.#files ??= (await this.#link()) ?? (await this.#create()));
+    if ("direct" in files) {
+      // The unaligned end of a file goes through the page cache.
+      const file = bytes.length % directAlignmentBytes === 0 ? files.direct : files.buffered;
+      await file.write(bytes, block * this.blockSizeBytes);
+    }
     this.#storedBytes += bytes.length;
     this.directory.hold(bytes.length);
   }
 
-  async #open(): Promise<Handles> {
+  /** Undefined if the bytes must be written, for example because the body is on another file system. */
+  async #link(): Promise<Handles | undefined> {
+    if (this.#bodyFile === undefined) return undefined;
+    const path = this.directory.dataPath(this.id);
+    try {
+      await this.#bodyFile.link(path);
+    } catch {
+      return undefined;
+    }
+    const buffered = await this.directory.disk.open(path, "write");
+    const synced = buffered.datasync();
+    // A file that is dropped never waits for it.
+    synced.catch(() => {});
+    return { buffered, synced };
+  }
+
+  async #create(): Promise<Handles> {
     const { disk } = this.directory;
     const path = this.directory.dataPath(this.id);
     const buffered = await disk.open(path, "open-or-create");
@@ -261,8 +306,9 @@ export class WrittenFile {
 
   /** False if the disk failed. */
   async #sync(): Promise<boolean> {
+    const files = this.#files;
     try {
-      await this.#files?.buffered.datasync();
+      await (files !== undefined && "synced" in files ? files.synced : files?.buffered.datasync());
       return true;
     } catch (error) {
       this.directory.writeFailed(error);
@@ -329,7 +375,8 @@ export class WrittenFile {
     if (this.#followerCount > 0) return;
     const files = this.#files;
     this.#files = undefined;
-    if (files !== undefined) await Promise.all([files.buffered.close(), files.direct.close()]).catch(() => {});
+    if (files === undefined) return;
+    await Promise.all([files.buffered.close(), "direct" in files ? files.direct.close() : undefined]).catch(() => {});
   }
 }
 

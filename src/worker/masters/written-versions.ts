@@ -9,8 +9,10 @@ import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { BodyFile } from "../../io/disk/body-file.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
+import { BlockChecksums } from "../cache/block-checksums.ts";
 import type { WrittenContent, WrittenFile } from "../cache/written-file.ts";
 
 export type WrittenVersionsLimits = {
@@ -55,10 +57,41 @@ export class WrittenVersions {
   }
 
   /** Undefined if it will not be cached. `end` or `fail` must follow. */
-  async begin(id: FileVersionId, path: string, sizeBytes: number): Promise<WrittenFile | undefined> {
+  async begin(
+    id: FileVersionId,
+    path: string,
+    sizeBytes: number,
+    bodyFile?: BodyFile,
+  ): Promise<WrittenFile | undefined> {
     const { cache, offer } = this.#deps;
-    const file = await cache.staging.receive(id, path, sizeBytes);
+    const file = await cache.staging.receive(id, path, sizeBytes, "here", bodyFile);
     if (file !== undefined) this.#offered.set(file, offer(file, path));
+    return file;
+  }
+
+  /** For `beginUploaded`. */
+  newChecksums(): BlockChecksums {
+    return new BlockChecksums(this.#deps.cache.staging.blockSizeBytes);
+  }
+
+  /** Like `begin`, with all bytes added, for a file that was uploaded while it grew. Never rejects. */
+  async beginUploaded(
+    id: FileVersionId,
+    path: string,
+    bodyFile: BodyFile,
+    checksums: BlockChecksums,
+  ): Promise<WrittenFile | undefined> {
+    const file = await this.begin(id, path, checksums.sizeBytes, bodyFile);
+    if (file === undefined || (await file.linkWhole(checksums.bytes()))) return file;
+    try {
+      for await (const piece of bodyFile.pieces()) {
+        if (file.isOver) break;
+        await file.add(piece);
+      }
+    } catch (error) {
+      // `end` drops an incomplete file.
+      this.#deps.logger.info("a written file is not cached", { id, path, error });
+    }
     return file;
   }
 

@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
+import type { BodyFile } from "../../io/disk/body-file.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -31,6 +32,8 @@ export type IncomingObject = {
   readonly sha256?: string | undefined;
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
+  /** With it, a body of unknown length is cached too. */
+  readonly bodyFile?: BodyFile | undefined;
   readonly signal: AbortSignal;
 };
 
@@ -91,7 +94,7 @@ export class ObjectRoutes {
 
   /** Does not check permissions. Has copied or written each chunk when it asks for the next. */
   async put(object: IncomingObject): Promise<StoredObject> {
-    const { mountId, key, file: version, ifAbsent, handle, sha256: expected, sizeBytes, signal } = object;
+    const { mountId, key, file: version, ifAbsent, handle, sha256: expected, sizeBytes, bodyFile, signal } = object;
     checkFileKey(key);
     const store = await this.#stores.writable(mountId);
     if (this.#writes >= this.#writesMax) {
@@ -107,12 +110,13 @@ export class ObjectRoutes {
           throw new HeadpondError("invalid", `${path}: the client did not send a file version: upgrade the client`);
         const { body } = object;
         const { key: _, ...stored } = await this.#kept.write({
-          ...{ id: version, mountId, key, path, body, sizeBytes, sha256: expected, signal },
+          ...{ id: version, mountId, key, path, body, sizeBytes, bodyFile, sha256: expected, signal },
         });
         return stored;
       }
-      const isKept = version !== undefined && sizeBytes !== undefined;
-      const kept = isKept ? await this.#written.begin(version, key, sizeBytes) : undefined;
+      const isSized = version !== undefined && sizeBytes !== undefined;
+      let kept = isSized ? await this.#written.begin(version, key, sizeBytes, bodyFile) : undefined;
+      const checksums = sizeBytes === undefined && bodyFile !== undefined ? this.#written.newChecksums() : undefined;
       try {
         const egress = this.#egress;
         const digest = new Digest("sha256");
@@ -121,6 +125,7 @@ export class ObjectRoutes {
         const body = async function* (): AsyncGenerator<Uint8Array> {
           for await (const chunk of object.body) {
             digest.update(chunk);
+            checksums?.add(chunk);
             await kept?.add(chunk);
             await egress.uploaded(target, chunk.length);
             yield chunk;
@@ -134,6 +139,8 @@ export class ObjectRoutes {
           handle !== undefined
             ? await stage(store, key, handle, options)
             : await store.write(key, { ...options, ifAbsent });
+        if (version !== undefined && bodyFile !== undefined && checksums !== undefined)
+          kept = await this.#written.beginUploaded(version, key, bodyFile, checksums);
         if (kept !== undefined) await this.#written.end(kept, { mountId, key, etag: info.etag, sha256 });
         return {
           sizeBytes: info.sizeBytes,

@@ -4,6 +4,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
+import { replaceFile } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
@@ -86,6 +87,53 @@ test("nobody is served a byte before the version is complete, and it outlives it
     const again = await cluster.addWorker("w1");
     assert.ok((await cluster.getBytes(again, id)).equals(bytes));
     assert.equal(cluster.origin.originBytes(), 0);
+  });
+});
+
+test("a body's file is cached by a link, with or without a size, and copied where it cannot be linked", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await cluster.addWorker("w1");
+    const disk = new NodeDisk();
+    const cases = [true, false].flatMap((isSized) => [true, false].map((links) => ({ isSized, links })));
+    for (const [index, { isSized, links }] of cases.entries()) {
+      const bytes = new Random(index).bytes(links ? sizeBytes : 20 * testBlockBytes);
+      const [path, version] = [`${cluster.directory}/body-${index}`, `90${index}-1` as FileVersionId];
+      await replaceFile(disk, path, bytes);
+      const pieces = async function* (): AsyncGenerator<Uint8Array> {
+        for (let at = 0; at < bytes.length; at += 7001) yield bytes.subarray(at, at + 7001);
+      };
+      const link = (to: string) => (links ? disk.link(path, to) : Promise.reject(new Error("EXDEV")));
+      const written = await worker.writer.put({
+        ...{ mountId, key, file: version, ifAbsent: false, signal: new AbortController().signal },
+        ...{ body: pieces(), bodyFile: { pieces, link }, sizeBytes: isSized ? bytes.length : undefined },
+      });
+      assert.ok(isHeld(cluster, worker, version), "the masters know it before the writer does");
+      complete(cluster, written as Written, version);
+      // Each block is read back and compared with its checksum.
+      assert.ok((await cluster.getBytes(worker, version)).equals(bytes));
+      const cached = await disk.stat(worker.cache.get(version)?.dataPath ?? "");
+      assert.equal(cached.inode === (await disk.stat(path)).inode, links);
+    }
+    assert.equal(cluster.origin.originBytes(), 0);
+  });
+});
+
+test("a linked file whose sync fails is written, but not cached", async () => {
+  await withCluster(async (cluster) => {
+    const disk = new FaultyDisk({ disk: new NodeDisk(), clock: cluster.clock });
+    const worker = await cluster.addWorker("w1", { disk });
+    const [path, bytes] = [`${cluster.directory}/body`, new Random(8).bytes(sizeBytes)];
+    await replaceFile(disk, path, bytes);
+    disk.inject({ operation: "datasync", path: /\.data$/, effect: { kind: "error", code: "ENOSPC" } });
+    const pieces = async function* (): AsyncGenerator<Uint8Array> {
+      yield bytes;
+    };
+    await worker.writer.put({
+      ...{ mountId, key, file: id, ifAbsent: false, signal: new AbortController().signal },
+      ...{ body: pieces(), bodyFile: { pieces, link: (to) => disk.link(path, to) } },
+    });
+    assert.deepEqual(Buffer.from(cluster.memory.peek(key) ?? []), Buffer.from(bytes));
+    assert.deepEqual([worker.cache.directories[0]?.reservedBytes, await versionsOf(cluster, "w1")], [0, []]);
   });
 });
 

@@ -7,6 +7,7 @@
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import type { BodyFile } from "../../io/disk/body-file.ts";
 import { Digest, digestHex } from "../../io/hash/hash.ts";
 import type { ObjectInfo } from "../../under-store/under-store.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -32,6 +33,7 @@ export type WorkerStorageWrite = {
   readonly body: AsyncIterable<Uint8Array>;
   /** Undefined: unknown until the body ends. */
   readonly sizeBytes: number | undefined;
+  readonly bodyFile?: BodyFile | undefined;
   /** The digest that the client expects. */
   readonly sha256: string | undefined;
   readonly signal: AbortSignal;
@@ -62,7 +64,7 @@ export class WorkerStorageWrites {
     if (sizeBytes !== undefined) return this.#write({ ...write, sizeBytes }, first);
     const spool = await cache.staging.spool(id, path, write.body);
     try {
-      const whole = { ...write, sizeBytes: spool.sizeBytes, body: spool.read() };
+      const whole = { ...write, sizeBytes: spool.sizeBytes, body: spool.read(), bodyFile: undefined };
       return await this.#write(whole, spool.sizeBytes === 0 ? undefined : await targets(id, spool.sizeBytes));
     } finally {
       await spool.drop();
@@ -80,7 +82,7 @@ export class WorkerStorageWrites {
       for await (const _ of write.body);
       return objectOf(key, 0, digestHex("sha256", ""), Math.floor(clock.wallMs()));
     }
-    const file = await cache.staging.receiveToKeep(id, path, sizeBytes, "here", signal);
+    const file = await cache.staging.receiveToKeep(id, path, sizeBytes, "here", signal, write.bodyFile);
     const { workers, wanted, needed: required } = targets;
     const chain = new ChainReplication(this.#deps, file, path).start({ workers, wanted, required, pins: true });
     try {

@@ -17,12 +17,15 @@ import { type Errno, FuseError, transferBytesMax } from "../protocol.ts";
 import { replyHeaderBytes } from "../replies.ts";
 import type { Answer, CallContext } from "../session.ts";
 import { contentOf, type Entry, type Opened } from "../tree.ts";
+import type { EarlyUpload, EarlyUploadParts } from "./early-upload.ts";
 import type { Upload } from "./namespace-writer.ts";
 import { Spool, type SpoolDirectory } from "./spool.ts";
 
 export type DraftRow = {
   /** Where its bytes are. `empty` needs no file. */
   readonly bytes: Opened | "spool" | "empty";
+  /** The cache may share the spool's file, so the next change must copy it first. */
+  readonly isLinked?: boolean;
   /** It differs from what was published. */
   readonly isDirty: boolean;
   /** It was created here, and no attempt has been made to publish it. */
@@ -44,6 +47,11 @@ export type DraftParts = {
   readonly contents: ContentSource;
   readonly spools: SpoolDirectory;
   readonly clock: Clock;
+  /** Undefined if the mount makes no early uploads. */
+  readonly makeEarlyUpload: (
+    node: number,
+    parts: Pick<EarlyUploadParts, "spool" | "link" | "target">,
+  ) => EarlyUpload | undefined;
 };
 
 /** Authors that one draft remembers. A file that others have changed is published after its last close. */
@@ -59,6 +67,8 @@ export class Draft {
   readonly #mutex = new Mutex();
   #row: DraftRow;
   #spool: Spool | undefined;
+  /** Set if the spool began empty. */
+  #early: EarlyUpload | undefined;
   #published: Content | undefined;
   #changedMs: number | undefined;
 
@@ -110,6 +120,7 @@ export class Draft {
   }
 
   fail(error: unknown): void {
+    this.#early?.abandon();
     if (this.#row.failure !== undefined) return;
     this.update({ failure: { errno: errnoFor(error), message: toHeadpondError(error).message } });
   }
@@ -144,13 +155,20 @@ export class Draft {
   }
 
   write(bytes: Uint8Array, position: number, authors: readonly string[], call: CallContext): Promise<void> {
-    return this.#change(call, async () => (await this.#edit(this.sizeBytes, authors, call)).write(bytes, position));
+    return this.#change(call, async () => {
+      const spool = await this.#edit(this.sizeBytes, authors, call);
+      if (position !== spool.sizeBytes) this.#early?.abandon();
+      await spool.write(bytes, position);
+      this.#early?.noteGrowth();
+    });
   }
 
   resize(sizeBytes: number, authors: readonly string[], call: CallContext): Promise<void> {
     if (sizeBytes === 0) return this.exclusively(() => this.#clear(authors), call);
     return this.#change(call, async () => {
-      await (await this.#edit(Math.min(sizeBytes, this.sizeBytes), authors, call)).resize(sizeBytes);
+      const spool = await this.#edit(Math.min(sizeBytes, this.sizeBytes), authors, call);
+      if (sizeBytes !== spool.sizeBytes) this.#early?.abandon();
+      await spool.resize(sizeBytes);
     });
   }
 
@@ -163,7 +181,9 @@ export class Draft {
       const spool = await this.#edit(this.sizeBytes, authors, call);
       const end = range.position + range.lengthBytes;
       const zeroedEnd = range.zeroes ? Math.min(end, spool.sizeBytes) : 0;
-      if (!range.keepsSize && end > spool.sizeBytes) await spool.resize(end);
+      const extendsFile = !range.keepsSize && end > spool.sizeBytes;
+      if (extendsFile || range.zeroes) this.#early?.abandon();
+      if (extendsFile) await spool.resize(end);
       else if (!range.zeroes) await spool.reserve(end);
       const zeros = Buffer.alloc(Math.max(0, Math.min(transferBytesMax, zeroedEnd - range.position)));
       for (let at = range.position; at < zeroedEnd; at += zeros.length)
@@ -194,8 +214,12 @@ export class Draft {
       ...(gid !== undefined && { gid }),
       modifiedMs,
     };
-    const body = () => (sizeBytes === 0 ? undefined : this.#spool?.pieces()) ?? new Uint8Array();
-    return { key: this.node, sizeBytes, body, attributes, isExclusive: this.#row.isExclusive };
+    const spool = sizeBytes === 0 ? undefined : this.#spool;
+    const bodyFile = spool && {
+      pieces: () => spool.pieces(),
+      link: (path: string) => this.#link(spool, path),
+    };
+    return { key: this.node, sizeBytes, bodyFile, early: this.#early, attributes, isExclusive: this.#row.isExclusive };
   }
 
   /** `published` is undefined if another writer has replaced the file already. */
@@ -210,7 +234,9 @@ export class Draft {
 
   /** Waits for the running task, and releases what this process holds. The spool stays for the next server. */
   async stop(): Promise<void> {
+    this.#early?.abandon();
     await this.#mutex.drained();
+    await this.#early?.stop();
     await this.#release()?.close();
   }
 
@@ -222,8 +248,27 @@ export class Draft {
   #release(): Spool | undefined {
     const spool = this.#spool;
     this.#published?.close();
-    this.#published = this.#spool = undefined;
+    this.#early?.abandon();
+    this.#published = this.#spool = this.#early = undefined;
     return spool;
+  }
+
+  /** Called during a publish. */
+  async #link(spool: Spool, path: string): Promise<void> {
+    if (spool !== this.#spool) throw new FuseError("ESTALE");
+    const { isLinked = false } = this.#row;
+    this.update({ isLinked: true });
+    try {
+      await spool.link(path);
+    } catch (error) {
+      if (spool === this.#spool) this.update({ isLinked });
+      throw error;
+    }
+  }
+
+  #target(): ReturnType<EarlyUploadParts["target"]> {
+    const { path, detached } = this.#parts.nodes.get(this.node);
+    return detached === "removed" ? undefined : { path, isExclusive: this.#row.isExclusive };
   }
 
   #change(call: CallContext, change: () => Promise<void>): Promise<void> {
@@ -248,7 +293,9 @@ export class Draft {
   async #edit(keptBytes: number, authors: readonly string[], call: CallContext): Promise<Spool> {
     const { bytes } = this.#row;
     if (this.#spool !== undefined) {
-      this.#markChanged(authors);
+      const { isLinked = false } = this.#row;
+      if (isLinked) await this.#spool.detach(call.signal);
+      this.#markChanged(authors, isLinked ? { isLinked: false } : undefined);
       return this.#spool;
     }
     const spool = await Spool.create(this.#parts.spools, `${this.node}`);
@@ -259,12 +306,16 @@ export class Draft {
         const { reply, after } = await this.#content(bytes).read(at, Math.min(transferBytesMax, keptBytes - at), call);
         await spool.write(reply.subarray(replyHeaderBytes), at).finally(() => after?.(true));
       }
-      this.#markChanged(authors, { bytes: "spool" });
+      this.#markChanged(authors, { bytes: "spool", isLinked: false });
     } catch (error) {
       await spool.remove();
       throw error;
     }
     this.#release();
+    if (keptBytes === 0) {
+      const link = (path: string): Promise<void> => this.#link(spool, path);
+      this.#early = this.#parts.makeEarlyUpload(this.node, { spool, link, target: () => this.#target() });
+    }
     return (this.#spool = spool);
   }
 

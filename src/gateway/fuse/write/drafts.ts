@@ -4,6 +4,7 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { getOrCreate } from "../../../base/maps.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../../base/path.ts";
 import type { LocalChanges } from "../file-system.ts";
 import type { Unpublished } from "../messages.ts";
@@ -15,8 +16,10 @@ import type { Problem } from "../session.ts";
 import type { Entry, NamedEntry } from "../tree.ts";
 import { failedWrites } from "../unserved.ts";
 import { Draft, type DraftParts, type DraftRow } from "./draft.ts";
+import { EarlyUpload, type EarlyUploadPool } from "./early-upload.ts";
 import type { NamespaceWriter } from "./namespace-writer.ts";
 import { PathLocks } from "./path-locks.ts";
+import { copySuffix } from "./spool.ts";
 
 export type DraftHandle = {
   readonly node: number;
@@ -27,11 +30,13 @@ export type DraftHandle = {
   readonly request: string;
 };
 
-export type DraftsParts = Omit<DraftParts, "rows"> & {
+export type DraftsParts = Omit<DraftParts, "rows" | "makeEarlyUpload"> & {
   readonly writer: NamespaceWriter;
   /** The files that are open for reading only. */
   readonly readers: OpenFiles["contents"];
-  readonly metrics: Pick<FuseMetrics, "published" | "publishFailed">;
+  readonly metrics: Pick<FuseMetrics, "published" | "publishFailed" | "earlyUploadEnded">;
+  /** Undefined: files are uploaded only when they are published. */
+  readonly earlyUploads: EarlyUploadPool | undefined;
   /** Fires when the server stops. */
   readonly signal: AbortSignal;
   readonly report: (problem: Omit<Problem, "timeMs">) => void;
@@ -52,11 +57,18 @@ export class Drafts implements LocalChanges {
   readonly #handles: Table<number, DraftHandle>;
   /** By node. */
   readonly #drafts = new Map<number, Draft>();
+  /** Each draft under its path and under every directory above. */
+  readonly #within = new Map<Path, Set<Draft>>();
+  /** Handles by the request that made them. */
+  readonly #handleOfRequest = new Map<string, number>();
   /** One for each close whose publish or cleanup has not ended. */
   readonly #settling = new Set<Promise<void>>();
 
   constructor(parts: DraftsParts) {
-    this.#parts = { ...parts, rows: parts.state.table("drafts") };
+    const { earlyUploads: pool, writer, clock, metrics } = parts;
+    const makeEarlyUpload: DraftParts["makeEarlyUpload"] = (node, own) =>
+      pool && new EarlyUpload({ ...own, pool, clock, metrics, write: (upload) => writer.writeGrowing(node, upload) });
+    this.#parts = { ...parts, makeEarlyUpload, rows: parts.state.table("drafts") };
     this.#handles = parts.state.table("draft-handles");
     this.locks = new PathLocks(parts.clock);
   }
@@ -64,20 +76,20 @@ export class Drafts implements LocalChanges {
   /** Takes over the drafts of earlier servers. Call it before the first request, and `publishClosed` after the replays. */
   async resume(): Promise<void> {
     const { state, rows, spools } = this.#parts;
-    for (const [node, row] of rows.rows) this.#drafts.set(node, new Draft(this.#parts, node, row));
+    for (const [node, row] of rows.rows) this.#add(node, row);
     const failed = failedWrites(state);
     const unserved = new FuseError("EIO", "a write has failed while the mount had no server");
     state.atomically(() => {
       for (const [id, handle] of this.#handles.rows) {
         if (failed.rows.has(handle.node) || failed.rows.has(handle.request)) this.get(handle.node).fail(unserved);
         if (failed.rows.has(handle.request)) this.#handles.delete(id);
-        else this.#count(handle, 1);
+        else this.#count(id, handle, 1);
       }
       for (const key of failed.rows.keys()) failed.delete(key);
     });
     for (const name of await spools.disk.list(spools.path)) {
       const isLeftOver = /^\d+$/.test(name) && rows.rows.get(Number(name))?.bytes !== "spool";
-      if (isLeftOver) await spools.disk.unlink(`${spools.path}/${name}`);
+      if (isLeftOver || name.endsWith(copySuffix)) await spools.disk.unlink(`${spools.path}/${name}`);
     }
     for (const draft of this.#drafts.values()) await draft.resume();
   }
@@ -113,7 +125,7 @@ export class Drafts implements LocalChanges {
 
   /** The handle that an earlier server made for this request, if any. */
   madeBy(request: bigint): number | undefined {
-    return [...this.#handles.rows].find(([, handle]) => handle.request === String(request))?.[0];
+    return this.#handleOfRequest.get(String(request));
   }
 
   /** A draft that has only readers, and nothing to publish, does not hide what others write to its path. */
@@ -123,7 +135,8 @@ export class Drafts implements LocalChanges {
   }
 
   hasAnyBelow(directory: Path): boolean {
-    return this.#visible().some(({ path }) => isWithin(path, directory));
+    for (const draft of this.#within.get(directory) ?? []) if (this.at(this.#pathOf(draft)) === draft) return true;
+    return false;
   }
 
   nodeAt(path: Path): number | undefined {
@@ -135,8 +148,23 @@ export class Drafts implements LocalChanges {
   }
 
   entriesIn(directory: Path): NamedEntry[] {
-    const children = this.#visible().filter(({ path }) => parentPath(path) === directory);
-    return children.map(({ path, draft }) => ({ name: baseName(path), entry: draft.entry }));
+    return [...(this.#within.get(directory) ?? [])].flatMap((draft) => {
+      const path = this.#pathOf(draft);
+      return parentPath(path) === directory && this.at(path) === draft
+        ? [{ name: baseName(path), entry: draft.entry }]
+        : [];
+    });
+  }
+
+  /** Follows a rename in the mount's nodes, and so in the drafts. */
+  move(from: Path, to: Path): void {
+    const moved = [...(this.#within.get(from) ?? [])];
+    for (const draft of moved) this.#unindex(draft);
+    try {
+      this.#parts.nodes.move(from, to);
+    } finally {
+      for (const draft of moved) this.#index(draft);
+    }
   }
 
   read<T>(pathOf: () => Path, read: (path: Path) => Promise<T>): Promise<T> {
@@ -158,11 +186,11 @@ export class Drafts implements LocalChanges {
           throw new FuseError("ENFILE", `${draftLimits.draftsMax} files of the mount are open for writing`);
         rows.set(handle.node, first);
         // The kernel may forget the node before the draft is published.
-        this.#drafts.set(nodes.retain(handle.node), new Draft(this.#parts, handle.node, first));
+        this.#add(nodes.retain(handle.node), first);
       }
       const id = state.nextId();
       this.#handles.set(id, handle);
-      this.#count(handle, 1);
+      this.#count(id, handle, 1);
       return id;
     });
   }
@@ -172,7 +200,7 @@ export class Drafts implements LocalChanges {
     const handle = this.#handles.rows.get(id);
     if (handle === undefined) return;
     this.#handles.delete(id);
-    const draft = this.#count(handle, -1);
+    const draft = this.#count(id, handle, -1);
     if (draft.writerCount === 0) this.#settle(draft);
   }
 
@@ -184,7 +212,8 @@ export class Drafts implements LocalChanges {
   /** Call before the objects at or below these paths are replaced, moved or removed: open files keep their content. */
   async preserve(...paths: readonly Path[]): Promise<void> {
     const { nodes, readers, signal } = this.#parts;
-    for (const [id, open] of [...readers(), ...this.#drafts]) {
+    const drafts = paths.flatMap((path) => [...(this.#within.get(path) ?? [])]);
+    for (const [id, open] of [...readers(), ...drafts.map((draft) => [draft.node, draft] as const)]) {
       const path = nodes.find(id)?.path;
       if (path !== undefined && paths.some((changed) => isWithin(path, changed))) await open.preserve(signal);
     }
@@ -253,6 +282,7 @@ export class Drafts implements LocalChanges {
   async #drop(draft: Draft): Promise<void> {
     const { state, nodes, rows } = this.#parts;
     this.locks.noteChange({ paths: [nodes.get(draft.node).path], scope: "entry" });
+    this.#unindex(draft);
     state.atomically(() => {
       rows.delete(draft.node);
       nodes.forget(draft.node, 1);
@@ -261,15 +291,35 @@ export class Drafts implements LocalChanges {
     await draft.discard();
   }
 
-  #count({ node, isWriter }: DraftHandle, change: 1 | -1): Draft {
+  #count(id: number, { node, isWriter, request }: DraftHandle, change: 1 | -1): Draft {
     const draft = this.get(node);
+    if (change === 1) this.#handleOfRequest.set(request, id);
+    else this.#handleOfRequest.delete(request);
     draft.handleCount += change;
     if (isWriter) draft.writerCount += change;
     return draft;
   }
 
-  #visible(): { readonly path: Path; readonly draft: Draft }[] {
-    const all = [...this.#drafts.values()].map((draft) => ({ path: this.#parts.nodes.get(draft.node).path, draft }));
-    return all.filter(({ path, draft }) => this.at(path) === draft);
+  #add(node: number, row: DraftRow): void {
+    const draft = new Draft(this.#parts, node, row);
+    this.#drafts.set(node, draft);
+    this.#index(draft);
+  }
+
+  #index(draft: Draft): void {
+    for (let path: Path | undefined = this.#pathOf(draft); path !== undefined; path = parentPath(path))
+      getOrCreate(this.#within, path, () => new Set()).add(draft);
+  }
+
+  #unindex(draft: Draft): void {
+    for (let path: Path | undefined = this.#pathOf(draft); path !== undefined; path = parentPath(path)) {
+      const drafts = this.#within.get(path);
+      drafts?.delete(draft);
+      if (drafts?.size === 0) this.#within.delete(path);
+    }
+  }
+
+  #pathOf({ node }: Draft): Path {
+    return this.#parts.nodes.get(node).path;
   }
 }

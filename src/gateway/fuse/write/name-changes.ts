@@ -100,13 +100,13 @@ export class NameChanges {
         await drafts.preserve(from, to);
         await writer.rename(from, to, replaces, unique);
         await writer.settleRename(to, moved);
-        return reads.nodes.move(from, to);
+        return drafts.move(from, to);
       }
       const published = await drafts.upload(draft, to, !replaces);
       await this.#removeFile(from, unique);
       state.atomically(() => {
         draft.markPublished(published);
-        reads.nodes.move(from, to);
+        drafts.move(from, to);
       });
     };
     const locked = (): Promise<void> => drafts.locks.change("tree", pathsOf, change);

@@ -3,18 +3,22 @@
  * mount's timeout, and may be repeated by the next server with the same `key`.
  */
 
-import { metadataOf } from "../../../base/content-metadata.ts";
+import { type ContentMetadata, metadataOf } from "../../../base/content-metadata.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../../base/file.ts";
 import { isWithin, type Path } from "../../../base/path.ts";
+import type { WrittenFile } from "../../../client/write-request.ts";
 import type { Clock } from "../../../io/clock.ts";
+import type { BodyFile } from "../../../io/disk/body-file.ts";
 import type { GatewayClient } from "../../gateway-client.ts";
+import { attributesMetadata, attributesRecord, committedAttributesOf } from "../committed-attributes.ts";
 import { retrying } from "../failures.ts";
 import type { MountRecord } from "../mount-state.ts";
 import { entryOf } from "../namespace-tree.ts";
 import { type AttributeChanges, FuseError } from "../protocol.ts";
 import type { Problem } from "../session.ts";
 import { below, type Entry, type MountAccess, within } from "../tree.ts";
+import type { EarlyUpload, GrowingUpload } from "./early-upload.ts";
 
 export type NamespaceWriterParts = {
   /** Unique among all mounts. */
@@ -32,7 +36,9 @@ export type Upload = {
   /** Identifies the draft within its mount. */
   readonly key: number;
   readonly sizeBytes: number;
-  readonly body: () => AsyncIterable<Uint8Array> | Uint8Array;
+  /** Undefined for an empty file. */
+  readonly bodyFile: BodyFile | undefined;
+  readonly early: EarlyUpload | undefined;
   /** Fail with `already-exists` if another writer has created the file. */
   readonly isExclusive: boolean;
   readonly attributes: AttributeChanges;
@@ -77,27 +83,33 @@ export class NamespaceWriter {
   /** Returns the file's entry, or undefined if another writer has replaced it already. */
   async publish(relative: Path, upload: Upload): Promise<Entry | undefined> {
     const path = below(this.#parts.root, relative);
-    if (this.#uploads < writerLimits.uploadsMax) this.#uploads++;
-    else await new Promise<void>((resolve) => this.#waitingUploads.push(resolve));
-    const written = await this.#repeat(path, (client) => this.#write(client, path, upload)).finally(() => {
-      const next = this.#waitingUploads.shift();
-      if (next === undefined) this.#uploads--;
-      else next();
-    });
+    const written = (await this.#finishEarly(relative, upload)) ?? (await this.#writeInTurn(path, upload));
     try {
       const status = await this.#stat(path);
       if (status.inodeId !== written.inodeId || status.contentVersion !== written.contentVersion) return undefined;
-      return await this.#adjust(relative, entryOf(status), upload.attributes);
+      return await this.#adjust(path, status, upload.attributes);
     } catch (error) {
       if (isHeadpondError(error, "not-found")) return undefined;
       throw error;
     }
   }
 
+  /** One attempt of an early upload. `workers://` is left out, because it needs the size first. */
+  async writeGrowing(key: number, upload: GrowingUpload): Promise<WrittenFile | undefined> {
+    const { root, access } = this.#parts;
+    const { body, bodyFile, isExclusive: exclusive } = upload;
+    const [path, signal] = [below(root, upload.path), AbortSignal.any([upload.signal, this.#parts.signal])];
+    if ((await this.#storeOf(path, signal))?.uri.startsWith("workers:") !== false) return undefined;
+    const metadata = (): ContentMetadata =>
+      this.#metadataOf({ key, isExclusive: exclusive, attributes: upload.attributes() });
+    const { client } = await access.caller();
+    return client.write(path, body, { bodyFile, exclusive, metadata, signal, recursive: false });
+  }
+
   async makeDirectory(relative: Path, attributes: AttributeChanges & { mode: number }, key: bigint): Promise<Entry> {
     const path = below(this.#parts.root, relative);
     await this.#once(path, key, (client, options) => client.mkdir(path, { ...options, mode: attributes.mode }));
-    return this.#adjust(relative, entryOf(await this.#stat(path)), attributes);
+    return this.#adjust(path, await this.#stat(path), attributes);
   }
 
   async makeLink(relative: Path, target: string, attributes: AttributeChanges, key: bigint): Promise<Entry> {
@@ -108,7 +120,7 @@ export class NamespaceWriter {
       // The cluster's feature level is too low. The message says how to raise it.
       throw isHeadpondError(error, "unsupported") ? new FuseError("EPERM", error.message) : error;
     }
-    return this.#adjust(relative, entryOf(await this.#stat(path)), attributes);
+    return this.#adjust(path, await this.#stat(path), attributes);
   }
 
   async remove(relative: Path, expect: "file" | "directory", key: bigint): Promise<void> {
@@ -138,21 +150,15 @@ export class NamespaceWriter {
       if (/^(workers|file):/.test((await this.#storeOf(path, signal))?.uri ?? "")) return;
       for await (const _ of access.client.sync(path, { recursive: true, signal }));
       if (entry === undefined || entry.kind === "directory") return;
-      await this.#adjust(relative, entryOf(await this.#stat(path)), { modifiedMs: entry.modifiedMs });
+      await this.#adjust(path, await this.#stat(path), { modifiedMs: entry.modifiedMs });
     } catch {
       // The rename has succeeded, and the next sync finds the copies.
     }
   }
 
-  async setAttributes(relative: Path, { uid, gid, ...rest }: AttributeChanges): Promise<void> {
-    const { root, signal } = this.#parts;
-    const path = below(root, relative);
-    const changes = {
-      ...rest,
-      ...(uid !== undefined && { owner: `${uid}` }),
-      ...(gid !== undefined && { group: `${gid}` }),
-    };
-    await this.#repeat(path, (client) => client.setAttributes(path, changes, { signal }));
+  async setAttributes(relative: Path, changes: AttributeChanges): Promise<void> {
+    const path = below(this.#parts.root, relative);
+    await this.#setAttributes(path, await this.#stat(path), changes);
   }
 
   /** A refusal is never based on an old list. */
@@ -166,32 +172,73 @@ export class NamespaceWriter {
     return find();
   }
 
-  async #write(client: GatewayClient, path: Path, { key, sizeBytes, body, isExclusive }: Upload) {
-    const { mountId, signal } = this.#parts;
-    const id = `${mountId}/${key}`;
-    const options = {
-      sizeBytes,
-      signal,
-      recursive: false,
-      ...(isExclusive && { metadata: { [writerRecord]: { id } } }),
-    };
+  async #finishEarly(path: Path, { early, isExclusive, attributes }: Upload): Promise<WrittenFile | undefined> {
+    // The mount may have lost its permission since the upload began.
+    if (early?.isRunning === true) await this.checkWritable(path, this.#parts.signal).catch(() => early.abandon());
+    return early?.finish({ path, isExclusive }, attributes);
+  }
+
+  async #writeInTurn(path: Path, upload: Upload): Promise<WrittenFile> {
+    if (this.#uploads < writerLimits.uploadsMax) this.#uploads++;
+    else await new Promise<void>((resolve) => this.#waitingUploads.push(resolve));
+    try {
+      return await this.#repeat(path, (client) => this.#write(client, path, upload));
+    } finally {
+      const next = this.#waitingUploads.shift();
+      if (next === undefined) this.#uploads--;
+      else next();
+    }
+  }
+
+  async #write(client: GatewayClient, path: Path, upload: Upload): Promise<WrittenFile> {
+    const { signal } = this.#parts;
+    const { sizeBytes, bodyFile, isExclusive } = upload;
+    const metadata = this.#metadataOf(upload);
+    const options = { sizeBytes, signal, metadata, recursive: false, ...(bodyFile && { bodyFile }) };
+    const body = () => bodyFile?.pieces() ?? new Uint8Array();
     try {
       return await client.write(path, body(), { ...options, exclusive: isExclusive });
     } catch (error) {
-      if (!isHeadpondError(error, "already-exists")) throw error;
-      if (metadataOf(await client.stat(path, { signal }), writerRecord)["id"] !== id) throw error;
+      if (!isExclusive || !isHeadpondError(error, "already-exists")) throw error;
+      const { id } = metadataOf(await client.stat(path, { signal }), writerRecord);
+      if (id !== metadata[writerRecord]?.["id"]) throw error;
       return client.write(path, body(), options);
     }
   }
 
+  /** As in `#adjust`, the mount's own user and group are not recorded. */
+  #metadataOf(upload: Pick<Upload, "key" | "isExclusive" | "attributes">): ContentMetadata {
+    const { mountId, options } = this.#parts;
+    const { uid = options.uid, gid = options.gid, ...rest } = upload.attributes;
+    return {
+      ...attributesMetadata({ ...rest, ...(uid !== options.uid && { uid }), ...(gid !== options.gid && { gid }) }),
+      ...(upload.isExclusive && { [writerRecord]: { id: `${mountId}/${upload.key}` } }),
+    };
+  }
+
   /** Sets the attributes that differ. An entry without a recorded owner is shown with the mount's. */
-  async #adjust(relative: Path, entry: Entry, wanted: AttributeChanges): Promise<Entry> {
+  async #adjust(path: Path, status: FileStatus, wanted: AttributeChanges): Promise<Entry> {
     const { uid, gid } = this.#parts.options;
+    const entry = entryOf(status);
     const shown = { uid, gid, ...entry };
     const differing = Object.entries(wanted).filter(([name, value]) => shown[name as keyof AttributeChanges] !== value);
     const changes: AttributeChanges = Object.fromEntries(differing);
-    if (differing.length > 0) await this.setAttributes(relative, changes);
+    await this.#setAttributes(path, status, changes);
     return { ...entry, ...changes };
+  }
+
+  /** Also moves the attributes that were committed with the content into the inode, where `changes` override them. */
+  async #setAttributes(path: Path, status: FileStatus, changes: AttributeChanges): Promise<void> {
+    const committed = committedAttributesOf(status);
+    if (committed === undefined && Object.keys(changes).length === 0) return;
+    const { uid, gid, ...rest } = { ...committed, ...changes };
+    const request = {
+      ...rest,
+      ...(uid !== undefined && { owner: `${uid}` }),
+      ...(gid !== undefined && { group: `${gid}` }),
+      ...(committed !== undefined && { remove: [attributesRecord] }),
+    };
+    await this.#repeat(path, (client) => client.setAttributes(path, request, { signal: this.#parts.signal }));
   }
 
   #stat(path: Path): Promise<FileStatus> {

@@ -1,6 +1,7 @@
 /**
  * The files in which a writable mount keeps bytes until they are published: one directory per mount, and one file per
- * draft. They survive the server's process, but are not synced, since a mount does not survive its machine.
+ * draft. They survive the server's process, but need not be synced, since a mount does not survive its machine.
+ * A published spool becomes the cache's data file by a hard link.
  */
 
 import { errnoOf, HeadpondError, isHeadpondError } from "../../../base/errors.ts";
@@ -30,6 +31,9 @@ export const spoolLimits = {
   pieceBytes: MiB,
 } as const;
 
+/** Ends the name of a spool's copy until that replaces it. */
+export const copySuffix = ".copy";
+
 /** For a spool that is not part of a cache: only its file system limits it. */
 export function unmanagedSpace(disk: Disk, path: string): SpoolSpace {
   const nothing = async (): Promise<void> => {};
@@ -45,16 +49,22 @@ export function unmanagedSpace(disk: Disk, path: string): SpoolSpace {
 /** One file. Changes must not overlap each other. Methods throw `no-space`, or `internal` if the disk fails. */
 export class Spool {
   readonly #directory: SpoolDirectory;
-  readonly #file: DiskFile;
+  readonly #path: string;
+  #file: DiskFile;
   /** Reads in flight, which `close` waits for. */
   readonly #reads = new Set<Promise<unknown>>();
   #sizeBytes = 0;
   #reservedBytes = 0;
   /** Bytes that count as being on disk. A sparse file has fewer than its size. */
   #writtenBytes = 0;
+  /** The running `writeBack`, and the size at which the latest began. */
+  #syncing: Promise<void> | undefined;
+  #syncedBytes = 0;
+  #syncFailure: HeadpondError | undefined;
 
   private constructor(directory: SpoolDirectory, file: DiskFile) {
     this.#directory = directory;
+    this.#path = file.path;
     this.#file = file;
   }
 
@@ -99,23 +109,25 @@ export class Spool {
     }
   }
 
-  /** The whole file. A piece is valid until the next one is requested, and the next is read meanwhile. */
-  async *pieces(): AsyncGenerator<Uint8Array, void, undefined> {
-    const sizeBytes = this.#sizeBytes;
-    const pieceBytes = Math.min(spoolLimits.pieceBytes, sizeBytes);
-    const buffers = Buffer.allocUnsafeSlow(Math.min(2 * pieceBytes, sizeBytes));
+  /** By default the whole file. A piece is valid until the next one is requested, and the next is read meanwhile. */
+  async *pieces(start = 0, end = this.#sizeBytes): AsyncGenerator<Uint8Array, void, undefined> {
+    const pieceBytes = Math.min(spoolLimits.pieceBytes, end - start);
+    const buffers = Buffer.allocUnsafeSlow(Math.min(2 * pieceBytes, end - start));
     const begin = (position: number): Promise<Uint8Array> => {
-      const start = position % (2 * pieceBytes);
-      const piece = buffers.subarray(start, start + Math.min(pieceBytes, sizeBytes - position));
-      const reading = this.read(piece, position).then((count) => piece.subarray(0, count));
+      const offset = (position - start) % (2 * pieceBytes);
+      const piece = buffers.subarray(offset, offset + Math.min(pieceBytes, end - position));
+      const reading = this.read(piece, position).then((count) => {
+        if (count === piece.length) return piece;
+        throw failure(this.#directory.path, `${this.#path} has fewer than ${end} bytes`);
+      });
       // The consumer may stop before it asks for this piece.
       reading.catch(() => {});
       return reading;
     };
-    for (let position = 0, next = sizeBytes > 0 ? begin(0) : undefined; next !== undefined; ) {
+    for (let position = start, next = start < end ? begin(start) : undefined; next !== undefined; ) {
       const piece: Uint8Array = await next;
       position += pieceBytes;
-      next = position < sizeBytes ? begin(position) : undefined;
+      next = position < end ? begin(position) : undefined;
       yield piece;
     }
   }
@@ -153,16 +165,61 @@ export class Spool {
     this.#reservedBytes = sizeBytes;
   }
 
+  /** Gives the file a second name. `detach` must precede the next change. */
+  async link(path: string): Promise<void> {
+    await this.#syncing;
+    // The kernel reports a failed write-back only once, so the cache's own sync would succeed.
+    if (this.#syncFailure !== undefined) throw this.#syncFailure;
+    await this.#directory.disk.link(this.#path, path);
+  }
+
+  /** Starts a sync in the background, unless one is running or the file has grown by fewer bytes since the last. */
+  writeBack(grownBytesMin: number): void {
+    if (this.#syncing !== undefined || this.#sizeBytes - this.#syncedBytes < grownBytesMin) return;
+    this.#syncedBytes = this.#sizeBytes;
+    this.#syncing = this.#file
+      .datasync()
+      .catch((error: unknown) => void (this.#syncFailure = failure(this.#directory.path, error)))
+      .finally(() => (this.#syncing = undefined));
+  }
+
+  /** Replaces the file by a copy, so that changes do not show under its other names. The cache accounts for those. */
+  async detach(signal: AbortSignal): Promise<void> {
+    const { disk, space } = this.#directory;
+    const [linked, copyPath] = [this.#file, `${this.#path}${copySuffix}`];
+    let copy: DiskFile | undefined;
+    try {
+      copy = await disk.open(copyPath, "create");
+      let position = 0;
+      for await (const piece of this.pieces()) {
+        signal.throwIfAborted();
+        await copy.write(piece, position);
+        position += piece.length;
+      }
+      await disk.rename(copyPath, this.#path);
+    } catch (error) {
+      await copy?.close().catch(() => {});
+      await unlinkIfThere(disk, copyPath).catch(() => {});
+      throw signal.aborted || isHeadpondError(error) ? error : failure(this.#directory.path, error);
+    }
+    this.#file = copy;
+    space.noteWritten(this.#sizeBytes - this.#writtenBytes);
+    this.#writtenBytes = this.#sizeBytes;
+    await Promise.allSettled(this.#reads);
+    await linked.close().catch(() => {});
+  }
+
   /** Leaves the file to the next server. Never rejects. */
   async close(): Promise<void> {
     while (this.#reads.size > 0) await Promise.allSettled(this.#reads);
+    await this.#syncing;
     await this.#file.close().catch(() => {});
     this.#releaseAbove(0);
   }
 
   /** Never rejects. A file that stays is removed with its directory. */
   async remove(): Promise<void> {
-    await unlinkIfThere(this.#directory.disk, this.#file.path).catch(() => {});
+    await unlinkIfThere(this.#directory.disk, this.#path).catch(() => {});
     await this.close();
   }
 

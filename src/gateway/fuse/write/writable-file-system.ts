@@ -14,8 +14,8 @@ import { NamespaceWriter, type NamespaceWriterParts } from "./namespace-writer.t
 
 export type WritableFileSystemParts = Omit<FileSystemParts, "changes"> &
   Omit<NamespaceWriterParts, "signal"> &
-  Pick<DraftsParts, "spools"> & {
-    readonly metrics: Pick<FuseMetrics, "writtenBytes" | "published" | "publishFailed">;
+  Pick<DraftsParts, "spools" | "earlyUploads"> & {
+    readonly metrics: Pick<FuseMetrics, "writtenBytes" | "published" | "publishFailed" | "earlyUploadEnded">;
     readonly directWrites: boolean;
   };
 
