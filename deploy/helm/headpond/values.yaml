@@ -140,6 +140,7 @@ metrics:
 # OpenTelemetry traces of masters and workers. Set other OTEL_* variables in `env`.
 tracing:
   # A collector's OTLP/HTTP address, e.g. http://otel-collector.monitoring:4318. Empty: no traces are exported.
+  # For its gRPC port, also set OTEL_EXPORTER_OTLP_PROTOCOL to grpc in `env`.
   endpoint: ""
   # The share of traces that is exported, unless the caller's traceparent has decided.
   sampleRatio: 1

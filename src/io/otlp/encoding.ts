@@ -24,6 +24,7 @@ const scope = { name: "headpond" };
 const formats = {
   "http/protobuf": { serializer: ProtobufTraceSerializer, contentType: "application/x-protobuf" },
   "http/json": { serializer: JsonTraceSerializer, contentType: "application/json" },
+  grpc: { serializer: ProtobufTraceSerializer, contentType: "application/grpc" },
 };
 
 export type SpanEncoderOptions = {

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { type handleUnaryCall, Server, ServerCredentials, status } from "@grpc/grpc-js";
 import { HeadpondError } from "../../base/errors.ts";
 import { TraceCollector } from "../../testing/trace-collector.ts";
 import { Metrics } from "../metrics.ts";
@@ -88,6 +90,45 @@ test("a batch is sent again after a temporary failure only, and an outage is log
   await until("exported=5 dropped=0 failed=4");
   assert.equal(collector.requests.length, 5);
   assert.match(lines.at(-1) ?? "", /status 401"/);
+});
+
+test("spans are exported to a gRPC server, whose status decides on a retry", options, async (t) => {
+  const calls: { readonly body: string; readonly team: string }[] = [];
+  // A partial success with one rejected span.
+  const results = [status.UNAVAILABLE, Buffer.of(), Buffer.of(0x0a, 2, 0x08, 1), status.UNAUTHENTICATED];
+  const handle: handleUnaryCall<Buffer, Buffer> = ({ request, metadata }, respond) => {
+    calls.push({ body: request.toString(), team: String(metadata.get("x-team")) });
+    const result = results.shift();
+    if (typeof result === "number") respond({ code: result, details: "PLANTED" });
+    else if (result !== undefined) respond(null, result);
+  };
+  const same = (bytes: Buffer): Buffer => bytes;
+  const method = {
+    ...{ path: "/opentelemetry.proto.collector.trace.v1.TraceService/Export", requestStream: false },
+    ...{ requestSerialize: same, requestDeserialize: same, responseSerialize: same, responseDeserialize: same },
+    responseStream: false,
+  };
+  const server = new Server();
+  server.addService({ method }, { method: handle });
+  const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", ServerCredentials.createInsecure());
+  t.after(() => server.forceShutdown());
+  const { tracer, lines, counts, until, emit } = await setUp(t, {
+    OTEL_EXPORTER_OTLP_PROTOCOL: "grpc",
+    OTEL_EXPORTER_OTLP_ENDPOINT: `http://127.0.0.1:${port}`,
+    OTEL_EXPORTER_OTLP_HEADERS: "x-team=ml",
+    OTEL_EXPORTER_OTLP_COMPRESSION: "gzip",
+    OTEL_EXPORTER_OTLP_TIMEOUT: "3600000",
+  });
+  for (const wanted of ["3 dropped=0 failed=0", "5 dropped=0 failed=1", "5 dropped=0 failed=4"]) {
+    emit(3);
+    await until(`exported=${wanted}`);
+  }
+  assert.ok(calls.length === 4 && calls.every(({ body, team }) => body.includes("service.name") && team === "ml"));
+  assert.match(lines.at(-1) ?? "", /gRPC status UNAUTHENTICATED"/);
+  // The server does not respond to this one.
+  emit(1);
+  await tracer.close();
+  assert.equal(await counts(), "exported=5 dropped=0 failed=5");
 });
 
 test("the standard variables override the resource's attributes", options, async (t) => {

@@ -1,5 +1,5 @@
 /**
- * Sends spans to a collector with OTLP over HTTP, one batch at a time from a bounded queue. A slow or dead collector
+ * Sends spans to a collector with OTLP over HTTP or gRPC, one batch at a time from a bounded queue. A slow or dead collector
  * only causes spans to be dropped and counted. Requests go through `HttpClient` instead of OpenTelemetry's exporter, so
  * that they use the same proxies and CAs as all other outbound traffic.
  *
@@ -21,6 +21,7 @@ import type { TraceSettings } from "../tracing/settings.ts";
 import type { FinishedSpan } from "../tracing/span.ts";
 import type { SpanExporter } from "../tracing/tracer.ts";
 import { SpanEncoder, type SpanEncoderOptions } from "./encoding.ts";
+import { callGrpc } from "./grpc.ts";
 
 export const otlpLimits = {
   /** Attempts per batch of spans, if the collector is unreachable or asks for a retry. */
@@ -49,6 +50,7 @@ export class OtlpExporter implements SpanExporter {
   readonly #options: OtlpExporterOptions;
   readonly #encoder: SpanEncoder;
   readonly #sampler: TraceIdRatioBasedSampler;
+  readonly #outbound: OutboundSettings;
   readonly #http: HttpClient;
   /** A batch stays at the front until it is sent or given up. */
   readonly #queue: FinishedSpan[] = [];
@@ -64,8 +66,8 @@ export class OtlpExporter implements SpanExporter {
     this.#options = options;
     this.#encoder = new SpanEncoder({ ...options, protocol: settings.protocol });
     this.#sampler = new TraceIdRatioBasedSampler(settings.ratio);
-    const outbound = withAuthority(options.outbound, "OTEL_EXPORTER_OTLP_CERTIFICATE", settings.certificate);
-    this.#http = new HttpClient({ clock, outbound, limits: { readBufferBytes: 4 * KiB } });
+    this.#outbound = withAuthority(options.outbound, "OTEL_EXPORTER_OTLP_CERTIFICATE", settings.certificate);
+    this.#http = new HttpClient({ clock, outbound: this.#outbound, limits: { readBufferBytes: 4 * KiB } });
   }
 
   samples(traceId: string, parent: SpanContext | undefined): boolean {
@@ -111,7 +113,7 @@ export class OtlpExporter implements SpanExporter {
       count(failed, "failed");
     };
     try {
-      finish(Math.min(batch.length, await this.#post(batch)));
+      finish(Math.min(batch.length, await this.#send(batch)));
       if (this.#failures > 0) logger.info("traces are exported again");
       this.#failures = 0;
       return undefined;
@@ -130,38 +132,53 @@ export class OtlpExporter implements SpanExporter {
   }
 
   /** Resolves with the number of spans that the collector has rejected. */
-  async #post(batch: readonly FinishedSpan[]): Promise<number> {
-    const { url, headers, isCompressed, timeoutMs } = this.#options.settings;
+  async #send(batch: readonly FinishedSpan[]): Promise<number> {
+    const { isCompressed, protocol, timeoutMs } = this.#options.settings;
     const encoded = this.#encoder.encode(batch);
     const late = new AbortController();
     const timer = this.#options.clock.timer(timeoutMs, () => {
       late.abort(new HeadpondError("timeout", `the collector did not respond within ${timeoutMs} ms`));
     });
     try {
-      const response = await this.#http.request({
-        method: "POST",
-        url,
-        headers: {
-          ...headers,
-          "content-type": this.#encoder.contentType,
-          ...(isCompressed && { "content-encoding": "gzip" }),
-        },
-        body: isCompressed ? await promisify(gzip)(encoded) : encoded,
-        signal: AbortSignal.any([late.signal, this.#givenUp.signal]),
-        idleTimeoutMs: timeoutMs,
-      });
-      const { status } = response;
-      if (status >= 200 && status < 300)
-        return this.#encoder.rejectedIn(await response.bytes(otlpLimits.responseBytesMax));
-      // The body is not shown, because it may repeat the credentials.
-      response.destroy();
-      throw new HeadpondError("unavailable", `the collector responded with status ${status}`, {
-        retryable: retryableStatuses.includes(status),
-        details: { retryAfterMs: Math.max(0, Number(response.headers["retry-after"]) * 1000 || 0) },
-      });
+      const body = isCompressed ? await promisify(gzip)(encoded) : encoded;
+      const signal = AbortSignal.any([late.signal, this.#givenUp.signal]);
+      return this.#encoder.rejectedIn(
+        await (protocol === "grpc" ? this.#call(body, signal) : this.#post(body, signal)),
+      );
     } finally {
       timer.clear();
     }
+  }
+
+  #call(message: Uint8Array, signal: AbortSignal): Promise<Uint8Array> {
+    const { url, headers, isCompressed } = this.#options.settings;
+    const { responseBytesMax } = otlpLimits;
+    const outbound = this.#outbound;
+    return callGrpc({ url: new URL(url), headers, message, isCompressed, responseBytesMax, outbound, signal });
+  }
+
+  async #post(body: Uint8Array, signal: AbortSignal): Promise<Uint8Array> {
+    const { url, headers, isCompressed, timeoutMs } = this.#options.settings;
+    const response = await this.#http.request({
+      method: "POST",
+      url,
+      headers: {
+        ...headers,
+        "content-type": this.#encoder.contentType,
+        ...(isCompressed && { "content-encoding": "gzip" }),
+      },
+      body,
+      signal,
+      idleTimeoutMs: timeoutMs,
+    });
+    const { status } = response;
+    if (status >= 200 && status < 300) return response.bytes(otlpLimits.responseBytesMax);
+    // The body is not shown, because it may repeat the credentials.
+    response.destroy();
+    throw new HeadpondError("unavailable", `the collector responded with status ${status}`, {
+      retryable: retryableStatuses.includes(status),
+      details: { retryAfterMs: Math.max(0, Number(response.headers["retry-after"]) * 1000 || 0) },
+    });
   }
 
   async #close(): Promise<void> {

@@ -29,8 +29,9 @@ export type ReadSettings = {
   readonly problems: readonly string[];
 };
 
-const protocols = ["http/protobuf", "http/json"] as const;
-const endpointDefault = "http://localhost:4318";
+const protocols = ["http/protobuf", "http/json", "grpc"] as const;
+const usualPorts = { http: "4318", grpc: "4317" };
+const grpcMethod = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /** The longest delay of Node's timers. */
 const countMax = 2 ** 31 - 1;
 
@@ -46,12 +47,14 @@ export function readTraceSettings(environment: Environment): ReadSettings {
   if (exporters?.includes("otlp") === false) return off("OTEL_TRACES_EXPORTER must be otlp or none");
   const protocolName = variables.exporterVariable("PROTOCOL");
   const protocol = protocols.find((each) => each === (variables.word(protocolName) ?? protocols[0]));
-  if (protocol === undefined) {
-    return off(`${protocolName} must be http/protobuf or http/json, with the collector's HTTP port (usually 4318)`);
+  if (protocol === undefined) return off(`${protocolName} must be one of ${protocols.join(", ")}`);
+  const isGrpc = protocol === "grpc";
+  const url = readEndpoint(variables, endpoint, isGrpc);
+  if (url === undefined) return off(`${endpoint} must begin with http:// or https://`);
+  if (url.port === (isGrpc ? usualPorts.http : usualPorts.grpc)) {
+    const [other, port] = isGrpc ? [protocols[0], usualPorts.grpc] : ["grpc", usualPorts.http];
+    problems.push(`${endpoint} has the usual port of ${other}: set ${protocolName}=${other}, or use port ${port}`);
   }
-  const url = URL.parse(variables.text(endpoint) ?? endpointDefault);
-  if (url === null || !/^https?:$/.test(url.protocol)) return off(`${endpoint} must begin with http:// or https://`);
-  if (!endpoint.includes("_TRACES_")) url.pathname = `${url.pathname.replace(/\/+$/, "")}/v1/traces`;
   const headers = { ...takeUserinfo(url), ...readHeaders(variables) };
   const clientKey = variables.exporterVariable("CLIENT_KEY");
   if (variables.text(clientKey) !== undefined)
@@ -70,6 +73,17 @@ export function readTraceSettings(environment: Environment): ReadSettings {
     delayMs: variables.count("OTEL_BSP_SCHEDULE_DELAY", 5000),
   };
   return { settings, problems };
+}
+
+function readEndpoint(variables: Variables, variable: string, isGrpc: boolean): URL | undefined {
+  const text = variables.text(variable) ?? `http://localhost:${isGrpc ? usualPorts.grpc : usualPorts.http}`;
+  const scheme = variables.word(variables.exporterVariable("INSECURE")) === "true" ? "http" : "https";
+  // Only gRPC allows `host:port`.
+  const url = URL.parse(isGrpc && !text.includes("://") ? `${scheme}://${text}` : text);
+  if (url === null || !/^https?:$/.test(url.protocol)) return undefined;
+  if (isGrpc) url.pathname = grpcMethod;
+  else if (!variable.includes("_TRACES_")) url.pathname = `${url.pathname.replace(/\/+$/, "")}/v1/traces`;
+  return url;
 }
 
 /** Removes `user:password@` from the URL, and returns it as a header. */

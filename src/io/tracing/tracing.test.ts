@@ -166,7 +166,11 @@ test("export is off by default, and the variables mean what OpenTelemetry specif
     assert.deepEqual(read(variables).problems, []);
     assert.partialDeepStrictEqual(read(variables).settings, expected);
   }
-  assert.match(String(read({ ...on, EXPORTER_OTLP_PROTOCOL: "grpc" }).problems), /PROTOCOL must be http.*4318/);
+  const grpc = { EXPORTER_OTLP_PROTOCOL: "GRPC", EXPORTER_OTLP_ENDPOINT: "collector:4317" };
+  assert.match(String(read(grpc).settings?.url), /^https:\/\/collector:4317\/.*TraceService\/Export$/);
+  assert.match(String(read({ ...grpc, EXPORTER_OTLP_INSECURE: "true" }).settings?.url), /^http:/);
+  assert.match(String(read({ ...grpc, EXPORTER_OTLP_ENDPOINT: "c:4318" }).problems), /PROTOCOL=http.*port 4317/);
+  assert.match(String(read({ EXPORTER_OTLP_ENDPOINT: "http://c:4317" }).problems), /PROTOCOL=grpc.*port 4318/);
   assert.match(String(read({ EXPORTER_OTLP_ENDPOINT: "collector:4318" }).problems), /must begin with http/);
 
   const names = ["ENDPOINT", "HEADERS", "TIMEOUT", "PROTOCOL", "COMPRESSION"].map((name) => `EXPORTER_OTLP_${name}`);
