@@ -13,6 +13,7 @@ import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { queryClusters } from "./core/many-clusters.ts";
 import type { Column, Output } from "./core/output.ts";
+import { workerIdOf } from "./core/worker-id.ts";
 import { parseCount } from "./fs/list.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
 
@@ -284,10 +285,11 @@ function addDrain(cluster: Command, signal: AbortSignal): void {
     details:
       "Copies files that are cached only on this worker to other workers, and stops assigning it new data. The worker continues to serve reads.",
   })
-    .argument("<worker>", "Worker id, as shown by `headpond status`")
+    .argument("<worker>", "The worker's id, host or address")
     .option("--cancel", "Return the worker to service")
     .option("--detach", "Start the drain and exit without waiting")
-    .run<[string]>(signal, async (context, flags, worker) => {
+    .run<[string]>(signal, async (context, flags, word) => {
+      const worker = await workerIdOf(context, word);
       const begun = await context.client().drain(worker, { cancel: flags["cancel"] === true, signal });
       const waits = flags["cancel"] !== true && flags["detach"] !== true;
       const status = waits ? await untilDrained(context, begun) : begun;
@@ -299,8 +301,9 @@ function addForget(cluster: Command, signal: AbortSignal): void {
   leaf(cluster, "forget", "Stop reporting a removed worker as lost", "headpond cluster forget gpu-17", {
     details: "A worker that is still running is forgotten if it stops within ten minutes. It can rejoin at any time.",
   })
-    .argument("<worker>", "Worker id, as shown by `headpond status`")
-    .run<[string]>(signal, async (context, _flags, worker) => {
+    .argument("<worker>", "The worker's id, host or address")
+    .run<[string]>(signal, async (context, _flags, word) => {
+      const worker = await workerIdOf(context, word);
       if (!(await context.client().forgetWorker(worker, { signal }))) {
         throw new HeadpondError("not-found", `there is no worker ${worker}: see headpond status`);
       }

@@ -25,7 +25,7 @@ export function addLogs({ program, signal }: Commands): void {
   )
     .argument("[level]", "debug, info, warn or error; reset for the configured level")
     .option("--for <duration>", `How long the level lasts, at most 7d (default: ${durationDefault})`)
-    .option("--node <ids...>", "Only these masters and workers (default: all)")
+    .option("--node <names...>", "Only these masters and workers, by id, host or address (default: all)")
     .run(signal, async (given, flags, level: string | undefined) => {
       const words = flags["node"] as readonly string[] | undefined;
       // In `--node m1 debug`, the option has taken the level too.

@@ -2,6 +2,7 @@
 
 import type { ClusterStatus, MasterStatus, WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { isNodeNamed, isWorkerNamed } from "../../base/status/node-names.ts";
 import type { DiagnosedNode } from "../../client/diagnostics.ts";
 import type { CallOptions } from "../../client/master-calls.ts";
 import type { LogLevelChange } from "../../rpc/diagnostics-schemas.ts";
@@ -29,15 +30,27 @@ export async function withShortTimeout<T>(
   }
 }
 
-/** The nodes with these ids, which may be separated by commas. Throws `not-found`. */
-export function namedNodes(status: ClusterStatus, words: readonly string[]): Nodes {
-  const ids = new Set(words.flatMap((word) => word.split(",")).map((id) => id.trim()));
-  const masters = status.masters.filter(({ id }) => ids.has(id));
-  const workers = status.workers.filter(({ id }) => ids.has(id));
-  for (const { id } of [...masters, ...workers]) ids.delete(id);
-  if (ids.size === 0) return { masters, workers };
-  const unknown = [...ids].map((id) => JSON.stringify(id)).join(", ");
-  throw new HeadpondError("not-found", `no master or worker is named ${unknown}: \`headpond status\` lists them`);
+/** The nodes with these ids, host names or addresses, which may be separated by commas. Throws `not-found`. */
+export function namedNodes(status: Nodes, words: readonly string[]): Nodes {
+  const chosen = new Set<MasterStatus | WorkerStatus>();
+  const unknown: string[] = [];
+  for (const name of words.flatMap((word) => word.split(",")).map((each) => each.trim())) {
+    const found = [
+      ...status.masters.filter(({ id, address }) => isNodeNamed(name, id, address)),
+      ...status.workers.filter((worker) => isWorkerNamed(name, worker)),
+    ];
+    const byId = found.filter(({ id }) => id === name);
+    for (const node of byId.length > 0 ? byId : found) chosen.add(node);
+    if (found.length === 0 && name !== "") unknown.push(JSON.stringify(name));
+  }
+  if (unknown.length > 0 || (chosen.size === 0 && words.length > 0)) {
+    const names = unknown.join(", ") || '""';
+    throw new HeadpondError("not-found", `no master or worker is named ${names}: \`headpond status\` lists them`);
+  }
+  return {
+    masters: status.masters.filter((node) => chosen.has(node)),
+    workers: status.workers.filter((node) => chosen.has(node)),
+  };
 }
 
 /** At most `count` workers: those with problems first, then lost, other unusual and healthy ones. */

@@ -19,7 +19,7 @@ export function addReport({ program, signal }: Commands): void {
   })
     .argument("[file]", "File to create (default: headpond-report-TIME.tar.gz)")
     .option("--workers <count>", `Workers to include, those with problems first, or all (default: ${workersDefault})`)
-    .option("--node <ids...>", "Include these workers, and others only with --workers")
+    .option("--node <names...>", "Include these workers, by id, host or address, and others only with --workers")
     .run(signal, async (context, flags, name: string | undefined) => {
       const ids = (flags["node"] ?? []) as readonly string[];
       const count = parseWorkers(String(flags["workers"] ?? (ids.length > 0 ? 0 : workersDefault)));
@@ -40,7 +40,7 @@ export function addReport({ program, signal }: Commands): void {
 function parseWorkers(text: string): number {
   if (text.toLowerCase() === "all") return Number.POSITIVE_INFINITY;
   if (/^\d+$/.test(text)) return Number(text);
-  throw new HeadpondError("invalid", `--workers ${text}: give a number or all; --node selects workers by id`);
+  throw new HeadpondError("invalid", `--workers ${text}: give a number or all; --node selects workers by name`);
 }
 
 function chooseNodes(status: ClusterStatus, ids: readonly string[], count: number): Nodes {

@@ -9,13 +9,14 @@ import type { Context } from "../core/context.ts";
 import { allVersionsPath } from "../core/hub-path.ts";
 import { queryClusters } from "../core/many-clusters.ts";
 import type { Column } from "../core/output.ts";
+import { workerIdOf } from "../core/worker-id.ts";
 import { formatTime } from "../fs/list.ts";
 
 export function addLeases({ program, signal }: Commands): void {
   const leases = program.command("leases").description("List and release the leases that protect models in use");
   leaf(leases, "ls", "List leases, oldest first", "headpond leases ls org/name", { isDefault: true })
     .argument("[model]", "List only the leases at or below this path or name")
-    .option("--worker <id>", "List only the leases on this worker")
+    .option("--worker <name>", "List only the leases on this worker (id, host or address)")
     .run(signal, async (context, flags, word: string | undefined) => {
       const filter = await filterOf(context, word, flags);
       const columns = leaseColumns(context);
@@ -33,7 +34,7 @@ export function addLeases({ program, signal }: Commands): void {
   })
     .argument("[id...]", "Lease ids")
     .option("--model <model>", "Release all leases at or below this path or name")
-    .option("--worker <id>", "Release all leases on this worker, or with --model only that model's")
+    .option("--worker <name>", "Release all leases on this worker, or with --model only that model's")
     .run(signal, async (context, flags, ids: readonly string[]) => {
       const filter = await filterOf(context, flags["model"] as string | undefined, flags);
       const isFiltered = Object.keys(filter).length > 0;
@@ -64,7 +65,9 @@ async function filterOf(
   model: string | undefined,
   flags: Readonly<Record<string, unknown>>,
 ): Promise<{ path?: string; worker?: WorkerId }> {
-  const worker = flags["worker"] as WorkerId | undefined;
+  const word = flags["worker"] as string | undefined;
+  const isOneCluster = context.clusters() === undefined;
+  const worker = (word !== undefined && isOneCluster ? await workerIdOf(context, word) : word) as WorkerId | undefined;
   return {
     ...(model === undefined ? {} : { path: await allVersionsPath(context, model) }),
     ...(worker === undefined ? {} : { worker }),

@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
+import { isWorkerNamed } from "../../base/status/node-names.ts";
 import { loadCauses, type NamedReader, type Wait, waitCauses, waitLimits } from "../../base/status/waits.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -21,7 +22,7 @@ import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
 import type { Automation } from "../policies/automation.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
-import { hostOf, isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
+import { isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
 import { idleModel, loadWaits, noLeader, rolloutWait, waitCauseLimits } from "./wait-causes.ts";
 
 const loadSampleMs = 2000;
@@ -281,12 +282,10 @@ export class Waits {
       .map((model) => idleModel({ ...model, places: model.places.filter(({ worker }) => isAsked(worker)) }));
   }
 
-  /** By id, host name or address, ignoring case. A host may run several workers. */
   #workersNamed(word: string): RegisteredWorker[] {
-    const name = word.trim().toLowerCase();
-    const found = [...this.#deps.registry.all()].filter(({ id, address: { place, data } }) => {
-      return [id, place.split("/").at(-1), data, hostOf(data)].some((each) => each?.toLowerCase() === name);
-    });
+    const found = [...this.#deps.registry.all()].filter(({ id, address: { place, data } }) =>
+      isWorkerNamed(word, { id, place, data }),
+    );
     if (found.length > 0) return found;
     throw new HeadpondError("not-found", `no worker has the id, host or address ${word}: see headpond status`);
   }
