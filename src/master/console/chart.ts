@@ -10,15 +10,20 @@ const [width, height] = [1000, 100];
 const pointsMax = 300;
 /** A young history still gets this much of the time axis. */
 const spanMsMin = 60_000;
+/** The time axis takes the first interval that gives at most `ticksMax` labels. */
+const tickSeconds = [20, 60, 120, 300, 600, 900];
+const ticksMax = 5;
+/** Columns that show their values under the pointer. */
+const readoutsMax = 60;
 
 export function throughputChart(samples: readonly ThroughputSample[], nowMs: number): Html {
   const [first] = samples;
   if (first === undefined) return empty("This master has no samples yet.");
   const totalOf = ({ originRate, peerRate }: ThroughputSample): number => originRate + peerRate;
+  const peakOf = (group: readonly ThroughputSample[]): ThroughputSample =>
+    group.reduce((peak, sample) => (totalOf(sample) >= totalOf(peak) ? sample : peak));
   const step = Math.ceil(samples.length / pointsMax);
-  const points = [...Map.groupBy(samples, (_, i) => Math.floor(i / step)).values()].map((group) =>
-    group.reduce((peak, sample) => (totalOf(sample) >= totalOf(peak) ? sample : peak)),
-  );
+  const points = [...Map.groupBy(samples, (_, i) => Math.floor(i / step)).values()].map(peakOf);
   const peak = Math.max(...points.map(totalOf));
   // A power of two gives round labels in binary units.
   const top = 2 ** Math.ceil(Math.log2(Math.max(peak * 1.05, 2 ** 20)));
@@ -29,13 +34,38 @@ export function throughputChart(samples: readonly ThroughputSample[], nowMs: num
     const line = `${points.map(({ timeMs }, i) => `${xOf(timeMs)},${heights[i]}`).join(" ")} ${width},${heights.at(-1)}`;
     return html`<polygon class="area ${name}" points="${xOf(points[0]?.timeMs ?? nowMs)},${height} ${line} ${width},${height}"/><polyline class="line ${name}" points="${line}"/>`;
   };
+  const readouts = [
+    ...Map.groupBy(points, (_, i) => Math.floor(i / Math.ceil(points.length / readoutsMax))).values(),
+  ].map((group, i, all) => {
+    const { timeMs, originRate, peerRate } = peakOf(group);
+    const [left, right] = [xOf(group[0]?.timeMs ?? nowMs), xOf(all[i + 1]?.[0]?.timeMs ?? nowMs)];
+    const text = `${clockTime(timeMs, true)} UTC: ${rate(peerRate)} from peers, ${rate(originRate)} from origins`;
+    return html`<rect class="readout" x="${left}" width="${Math.max(0, Number(right) - Number(left)).toFixed(1)}" height="${height}"><title>${text}</title></rect>`;
+  });
   const last = samples.at(-1) ?? first;
   const span = duration(spanMs / 1000);
   return html`<figure class="chart">
 <div class="axis" aria-hidden="true"><span>${rate(top)}</span><span>${rate(top / 2)}</span><span>0</span></div>
 <svg viewBox="0 0 ${width} ${height}" preserveAspectRatio="none" role="img" aria-label="Throughput in the last ${span}, with a peak of ${rate(peak)}">
-<path class="grid" d="M0 0H${width}M0 ${height / 2}H${width}M0 ${height}H${width}"/>${series("peers", totalOf)}${series("origin", ({ originRate }) => originRate)}</svg>
-<figcaption><span>${span} ago</span><span class="legend"><span class="key peers">From peers ${rate(last.peerRate)}</span><span class="key origin">From origins ${rate(last.originRate)}</span></span><span>now</span></figcaption></figure>`;
+<path class="grid" d="M0 0H${width}M0 ${height / 2}H${width}M0 ${height}H${width}"/>${series("peers", totalOf)}${series("origin", ({ originRate }) => originRate)}${readouts}</svg>${timeAxis(nowMs, spanMs)}
+<figcaption><span class="legend"><span class="key peers">From peers ${rate(last.peerRate)}</span><span class="key origin">From origins ${rate(last.originRate)}</span></span><span>Times in UTC</span></figcaption></figure>`;
+}
+
+/** Clock times, which an engineer can compare with logs and alerts. */
+function timeAxis(nowMs: number, spanMs: number): Html {
+  const stepMs = 1000 * (tickSeconds.find((seconds) => spanMs / (1000 * seconds) <= ticksMax) ?? 3600);
+  const labels = Array.from({ length: ticksMax }, (_, i) => nowMs - (nowMs % stepMs) - i * stepMs)
+    .filter((timeMs) => nowMs - timeMs <= spanMs)
+    .map((timeMs) => {
+      const percent = 100 * (1 - (nowMs - timeMs) / spanMs);
+      const [x, anchor] = [`${percent.toFixed(1)}%`, percent > 94 ? "end" : "middle"];
+      return html`<line class="grid" x1="${x}" x2="${x}" y2="5"/><text x="${x}" y="18" text-anchor="${anchor}">${clockTime(timeMs, stepMs < 60_000)}</text>`;
+    });
+  return html`<svg class="times" aria-hidden="true">${labels}</svg>`;
+}
+
+function clockTime(timeMs: number, withSeconds: boolean): string {
+  return new Date(timeMs).toISOString().slice(11, withSeconds ? 19 : 16);
 }
 
 export function rate(bytesPerSecond: number): string {

@@ -1,5 +1,6 @@
 /** The building blocks of the console's views. No state is conveyed by colour alone. */
 
+import { compareText } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatDuration } from "../../base/units.ts";
 import { address, type Content, type Html, html } from "./html.ts";
@@ -8,11 +9,14 @@ import type { Visit } from "./view.ts";
 export const pageRows = 50;
 
 export type Tone = "good" | "busy" | "warn" | "bad" | "idle";
+export const worstFirst: readonly Tone[] = ["bad", "warn", "busy", "good", "idle"];
 
 export type Column<Row> = {
   readonly title: string;
   readonly cell: (row: Row) => Content;
   readonly isNumber?: boolean;
+  /** Makes the column sortable in a `sortedTable`. Numbers sort largest first. */
+  readonly sortKey?: (row: Row) => number | string;
 };
 
 export function card(title: string, body: Content, aside?: Content): Html {
@@ -20,9 +24,93 @@ export function card(title: string, body: Content, aside?: Content): Html {
 }
 
 export function table<Row>(name: string, rows: readonly Row[], columns: readonly Column<Row>[], none: Content): Html {
+  return tableWith(
+    name,
+    rows,
+    columns,
+    none,
+    (column) => html`<th scope="col" class="${kind(column)}">${column.title}</th>`,
+  );
+}
+
+/** One page of the rows, in the order of the column that the parameter `sort` names. A leading `-` reverses it. */
+export function sortedTable<Row>(
+  visit: Visit,
+  name: string,
+  all: readonly Row[],
+  columns: readonly Column<Row>[],
+  none: Content,
+): Content {
+  const sort = visit.query.get("sort") ?? "";
+  const sign = sort.startsWith("-") ? -1 : 1;
+  const keyOf = columns.find(({ title }) => title.toLowerCase() === sort.replace(/^-/, ""))?.sortKey;
+  const compare = (a: number | string, b: number | string): number =>
+    typeof a === "string" ? compareText(a, String(b)) : Number(b) - a;
+  const { rows, pager } = paged(visit, keyOf ? all.toSorted((a, b) => sign * compare(keyOf(a), keyOf(b))) : all);
+  const header = (column: Column<Row>): Html => {
+    const { title, sortKey } = column;
+    if (sortKey === undefined) return html`<th scope="col" class="${kind(column)}">${title}</th>`;
+    const isAscending = (typeof sortKey(rows[0] as Row) === "string") === sign > 0;
+    const order = sortKey !== keyOf ? "none" : isAscending ? "ascending" : "descending";
+    const next = `${sortKey === keyOf && sign > 0 ? "-" : ""}${title.toLowerCase()}`;
+    return html`<th scope="col" class="${kind(column)}" aria-sort="${order}"><a href="${addressWith(visit, { sort: next })}">${title}</a></th>`;
+  };
+  return [tableWith(name, rows, columns, none, header), pager];
+}
+
+/** Links that each set one parameter of the view. The empty value is the default. */
+export function choices(
+  visit: Visit,
+  parameter: string,
+  options: readonly (readonly [value: string, label: Content])[],
+): Html {
+  const current = visit.query.get(parameter) ?? "";
+  const links = options.map(
+    ([value, label]) =>
+      html`<a href="${addressWith(visit, { [parameter]: value })}" aria-current="${String(value === current)}">${label}</a>`,
+  );
+  return html`<p class="choices" role="group" aria-label="${parameter}">${links}</p>`;
+}
+
+/** Counts the rows by the values of one property, and keeps those with the value that the parameter chooses. */
+export function faceted<Row>(
+  visit: Visit,
+  parameter: string,
+  all: readonly Row[],
+  valueOf: (row: Row) => readonly [value: string, tone: Tone],
+): { readonly rows: readonly Row[]; readonly facets: Content } {
+  const chosen = visit.query.get(parameter) ?? "";
+  const groups = Map.groupBy(all, (row) => valueOf(row)[0]);
+  const options = Array.from(groups.values(), (rows) => {
+    const [value, tone] = valueOf(rows[0] as Row);
+    return { value, tone, label: html`<span class="dot ${tone}"></span>${value} <b>${rows.length}</b>` };
+  }).sort((a, b) => worstFirst.indexOf(a.tone) - worstFirst.indexOf(b.tone) || compareText(a.value, b.value));
+  const links = options.map(({ value, label }) => [value, label] as const);
+  return {
+    rows: chosen === "" ? all : (groups.get(chosen) ?? []),
+    facets:
+      (groups.size > 1 || chosen !== "") && choices(visit, parameter, [["", html`All <b>${all.length}</b>`], ...links]),
+  };
+}
+
+/** The first page of the current view, with some parameters changed. */
+function addressWith({ view, query }: Visit, changes: Readonly<Record<string, string>>): string {
+  return address(view, { ...Object.fromEntries(query), page: undefined, ...changes });
+}
+
+function kind({ isNumber }: Pick<Column<never>, "isNumber">): string {
+  return isNumber === true ? "number" : "";
+}
+
+function tableWith<Row>(
+  name: string,
+  rows: readonly Row[],
+  columns: readonly Column<Row>[],
+  none: Content,
+  header: (column: Column<Row>) => Html,
+): Html {
   if (rows.length === 0) return empty(none);
-  const kind = ({ isNumber }: Column<Row>): string => (isNumber === true ? "number" : "");
-  const head = columns.map((column) => html`<th scope="col" class="${kind(column)}">${column.title}</th>`);
+  const head = columns.map(header);
   const body = rows.map(
     (row) => html`<tr>${columns.map((column) => html`<td class="${kind(column)}">${column.cell(row)}</td>`)}</tr>`,
   );
@@ -54,7 +142,7 @@ export function actionLink(name: string, query: Parameters<typeof address>[1], t
   return html`<a class="button" aria-label="${label}" href="${address("action", { name, ...query })}">${text}</a>`;
 }
 
-export function tiles(...all: readonly (readonly [label: string, value: Content, note?: Content])[]): Html {
+export function tiles(...all: readonly (readonly [label: Content, value: Content, note?: Content])[]): Html {
   return html`<dl class="tiles">${all.map(([label, value, note]) => html`<div><dt>${label}</dt><dd><b>${value}</b>${note !== undefined && quiet(note)}</dd></div>`)}</dl>`;
 }
 
@@ -90,7 +178,10 @@ export function duration(seconds: number): string {
 }
 
 export function filterForm({ view, query }: Visit, label: string): Html {
-  return html`<form class="filter" action="${address(view)}"><input type="search" name="q" value="${query.get("q") ?? ""}" aria-label="${label}" placeholder="${label}"><button>Filter</button></form>`;
+  const kept = [...query]
+    .filter(([name]) => ["sort", "state", "cause"].includes(name))
+    .map(([name, value]) => html`<input type="hidden" name="${name}" value="${value}">`);
+  return html`<form class="filter" action="${address(view)}">${kept}<input type="search" name="q" value="${query.get("q") ?? ""}" aria-label="${label}" placeholder="${label}"><button>Filter</button></form>`;
 }
 
 /** The rows of the requested page, and links to its neighbours. */

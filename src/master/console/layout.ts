@@ -35,16 +35,17 @@ export function framedPage(frame: Frame, page: Page): Html {
     ([view, title, icon]) =>
       html`<a href="${address(view)}" aria-current="${view === page.section ? "page" : "false"}"><svg viewBox="0 0 24 24" aria-hidden="true"><path d="${icon}"/></svg>${title}</a>`,
   );
+  const parent = page.isDetail === true ? sections.find(([view]) => view === page.section) : undefined;
   return documentOf(
     `${page.title} · ${frame.clusterName} · Headpond`,
     frame.assetsTag,
     html`<a class="skip" href="#main">Skip to content</a>
 <nav aria-label="Views"><p class="brand">${logo}<span><b>Headpond</b><small>${frame.clusterName}</small></span></p>${navigation}<p class="foot">${frame.footer}</p></nav>
-<header class="top"><form role="search" action="${address("search")}"><input id="search" type="search" name="q" value="${frame.search}" aria-label="Search" placeholder="Search for a pod, model, worker, address or load"></form>
+<header class="top"><form role="search" action="${address("search")}"><input id="search" type="search" name="q" value="${frame.search}" aria-label="Search" placeholder="Search for a pod, model, worker, address or load ( / )"></form>
 ${page.isStatic !== true && html`<button id="live" type="button" aria-pressed="true" hidden>Live</button>`}
 ${frame.user !== undefined && html`<form method="post" action="sign-out">${frame.user} <button>Sign out</button></form>`}</header>
 <main id="main" tabindex="-1"><div role="status">${frame.banners.map((banner) => html`<p class="banner">${banner}</p>`)}</div>
-<div class="heading"><div><h1>${page.title}</h1>${page.subtitle !== undefined && html`<p>${page.subtitle}</p>`}</div><div class="actions">${page.actions}</div></div>
+<div class="heading"><div>${parent && html`<p class="parent"><a href="${address(parent[0])}">${parent[1]}</a> /</p>`}<h1>${page.title}</h1>${page.subtitle !== undefined && html`<p>${page.subtitle}</p>`}</div><div class="actions">${page.actions}</div></div>
 ${page.body}</main>`,
   );
 }

@@ -11,21 +11,24 @@ import {
   ago,
   badge,
   bar,
+  type Column,
   card,
   duration,
   empty,
+  faceted,
   facts,
   filterForm,
   link,
   paged,
   quiet,
   sentence,
+  sortedTable,
   type Tone,
   table,
   tiles,
   workerLink,
 } from "./components.ts";
-import { type Content, type Html, html } from "./html.ts";
+import { type Html, html } from "./html.ts";
 import { matches, type View, type Visit, wholeParameter } from "./view.ts";
 import { toneOf, waitCard, waitsOf } from "./waits.ts";
 
@@ -48,14 +51,15 @@ export const loads: View = async (visit) => {
   const jobs = (await api.jobs({ limit: jobsRead }, context)).jobs.filter(({ path, state }) =>
     matches(term, path, state),
   );
-  const { rows, pager } = paged(visit, jobs);
+  const waits = await waitsOf(visit, {});
+  const { rows, facets } = faceted(visit, "state", jobs, (job) => shownState(job, waits));
   return {
     title: "Loads",
     section: "loads",
     actions: actionLink("load", {}, "Load a model"),
     body: card(
-      formatCount(jobs.length, "load"),
-      [loadTable(visit, rows, await waitsOf(visit, {})), pager],
+      formatCount(rows.length, "load"),
+      [facets, sortedTable(visit, "Loads", rows, loadColumns(visit, waits), "No load matches.")],
       filterForm(visit, "Filter by model or state"),
     ),
   };
@@ -67,21 +71,21 @@ export const load: View = async (visit) => {
   const { id, path, state } = job;
   const isRunning = state === "running" || state === "planning";
   const workers = new Map(cluster.workers.map((worker) => [worker.id, worker]));
-  const { rows, pager } = paged(
-    visit,
-    job.workers.toSorted((a, b) => a.bytesDone - b.bytesDone),
-  );
   const seconds = ((job.finishedMs ?? visit.nowMs) - (job.startedMs ?? job.createdMs)) / 1000;
   const waits = await waitsOf(visit, { job: id });
   const unnamed = waits.filter(({ workers: named = [], workerCount = 0 }) => workerCount > named.length);
-  const causeOf = ({ worker, ready }: (typeof rows)[number]): Content => {
-    if (ready) return badge("ready", "good");
+  const causeOf = ({ worker, ready }: JobStatus["workers"][number]): readonly [string, Tone] => {
+    if (ready) return ["ready", "good"];
     const wait =
       waits.find((each) => each.workers?.includes(worker)) ?? (unnamed.length === 1 ? unnamed[0] : undefined);
-    return wait === undefined ? badge("incomplete", "idle") : badge(wait.cause, toneOf(wait));
+    return wait === undefined ? ["incomplete", "idle"] : [wait.cause, toneOf(wait)];
   };
+  const slowestFirst = job.workers.toSorted((a, b) => a.bytesDone - b.bytesDone);
+  const { rows: chosen, facets } = faceted(visit, "state", slowestFirst, causeOf);
+  const { rows, pager } = paged(visit, chosen);
   return {
     title: `Load ${id}`,
+    isDetail: true,
     section: "loads",
     subtitle: [stateOf(job, waits), " ", link("search", { q: path }, path)],
     actions:
@@ -136,13 +140,14 @@ export const load: View = async (visit) => {
           ),
         ),
       card("Workers, slowest first", [
+        facets,
         table(
           "Workers",
           rows,
           [
             { title: "Worker", cell: ({ worker }) => workerLink(worker) },
             { title: "Location", cell: ({ worker }) => workers.get(worker)?.place },
-            { title: "State", cell: causeOf },
+            { title: "State", cell: (row) => badge(...causeOf(row)) },
             {
               title: "Progress",
               cell: ({ bytesDone, bytesTotal, ready }) =>
@@ -163,19 +168,19 @@ export const load: View = async (visit) => {
 };
 
 export function loadTable(visit: Visit, jobs: readonly JobStatus[], waits: readonly Wait[]): Html {
-  return table(
-    "Loads",
-    jobs,
-    [
-      { title: "Load", cell: ({ id, path }) => link("load", { id }, `${id}\u00a0${path}`) },
-      { title: "State", cell: (job) => stateOf(job, waits) },
-      { title: "Progress", cell: progressOf },
-      { title: "Rate", cell: (job) => rate(job.rate), isNumber: true },
-      { title: "Planned cost", cell: ({ plannedDollars = 0 }) => formatDollars(plannedDollars), isNumber: true },
-      { title: "Started", cell: ({ createdMs }) => ago(visit, createdMs), isNumber: true },
-    ],
-    "No load matches.",
-  );
+  return table("Loads", jobs, loadColumns(visit, waits), "No load matches.");
+}
+
+function loadColumns(visit: Visit, waits: readonly Wait[]): Column<JobStatus>[] {
+  const dollarsOf = ({ plannedDollars = 0 }: JobStatus): number => plannedDollars;
+  return [
+    { title: "Load", cell: ({ id, path }) => link("load", { id }, `${id}\u00a0${path}`), sortKey: ({ path }) => path },
+    { title: "State", cell: (job) => stateOf(job, waits) },
+    { title: "Progress", cell: progressOf, sortKey: (job) => job.bytesDone / Math.max(1, job.bytesTotal) },
+    { title: "Rate", cell: (job) => rate(job.rate), isNumber: true, sortKey: (job) => job.rate },
+    { title: "Planned cost", cell: (job) => formatDollars(dollarsOf(job)), isNumber: true, sortKey: dollarsOf },
+    { title: "Started", cell: (job) => ago(visit, job.createdMs), isNumber: true, sortKey: (job) => job.createdMs },
+  ];
 }
 
 /** The running loads, each with its progress per region. */
@@ -199,12 +204,15 @@ export function runningLoads({ cluster }: Visit, jobs: readonly JobStatus[], wai
   return html`<ul class="list">${items}</ul>`;
 }
 
+function stateOf(job: JobStatus, waits: readonly Wait[]): Html {
+  return badge(...shownState(job, waits));
+}
+
 /** A running load that is held back shows its most urgent cause instead. */
-function stateOf({ id, state, reason }: JobStatus, waits: readonly Wait[]): Html {
+function shownState({ id, state, reason }: JobStatus, waits: readonly Wait[]): readonly [string, Tone] {
   const wait = state === "running" ? waits.find(({ kind, job }) => kind === "load" && job === id) : undefined;
-  if (wait !== undefined && (toneOf(wait) !== "busy" || wait.cause === "queued"))
-    return badge(wait.cause, toneOf(wait));
-  return state === "running" && reason !== undefined ? badge("waiting", "warn") : badge(state, tones[state]);
+  if (wait !== undefined && (toneOf(wait) !== "busy" || wait.cause === "queued")) return [wait.cause, toneOf(wait)];
+  return state === "running" && reason !== undefined ? ["waiting", "warn"] : [state, tones[state]];
 }
 
 function progressOf({ bytesDone, bytesTotal, state }: JobStatus): Html {

@@ -72,6 +72,7 @@ export const model: View = async (visit) => {
   const loads = (jobs?.jobs ?? []).filter((job) => isWithin(job.path, path) || isWithin(path, job.path));
   return {
     title: path,
+    isDetail: true,
     section: "models",
     subtitle: [
       html`Commit <code>${summary.version.slice(0, 12)}</code> `,

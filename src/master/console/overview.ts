@@ -4,7 +4,20 @@ import { formatDollars } from "../../base/egress/price-input.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { rate, throughputChart } from "./chart.ts";
-import { ago, badge, card, empty, link, orReason, quiet, sentence, tiles, withCode } from "./components.ts";
+import {
+  ago,
+  badge,
+  card,
+  choices,
+  empty,
+  link,
+  orReason,
+  quiet,
+  sentence,
+  tiles,
+  withCode,
+  worstFirst,
+} from "./components.ts";
 import { eventList } from "./events.ts";
 import { type Html, html } from "./html.ts";
 import { loadTable, runningLoads } from "./loads.ts";
@@ -21,6 +34,11 @@ const resultsShownMax = 10;
 const jobsRead = 100;
 const clientCharactersMax = 500;
 const dayMs = 86_400_000;
+/** Besides the whole history, which is an hour. */
+const chartRanges: ReadonlyMap<string, number> = new Map([
+  ["5m", 300_000],
+  ["15m", 900_000],
+]);
 
 export const overview: View = async (visit) => {
   const { api, context, cluster, nowMs } = visit;
@@ -45,11 +63,19 @@ export const overview: View = async (visit) => {
     })),
   });
   // Loads that advance are shown below, and the lack of a leader is a problem.
-  const waits = all.filter((wait) => wait.kind === "reader" || (wait.kind !== "cluster" && toneOf(wait) !== "busy"));
+  const waits = all
+    .filter((wait) => wait.kind === "reader" || (wait.kind !== "cluster" && toneOf(wait) !== "busy"))
+    // Only a few are shown, and those that stop a client matter most.
+    .sort(
+      (a, b) =>
+        worstFirst.indexOf(toneOf(a)) - worstFirst.indexOf(toneOf(b)) || (b.readerCount ?? 0) - (a.readerCount ?? 0),
+    );
   const serving = cluster.workers.filter(({ state }) => state === "live" || state === "draining");
   const sum = (of: (worker: (typeof serving)[number]) => number | undefined): number =>
     serving.reduce((total, worker) => total + (of(worker) ?? 0), 0);
   const regions = new Set(serving.map(({ place }) => place.split("/", 2).join("/")));
+  const lost = cluster.workers.filter(({ state }) => state === "lost").length;
+  const rangeMs = chartRanges.get(visit.query.get("range") ?? "") ?? Number.POSITIVE_INFINITY;
   const running = known.filter(({ state }) => state === "running" || state === "planning");
   return {
     title: "Overview",
@@ -57,26 +83,37 @@ export const overview: View = async (visit) => {
     body: [
       verdict(problems, waits, "jobs" in jobs ? running.length : undefined),
       tiles(
-        ["Workers", `${serving.length} of ${cluster.workers.length}`, `in ${formatCount(regions.size, "region")}`],
         [
-          "Cache used",
+          link("workers", {}, "Workers"),
+          `${serving.length} of ${cluster.workers.length}`,
+          [`in ${formatCount(regions.size, "region")} `, lost > 0 && badge(`${lost} lost`, "bad")],
+        ],
+        [
+          link("workers", { sort: "cache" }, "Cache used"),
           formatBytes(sum(({ usedBytes }) => usedBytes)),
           `of ${formatBytes(sum(({ capacityBytes }) => capacityBytes))}`,
         ],
         [
-          "Arriving",
+          link("workers", { sort: "arriving" }, "Arriving"),
           rate(sum(({ originRate = 0, peerRate = 0 }) => originRate + peerRate)),
           `${rate(sum(({ originRate }) => originRate))} from origins`,
         ],
         [
-          "Egress today",
+          link("costs", {}, "Egress today"),
           today === undefined ? "–" : formatDollars(today.total.dollars),
           today && `${formatDollars(Math.max(0, today.total.savedDollars))} saved`,
         ],
       ),
       problems.length > 0 && card("Problems of the cluster", problemList(visit, problems)),
       waitCard(visit, waits, waitsShownMax),
-      card("Throughput", throughputChart(activity.samples, nowMs)),
+      card(
+        "Throughput",
+        throughputChart(
+          activity.samples.filter(({ timeMs }) => nowMs - timeMs <= rangeMs),
+          nowMs,
+        ),
+        choices(visit, "range", [...Array.from(chartRanges.keys(), (range) => [range, range] as const), ["", "1h"]]),
+      ),
       html`<div class="columns">${card(
         "Running loads",
         orReason(visit, jobs, () => runningLoads(visit, running, all)),

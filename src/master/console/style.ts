@@ -41,6 +41,7 @@ main { display: flex; flex-direction: column; gap: 1.1rem; width: 100%; max-widt
 main > [role=status] { display: grid; gap: .5rem; } main > [role=status]:empty { display: none; }
 .heading { display: flex; flex-wrap: wrap; align-items: center; justify-content: space-between; gap: .75rem; }
 h1 { font-size: 1.5rem; font-weight: 650; letter-spacing: -.015em; overflow-wrap: anywhere; } .heading p { color: var(--quiet); margin-top: .15rem; }
+.heading .parent { margin: 0; } .parent a { font-weight: 500; }
 .actions, .filter { display: flex; flex-wrap: wrap; align-items: center; gap: .5rem; } td .actions { justify-content: end; flex-wrap: nowrap; }
 .banner { padding: .7rem 1rem; border: 1px solid #d9a032; border-radius: .6rem; background: color-mix(in srgb, #e5a123 12%, var(--card)); }
 .columns { display: grid; grid-template-columns: repeat(auto-fit, minmax(min(28rem, 100%), 1fr)); gap: 1.1rem; align-items: start; }
@@ -52,12 +53,13 @@ h2 { font-size: 1rem; font-weight: 600; } h3 { font-size: 1rem; font-weight: 500
 .verdict { display: flex; align-items: baseline; flex-wrap: wrap; gap: .3rem .8rem; padding: .85rem 1.1rem; border-left: 4px solid var(--fill); } .verdict b { font-size: 1.1rem; color: var(--tone); }
 .tiles { display: grid; grid-template-columns: repeat(auto-fit, minmax(10.5rem, 1fr)); gap: 1.1rem; }
 .tiles > div { padding: .85rem 1.1rem; } dt { color: var(--quiet); }
+dt a { color: inherit; text-decoration: none; } dt a::after { content: " ›" / ""; } dt a:hover { color: var(--accent); }
 .tiles b { display: block; font-size: 1.55rem; font-weight: 620; letter-spacing: -.02em; font-variant-numeric: tabular-nums; }
 .facts { display: grid; gap: .45rem; padding: 1rem 1.1rem; } .facts > div { display: grid; grid-template-columns: 10rem 1fr; gap: 1rem; } .facts dd { overflow-wrap: anywhere; }
 .list { list-style: none; padding: 0; } .list li { display: grid; gap: .45rem; padding: .8rem 1.1rem; } .list li + li { border-top: 1px solid var(--line); }
 .row { display: flex; align-items: baseline; gap: .7rem; } .row > :nth-child(2) { flex: 1; min-width: 0; overflow-wrap: anywhere; } .row > .quiet:last-child { white-space: nowrap; }
 
-.list .wait { grid-template-columns: 8.5rem minmax(0, 1fr) auto; gap: .8rem; } .wait > div:nth-child(2) { display: grid; gap: .2rem; overflow-wrap: anywhere; }
+.list .wait { grid-template-columns: 9rem minmax(0, 1fr) auto; gap: .8rem; } .wait > div:nth-child(2) { display: grid; gap: .2rem; overflow-wrap: anywhere; }
 .message { font-weight: 550; } .when { text-align: right; white-space: nowrap; } .wait .actions { gap: .4rem 1rem; margin-top: .25rem; } .note { color: var(--tone); }
 p code { color: var(--text); }
 
@@ -65,6 +67,12 @@ p code { color: var(--text); }
 th, td { padding: .6rem .7rem; text-align: left; } th:first-child, td:first-child { padding-left: 1.1rem; } th:last-child, td:last-child { padding-right: 1.1rem; }
 th { font-size: .85rem; font-weight: 500; color: var(--quiet); white-space: nowrap; } td { border-top: 1px solid var(--line); } tbody tr:hover { background: var(--hover); }
 .number { text-align: right; white-space: nowrap; font-variant-numeric: tabular-nums; } .number + :not(.number) { padding-left: 2rem; } time { white-space: nowrap; }
+th a { color: inherit; text-decoration: none; } th a:hover, th[aria-sort$=ending] a { color: var(--text); } th a::after { content: "↕" / ""; margin-left: .3rem; }
+th[aria-sort=ascending] a::after { content: "↑" / ""; } th[aria-sort=descending] a::after { content: "↓" / ""; }
+.choices { display: flex; flex-wrap: wrap; gap: .35rem; } .card > .choices { padding: .7rem 1.1rem; border-bottom: 1px solid var(--line); }
+.choices a { padding: .15rem .65rem; border: 1px solid var(--line); border-radius: 1rem; color: var(--text); text-decoration: none; white-space: nowrap; } .choices a:hover { border-color: var(--accent); }
+.choices [aria-current=true] { border-color: var(--accent); box-shadow: inset 0 0 0 1px var(--accent); font-weight: 600; }
+.dot { display: inline-block; width: .55rem; height: .55rem; margin-right: .4rem; border-radius: 50%; background: var(--fill); }
 .pager { display: flex; justify-content: end; gap: 1rem; padding: .7rem 1.1rem; border-top: 1px solid var(--line); }
 .badge { display: inline-block; padding: .05rem .55rem; border-radius: 1rem; font-size: .85rem; font-weight: 550; white-space: nowrap; color: var(--tone); background: color-mix(in srgb, var(--fill) 14%, var(--card)); }
 .bar { display: grid; grid-template-columns: minmax(5rem, 1fr) minmax(11rem, auto); align-items: center; gap: .7rem; font-variant-numeric: tabular-nums; }
@@ -75,6 +83,7 @@ td:has(> .bar) { width: 24rem; } td .regions { grid-template-columns: minmax(10r
 .chart { display: grid; grid-template-columns: auto minmax(0, 1fr); gap: .6rem; padding: 1.3rem 1.1rem .9rem; font-size: .85rem; color: var(--quiet); }
 .chart svg { width: 100%; height: 9.5rem; overflow: visible; } .chart svg * { vector-effect: non-scaling-stroke; }
 .axis { display: flex; flex-direction: column; justify-content: space-between; margin: -.65em 0; text-align: right; }
+.chart .times { grid-column: 2; height: 1.4rem; margin-top: -.6rem; fill: currentColor; } .readout { fill: transparent; } .readout:hover { fill: color-mix(in srgb, var(--text) 12%, transparent); }
 .grid { stroke: var(--line); } .peers { --series: var(--peers); } .origin { --series: var(--origin); }
 .area { fill: color-mix(in srgb, var(--series) 20%, var(--card)); } .line { fill: none; stroke: var(--series); stroke-width: 2; stroke-linejoin: round; }
 figcaption { grid-column: 2; display: flex; justify-content: space-between; gap: 1rem; } .legend { display: flex; flex-wrap: wrap; gap: 0 1.2rem; color: var(--text); }
@@ -89,6 +98,7 @@ pre { width: 100%; padding: .75rem 1rem; border-radius: .45rem; background: #0f1
 
 @media (max-width: 50rem) {
   body:has(nav) { display: block; } nav { position: static; height: auto; flex-flow: row wrap; } .brand { width: 100%; padding-bottom: .5rem; } .foot { display: none; }
+  nav a { gap: .4rem; padding: .45rem .55rem; } nav a svg { display: none; } td > a { white-space: nowrap; }
   main, .top { padding-inline: .9rem; } .facts > div { grid-template-columns: 1fr; gap: 0; } .row { flex-wrap: wrap; } .list .wait { grid-template-columns: 1fr; gap: .3rem; } .when { text-align: left; }
 }
 `;

@@ -28,6 +28,8 @@ export type Page = {
   readonly title: string;
   /** The view that the navigation marks as current. */
   readonly section?: string;
+  /** The page of one object, which links back to its section. */
+  readonly isDetail?: boolean;
   readonly subtitle?: Content;
   readonly actions?: Content;
   readonly body: Content;

@@ -11,6 +11,7 @@ import {
   card,
   duration,
   empty,
+  faceted,
   filterForm,
   link,
   paged,
@@ -58,15 +59,16 @@ export const waiting: View = async (visit) => {
   const found = (await api.why({ withReaders: true, limit: waitsReadMax }, context)).waits.filter(
     ({ cause, message, readers = [] }) => matches(term, cause, message, ...readers.map(describeReader)),
   );
-  const { rows, pager } = paged(visit, found);
+  const { rows: chosen, facets } = faceted(visit, "cause", found, (wait) => [wait.cause, toneOf(wait)]);
+  const { rows, pager } = paged(visit, chosen);
   const list = html`<ul class="list">${rows.map((wait) => item(visit, wait))}</ul>`;
   return {
     title: "Waiting",
     section: "waits",
     subtitle: "Readers, loads and rollouts, the most urgent first.",
     body: card(
-      formatCount(found.length, "wait"),
-      [rows.length === 0 ? empty("Nothing is waiting.") : list, pager],
+      formatCount(chosen.length, "wait"),
+      [facets, rows.length === 0 ? empty("Nothing is waiting.") : list, pager],
       filterForm(visit, "Filter by cause or name"),
     ),
   };
@@ -90,7 +92,8 @@ function item(visit: Visit, wait: Wait): Html {
   ];
   const times = [
     sinceMs !== undefined && ago(visit, sinceMs),
-    etaSeconds !== undefined && `${duration(etaSeconds)} left`,
+    etaSeconds !== undefined &&
+      (cause === "budget" ? `resets in ${duration(etaSeconds)}` : `${duration(etaSeconds)} left`),
   ];
   const actions = [...actionsOf(visit, wait), ...linksOf(visit, wait)].filter(Boolean);
   return html`<li class="wait" data-cause="${cause}"><div>${badge(cause, toneOf(wait))}</div><div><p class="message">${sentence(message)}</p>${lines.map((line) => line && html`<p class="quiet">${line}</p>`)}${actions.length > 0 && html`<p class="actions">${actions}</p>`}</div><div class="quiet when">${times.map((time) => time && html`<p>${time}</p>`)}</div></li>`;

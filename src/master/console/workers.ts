@@ -11,7 +11,9 @@ import {
   ago,
   badge,
   bar,
+  type Column,
   card,
+  faceted,
   facts,
   filterForm,
   link,
@@ -19,6 +21,7 @@ import {
   orReason,
   paged,
   sentence,
+  sortedTable,
   type Tone,
   table,
   tiles,
@@ -47,7 +50,9 @@ export const workers: View = async (visit) => {
       matches(term, id, place, data, state, ...Object.entries(labels).map((pair) => pair.join("="))),
     )
     .sort((a, b) => isTroubled(b) - isTroubled(a) || compareText(a.place, b.place));
-  const { rows, pager } = paged(visit, found);
+  const { rows, facets } = faceted(visit, "state", found, ({ state, problems }) =>
+    state === "live" && problems.length > 0 ? ["with problems", "bad"] : [state, tones[state]],
+  );
   const regions = [...Map.groupBy(cluster.workers, ({ place }) => egressDomain(place))].sort(([a], [b]) =>
     compareText(a, b),
   );
@@ -75,8 +80,8 @@ export const workers: View = async (visit) => {
           ),
         ),
       card(
-        formatCount(found.length, "worker"),
-        [workerTable(rows), pager],
+        formatCount(rows.length, "worker"),
+        [facets, sortedTable(visit, "Workers", rows, workerColumns, "No worker matches.")],
         filterForm(visit, "Filter by name or label"),
       ),
     ],
@@ -100,6 +105,7 @@ export const worker: View = async (visit) => {
   return {
     title: id,
     section: "workers",
+    isDetail: true,
     subtitle: [stateOf(status), " ", status.place],
     actions:
       may("admin", "/") &&
@@ -159,20 +165,17 @@ export const worker: View = async (visit) => {
   };
 };
 
+const workerColumns: readonly Column<WorkerStatus>[] = [
+  { title: "Worker", cell: ({ id }) => workerLink(id), sortKey: ({ id }) => id },
+  { title: "Location", cell: ({ place }) => place, sortKey: ({ place }) => place },
+  { title: "State", cell: stateOf },
+  { title: "Cache", cell: (row) => cacheBar([row]), sortKey: (row) => row.usedBytes / Math.max(1, row.capacityBytes) },
+  { title: "Arriving", cell: (row) => arriving([row]), isNumber: true, sortKey: rateOf },
+  { title: "Release", cell: ({ version }) => version, sortKey: ({ version }) => version ?? "" },
+];
+
 export function workerTable(rows: readonly WorkerStatus[]): Html {
-  return table(
-    "Workers",
-    rows,
-    [
-      { title: "Worker", cell: ({ id }) => workerLink(id) },
-      { title: "Location", cell: ({ place }) => place },
-      { title: "State", cell: stateOf },
-      { title: "Cache", cell: (row) => cacheBar([row]) },
-      { title: "Arriving", cell: (row) => arriving([row]), isNumber: true },
-      { title: "Release", cell: ({ version }) => version },
-    ],
-    "No worker matches.",
-  );
+  return table("Workers", rows, workerColumns, "No worker matches.");
 }
 
 function stateOf({ state, problems }: WorkerStatus): Content {
@@ -198,5 +201,9 @@ function cacheBar(group: readonly WorkerStatus[]): Html {
 }
 
 function arriving(group: readonly WorkerStatus[]): string {
-  return rate(group.reduce((sum, { originRate = 0, peerRate = 0 }) => sum + originRate + peerRate, 0));
+  return rate(group.reduce((sum, each) => sum + rateOf(each), 0));
+}
+
+function rateOf({ originRate = 0, peerRate = 0 }: WorkerStatus): number {
+  return originRate + peerRate;
 }

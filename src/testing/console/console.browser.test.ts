@@ -1,8 +1,7 @@
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
-import axe from "axe-core";
 import type { Browser, Page } from "playwright-core";
-import { launchBrowser, whyNoBrowser } from "../processes/browser.ts";
+import { accessibilityViolations, launchBrowser, whyNoBrowser } from "../processes/browser.ts";
 import { hostileName, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
 
 describe("the console in a browser", { skip: whyNoBrowser, timeout: 500_000 }, () => {
@@ -10,10 +9,6 @@ describe("the console in a browser", { skip: whyNoBrowser, timeout: 500_000 }, (
   let browser: Browser;
   let page: Page;
   const errors: string[] = [];
-  const violations = (): Promise<string[]> =>
-    page.evaluate(
-      `${axe.source}; axe.run().then(({ violations }) => violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => id + ": " + html)))`,
-    );
   /** Presses Tab until the control with this text has the focus. */
   const tabTo = async (text: string): Promise<void> => {
     for (let presses = 0; presses < 80; presses++) {
@@ -38,7 +33,7 @@ describe("the console in a browser", { skip: whyNoBrowser, timeout: 500_000 }, (
     page.setDefaultTimeout(120_000);
     page.on("pageerror", ({ message }) => errors.push(message));
     await page.goto(`${show.url}/models`);
-    assert.deepEqual(await violations(), [], "the sign-in page");
+    assert.deepEqual(await accessibilityViolations(page), [], "the sign-in page");
     await page.getByLabel("Token").fill(tokens.admin);
     await Promise.all([page.waitForEvent("load"), page.keyboard.press("Enter")]);
   });
@@ -57,10 +52,7 @@ describe("the console in a browser", { skip: whyNoBrowser, timeout: 500_000 }, (
   it("has no accessibility violation in any view, light or dark", async () => {
     for (const view of viewAddresses) {
       await page.goto(`${show.url}/${view}`);
-      for (const colorScheme of ["light", "dark"] as const) {
-        await page.emulateMedia({ colorScheme });
-        assert.deepEqual(await violations(), [], `${view}, ${colorScheme}`);
-      }
+      assert.deepEqual(await accessibilityViolations(page), [], view);
     }
   });
 

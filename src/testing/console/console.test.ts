@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import fc from "fast-check";
 import type { ClusterStatus } from "../../base/cluster.ts";
+import { throughputChart } from "../../master/console/chart.ts";
 import { address, html } from "../../master/console/html.ts";
 import { problemsOf } from "../../master/console/problems.ts";
 import { hostilePath, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
@@ -182,4 +183,28 @@ test("problems come worst first, and masters at different entries do not count a
   assert.deepEqual(messages(cluster), ["worker w1 is lost", "open ports"]);
   const workers = Array.from({ length: 200 }, () => cluster.workers).flat();
   assert.deepEqual(messages({ ...cluster, workers }), ["200 workers are lost", "open ports"]);
+});
+
+test("lists are sorted and narrowed by their address, and their links keep the other choices", async () => {
+  const workersIn = async (view: string): Promise<string> =>
+    Array.from((await get(view)).matchAll(/worker\?id=(w\d)"/g), ([, id]) => id).join();
+  const views = ["sort=worker", "sort=-worker", "sort=-location&q=aws", "sort=nothing", "state=lost"];
+  assert.deepEqual(await Promise.all(views.map((query) => workersIn(`workers?${query}`))), [
+    ...["w1,w2,w3", "w3,w2,w1", "w2,w1", "w1,w2,w3", ""],
+  ]);
+  const page = await get("workers?q=aws&sort=worker&state=lost&page=2");
+  assert.match(page, /href="\.\/workers\?q=aws&amp;sort=worker&amp;state=live"[^>]*>.*?live <b>2</);
+  assert.match(await get("workers?sort=worker"), /aria-sort="ascending"><a href="\.\/workers\?sort=-worker"/);
+});
+
+test("the chart has round clock times, and the values of each moment", () => {
+  const nowMs = Date.parse("2026-03-01T14:07:30Z");
+  const samples = Array.from({ length: 1800 }, (_, i) => ({
+    timeMs: nowMs - 2000 * (1799 - i),
+    originRate: i === 900 ? 2048 : 0,
+    peerRate: 0,
+  }));
+  const { text } = throughputChart(samples, nowMs);
+  assert.deepEqual(text.match(/(?<=>)\d\d:\d\d(?=<)/g), ["14:00", "13:45", "13:30", "13:15"]);
+  assert.match(text, /13:37:32 UTC: 0 B\/s from peers, 2 KiB\/s from origins/);
 });
