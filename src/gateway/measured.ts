@@ -43,15 +43,20 @@ export function gatewayMetrics(
       const operation = request.method === "GET" || request.method === "HEAD" ? "read" : "write";
       if (operation === "read") request.read = waits?.begin(gateway, request);
       let result: Result = "server_error";
+      let thrown: unknown;
       try {
         await handler(request, response);
         result = response.ended || !response.headSent ? resultOf(response.status) : "server_error";
       } catch (error) {
         if (!response.headSent) result = resultOf(errorTable[toHeadpondError(error).code].httpStatus);
         if (toHeadpondError(error).code === "cancelled") result = "aborted";
+        thrown = error;
         throw error;
       } finally {
-        request.read?.end(request.read.error !== undefined || result === "unavailable" || result === "server_error");
+        const { read } = request;
+        const isOurFault = result === "unavailable" || result === "server_error";
+        if (read !== undefined && isOurFault) read.error ??= thrown ?? response.failure;
+        read?.end(read.error !== undefined || isOurFault);
         count(1, labels[operation].byResult.get(result));
         observe(((response.headMs ?? clock.monotonicMs()) - startMs) / 1000, labels[operation].all);
       }

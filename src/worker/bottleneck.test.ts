@@ -43,6 +43,12 @@ test("the part that is full is named while bytes move, and none of a worker with
     bottleneck.limit();
   }
   assert.equal(bottleneck.limit(), undefined, "nothing moves");
+  now.disk = true;
+  for (let i = 0; i < 5; i++) {
+    clock.advanceSync(1000);
+    bottleneck.limit();
+  }
+  assert.equal(bottleneck.limit(), "disk", "nothing moves, because the disk hangs");
 });
 
 test("the machine tells shares", () => {

@@ -52,7 +52,8 @@ export class Bottleneck {
     const rate = ((bytes - this.#movedBytes) / (nowMs - this.#atMs)) * 1000;
     this.#movedBytes = bytes;
     this.#atMs = nowMs;
-    if (rate < busyBytesPerSecond) return undefined;
+    // A disk may be slow enough to make the worker look idle.
+    if (rate < busyBytesPerSecond) return waitsForDisk() ? "disk" : undefined;
     if (card !== undefined && card >= fullShare) return "card";
     if (Math.max(thread, processors) >= fullShare) return "cores";
     if (waitsForDisk()) return "disk";

@@ -13,11 +13,10 @@ import { S3Error } from "./s3-error.ts";
 
 /** `key`: "" for the bucket itself. */
 export function requireAccess({ identity }: S3Caller, request: HttpRequest, bucket: Path, key: string): void {
-  if (request.read !== undefined) request.read.path = bucket;
-  if (identity === undefined) return;
   // A key that is not a valid path does not exist for any caller.
   const path = key === "" ? bucket : objectPath(bucket, key);
-  if (path === undefined) return;
+  if (request.read !== undefined) request.read.path = path ?? bucket;
+  if (identity === undefined || path === undefined) return;
   const isRead = request.method === "GET" || request.method === "HEAD";
   // Key listings are filtered and batch deletes are checked per key. Upload listings show everything.
   const isTagging = key === "" && request.query.has("tagging");

@@ -16,6 +16,7 @@ import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { Path } from "../../base/path.ts";
 import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";
+import { tooLarge } from "../../base/status/space-remedies.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import { exceededBudgets } from "./load-budgets.ts";
@@ -263,12 +264,13 @@ export class LoadPlanner {
       const { path, sizeBytes } = this.#largest;
       return (
         `${path} has ${formatBytes(sizeBytes)} (${sizeBytes} B), and the largest cache directory of worker ${id} ` +
-        `${formatBytes(fileBytesMax)} (${fileBytesMax} B): a file must fit in one directory`
+        `${formatBytes(fileBytesMax)} (${fileBytesMax} B): ${tooLarge.file}`
       );
     }
     const promisedBytes = worker.promisedBytes?.(this.#versions) ?? 0;
     const othersBytes = Math.max(0, keptBytes - this.#cachedOn(worker));
     if (this.#bytes + othersBytes + promisedBytes <= capacityBytes) return undefined;
+    const excess = this.#bytes > capacityBytes ? `, ${tooLarge.model}` : "";
     const taken = [
       ...(othersBytes === 0 ? [] : [`${formatBytes(othersBytes)} are pinned or in use`]),
       ...(promisedBytes === 0 ? [] : [`${formatBytes(promisedBytes)} are reserved by running jobs`]),
@@ -276,7 +278,7 @@ export class LoadPlanner {
     return (
       `worker ${id} has a cache of ${formatBytes(capacityBytes)} (${capacityBytes} B), ` +
       `${taken.length === 0 ? "" : `of which ${taken.join(" and ")}, `}the load takes ` +
-      `${formatBytes(this.#bytes)} (${this.#bytes} B): enlarge the cache, or choose other workers`
+      `${formatBytes(this.#bytes)} (${this.#bytes} B)${excess}: enlarge the cache, or choose other workers`
     );
   }
 

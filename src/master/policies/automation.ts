@@ -14,7 +14,8 @@ import { type Area, areasOf, type PlacedWorker } from "../../base/models/placeme
 import { describeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
-import { formatBytes } from "../../base/units.ts";
+import { tooLarge } from "../../base/status/space-remedies.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { sizeOf, subsetOf } from "../models/subsets.ts";
@@ -262,10 +263,14 @@ export class Automation implements PolicyDemands {
     for (const { demand, path, bytes, lacking } of tasks) {
       if (demand.name === undefined) continue;
       const copies = lacking === 1 ? "a copy" : `${lacking} copies`;
+      const targets = this.#deps.registry.live().filter(({ id }) => demand.within?.has(id) ?? true);
+      const small = targets.filter(({ capacityBytes }) => capacityBytes < bytes).length;
+      const isTooLarge = small > 0 && targets.length - small < demand.copies;
+      const excess = isTooLarge ? `, ${tooLarge.model} of ${formatCount(small, "worker")}` : "";
       this.#fail(
         demand.name,
         "room",
-        `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each`,
+        `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each${excess}`,
       );
     }
   }

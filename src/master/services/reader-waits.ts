@@ -3,9 +3,10 @@
 import type { ModelStatus } from "../../base/cluster.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { hostOf } from "../../base/status/node-names.ts";
 import { isKnownCause, type NamedReader, type Wait, type WaitingReader, waitLimits } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import { advancing, explanations, given, shellWord } from "./wait-causes.ts";
+import { advancing, explain, given, shellWord } from "./wait-causes.ts";
 
 export type ReportingWorker = {
   readonly id: WorkerId;
@@ -40,11 +41,6 @@ export function reportedReaders(workers: Iterable<ReportingWorker>): ReportedRea
   return [...atGateways, ...atDataPorts];
 }
 
-/** Of `host:port`, without the brackets of an IPv6 address. */
-export function hostOf(address: string): string {
-  return address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
-}
-
 /** By IP address, mount directory, caller, or pod with or without its namespace. Ignores case. */
 export function isClientNamed(
   word: string,
@@ -73,7 +69,7 @@ export function readerWaits(
     const bytesDone = model?.places.reduce((sum, { worker, bytes }) => sum + (ids.has(worker) ? bytes : 0), 0);
     const rate = [...workers].reduce((sum, { originRate, peerRate }) => sum + originRate + peerRate, 0);
     const isMeasured = bytesDone !== undefined && bytesTotal !== undefined;
-    const [why, advice] = explanations[cause];
+    const [why, advice] = explain(cause, detail);
     const who = group.length === 1 ? "a reader" : `${group.length} readers`;
     const failed = group.every(({ reader }) => reader.reads === 0) ? " failed" : "";
     const where = ids.size === 1 ? oldest.worker.id : formatCount(ids.size, "worker");

@@ -6,6 +6,7 @@ import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { isErrorCode } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { tooLargeRemedy } from "../../base/status/space-remedies.ts";
 import {
   errorCauses,
   type LoadCause,
@@ -55,7 +56,7 @@ export type LoadFacts = {
 
 type Explained = Exclude<WaitCause, "ready" | "not-requested">;
 
-export const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: string]>> = {
+const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: string]>> = {
   "no-leader": [
     "the masters have no leader",
     "Start a majority of the masters, and check their network. See `headpond doctor`.",
@@ -98,6 +99,12 @@ export const explanations: Readonly<Record<Explained, readonly [why: string, rem
   "alias-held": ["the alias was set by hand", "Use `headpond alias set` to move it."],
 };
 
+/** The usual explanation of a cause, unless its `detail` calls for another remedy. */
+export function explain(cause: Explained, detail: string | undefined): (typeof explanations)[Explained] {
+  const remedy = cause === "no-space" ? tooLargeRemedy(detail) : undefined;
+  return remedy === undefined ? explanations[cause] : ["it is too large for the cache", remedy];
+}
+
 const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
   incomplete: "upload-incomplete",
   unreadable: "unreadable",
@@ -126,7 +133,7 @@ export function loadWaits(facts: LoadFacts): Wait[] {
   if (state === "succeeded" || state === "cancelled") return [];
   const hasEnded = state === "failed" || state === "partial";
   const waitOf = (cause: LoadCause, where: string, detail: string | undefined): Wait => {
-    const [why, advice] = explanations[cause];
+    const [why, advice] = explain(cause, detail);
     const remedy = hasEnded ? `${advice} Then run \`headpond jobs retry ${id}\`.` : advice;
     const message = `load ${id} of ${path}${hasEnded ? " failed" : ""}${where}: ${why}`;
     return { kind: "load", path, cause, message, job: id, ...given({ detail, remedy, sinceMs: finishedMs }) };
@@ -183,7 +190,8 @@ function causeOfError(code: string | undefined): LoadCause {
 
 function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, facts: LoadFacts): LoadCause {
   const { job, budget, isThrottled, originBytesPerSecond = Number.POSITIVE_INFINITY } = facts;
-  if (part.bytesDone >= part.bytesTotal) return "verifying";
+  // Bytes count as done when they arrive, before they are written.
+  if (part.bytesDone >= part.bytesTotal) return worker.limit === "disk" ? "disk" : "verifying";
   if (budget !== undefined && (part.bytesDone === 0 || worker.idleMs >= waitCauseLimits.budgetIdleMs)) return "budget";
   // A worker that is saturated itself finds every peer slow.
   if (worker.slowPeer !== undefined && (worker.limit ?? "origin") === "origin") return "peer-slow";
@@ -194,6 +202,7 @@ function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, facts: Lo
   if (worker.isBusy) return "queued";
   if (isThrottled) return "origin-throttled";
   if (worker.hasProblems) return "worker-problem";
+  if (worker.limit === "disk") return "disk";
   // The workers share a mount's rate limit, and each pauses after a block until its share has paid for it.
   const pauseMs = (1000 * job.workers.length * blockSizeBytesDefault) / originBytesPerSecond;
   return worker.idleMs < waitCauseLimits.stalledMs + pauseMs ? "origin-slow" : "stalled";
@@ -210,7 +219,7 @@ export function rolloutWait(
   const cause = isChecking
     ? "verifying"
     : ((followed?.cause as LoadCause | undefined) ?? obstacleCauses[obstacle.cause]);
-  const [why, remedy] = explanations[cause];
+  const [why, remedy] = explain(cause, followed?.detail ?? obstacle.reason);
   const rest = given({ remedy, job: followed?.job, etaSeconds: followed?.etaSeconds });
   return { kind: "rollout", path, cause, message: `rollout of ${path}: ${why}`, detail: obstacle.reason, ...rest };
 }

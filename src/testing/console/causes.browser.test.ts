@@ -3,11 +3,10 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
-import axe from "axe-core";
 import type { Browser, Page } from "playwright-core";
 import { type Wait, waitCauses } from "../../base/status/waits.ts";
 import { sentence } from "../../master/console/components.ts";
-import { launchBrowser, whyNoBrowser } from "../processes/browser.ts";
+import { accessibilityViolations, launchBrowser, whyNoBrowser } from "../processes/browser.ts";
 import { runCli, withMasters, writeModel } from "../processes/cluster.ts";
 import { bottleneckScenes, type Scene, scenes, Troubles } from "./troubles.ts";
 
@@ -27,17 +26,19 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
     return texts.map(steady).includes(steady(sentence(message)));
   };
   /** Waits until the live page has the sentence that `why` gives for the cause. */
-  const read = async (url: string, why: () => Promise<Wait | undefined>): Promise<void> => {
+  const read = async (url: string, cause: Wait["cause"], why: () => Promise<Wait | undefined>): Promise<void> => {
     await page.goto(url);
-    const wait = await troubles.until(`why and ${url} agree`, async () => {
+    // Waiting in the page is cheap, and asking `why` is not.
+    await page.locator(`[data-cause="${cause}"]`).first().waitFor();
+    await troubles.until(`why and ${url} agree`, async () => {
       const found = await why();
       return found !== undefined && (await isOnPage(found)) && found;
     });
-    shown.add(wait.cause);
+    shown.add(cause);
   };
   const readScene = async (scene: Scene, path: string): Promise<void> => {
     const why = async () => (await troubles.client.why({ path })).find((wait) => isOf(scene, wait));
-    await read(`${troubles.cluster.master.http}/search?q=${path}`, why).catch(async (error: Error) =>
+    await read(`${troubles.cluster.master.http}/search?q=${path}`, scene.cause, why).catch(async (error: Error) =>
       assert.fail(`${error.message}; why says ${JSON.stringify(await troubles.client.why({ path }))}`),
     );
   };
@@ -80,6 +81,11 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
     await page.locator('[data-cause="budget"]', { hasText: "Waiting: 127.0.0.1 (files)" }).waitFor();
   });
 
+  it("the overview begins with the waits that stop clients", async () => {
+    await page.goto(troubles.cluster.master.http);
+    await page.locator(".wait").first().filter({ hasText: "Waiting: 127.0.0.1 (files)" }).waitFor();
+  });
+
   it("the list of loads shows a cause instead of running at 0 B/s", async () => {
     await page.goto(`${troubles.cluster.master.http}/loads`);
     await page.getByRole("row", { name: "/load-budget/model" }).getByText("budget", { exact: true }).waitFor();
@@ -101,11 +107,7 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
   it("a cluster in trouble has no accessibility violation, light or dark", async () => {
     for (const view of ["", "waits", "mounts", "worker?id=broken"]) {
       await page.goto(`${troubles.cluster.master.http}/${view}`);
-      for (const colorScheme of ["light", "dark"] as const) {
-        await page.emulateMedia({ colorScheme });
-        const run = `${axe.source}; axe.run().then(({ violations }) => violations.flatMap(({ id, nodes }) => nodes.map(({ html }) => id + ": " + html)))`;
-        assert.deepEqual(await page.evaluate(run), [], `${view}, ${colorScheme}`);
-      }
+      assert.deepEqual(await accessibilityViolations(page), [], view);
     }
   });
 
@@ -116,8 +118,10 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
     });
   }
 
-  it("cluster and reader: no-leader", () =>
-    withMasters(
+  it("cluster and reader: no-leader", async () => {
+    await page.goto("about:blank");
+    await troubles.close();
+    await withMasters(
       2,
       async (cluster) => {
         const { directory, masters, workers, json } = cluster;
@@ -129,18 +133,25 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
         assert.doesNotMatch(overview, /No load is running/);
         await (await masters.leader()).kill();
         const url = `${workers[0]?.ready.endpoints["files"]}/models/acme/cold/model.bin`;
+        const keepReading = (): void => void fetch(url, { signal: AbortSignal.timeout(30_000) }).catch(() => {});
+        using _reading = setInterval(keepReading, 2000);
+        keepReading();
         const why = (word: string, kind: string) => async () => {
-          fetch(url, { signal: AbortSignal.timeout(30_000) }).catch(() => {});
           const { waits } = await json<{ waits: Wait[] }>("why", word).catch(() => ({ waits: [] }));
           return waits.find((wait) => wait.kind === kind && wait.cause === "no-leader");
         };
-        await read(`http://${standby?.http}/search?q=/models/acme/cold`, why("/models/acme/cold", "cluster"));
-        await read(`http://${standby?.http}/search?q=127.0.0.1`, why("127.0.0.1", "reader"));
+        await read(
+          `http://${standby?.http}/search?q=/models/acme/cold`,
+          "no-leader",
+          why("/models/acme/cold", "cluster"),
+        );
+        await read(`http://${standby?.http}/search?q=127.0.0.1`, "no-leader", why("127.0.0.1", "reader"));
         const metrics = await (await fetch(`${workers[0]?.ready.endpoints["http"]}/metrics`)).text();
         assert.match(metrics, /^headpond_worker_waiting_readers\{.*cause="no-leader".*\} 1$/m);
       },
       { workers: 1 },
-    ));
+    );
+  });
 
   it("no cause of the closed list is left out", () => {
     assert.deepEqual(shown, new Set(waitCauses));

@@ -44,7 +44,7 @@ const patient = {
 };
 const small = Buffer.alloc(200_000, 1);
 const block = Buffer.alloc(4 * MiB, 2);
-const large = Buffer.alloc(128 * MiB);
+const large = Buffer.alloc(64 * MiB);
 const hang = { kind: "hang" } as const;
 const throttle = { kind: "throttle", retryAfterMs: 1000 } as const;
 const failing = (code: ErrorCode, message: string): UnderStoreFault => ({
@@ -72,7 +72,7 @@ export class Troubles {
     const troubles = new Troubles(await MemoryCluster.start({ workers: [], mounts: [], stores }));
     const broken = new FaultyDisk({ disk: new MemoryDisk(), clock });
     broken.inject({ operation: "open", path: "/nvme1", effect: { kind: "error", code: "EIO" } });
-    const oneWrite = { ...workerLimits.fetcher, originReadsMax: 4, diskWritesMax: 1 };
+    const fewReads = { ...workerLimits.fetcher, originReadsMax: 4 };
     const workers: Readonly<Record<string, MemoryWorkerOptions>> = {
       "aws/us-east-1/a/plain": {},
       "aws/us-east-2/a/tiny": { capacityBytes: 100_000 },
@@ -82,7 +82,7 @@ export class Troubles {
       "gcp/us-west1/a/metered": {
         disk: troubles.slowDisk,
         machine: { read: () => troubles.machine },
-        limits: { fetcher: oneWrite },
+        limits: { fetcher: fewReads },
       },
       "azure/westus2/1/sender": { peerRate: 20_000 },
       "azure/westus2/1/receiver": {},
@@ -174,6 +174,7 @@ export class Troubles {
   }
 
   async close(): Promise<void> {
+    if (this.#closing.signal.aborted) return;
     this.#closing.abort();
     this.slowDisk.heal();
     for (const close of this.#closers) await close();
@@ -222,9 +223,11 @@ function reader(cause: WaitCause, fault?: UnderStoreFault, operation?: FaultRule
 
 function limited(cause: WaitCause, machine: Partial<MachineLoad>): Scene {
   const stage: Scene["stage"] = async (troubles, path) => {
-    troubles.put(path, large);
+    // No more blocks than a disk takes at once, so that none has to queue.
+    troubles.put(path, cause === "disk" ? large.subarray(0, 32 * MiB) : large);
     troubles.machine = { thread: 0, processors: 0, card: 0, ...machine };
-    if (cause === "disk") troubles.slowDisk.inject({ operation: "write", effect: { kind: "slow", delayMs: 300 } });
+    const effect = { kind: "slow", delayMs: 5000 } as const;
+    if (cause === "disk") troubles.slowDisk.inject({ operation: "write", path: /\.data$/, effect });
     const stop = troubles.keepLoading(path, "metered");
     return () => {
       troubles.slowDisk.heal();

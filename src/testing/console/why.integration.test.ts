@@ -9,6 +9,8 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { connect } from "../../client/connect.ts";
+import { type CachedModel, policyNameOf, policyOf } from "../../kubernetes/controller/cached-model.ts";
+import { observe } from "../../kubernetes/controller/status.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { type Showcase, startShowcase, tokens } from "./showcase.ts";
 
@@ -27,9 +29,11 @@ after(() => show.close());
 const get = async (view: string): Promise<string> =>
   (await fetch(`${show.url}/${view}`, { headers: { cookie } })).text();
 
-async function why(...words: string[]): Promise<string> {
+const why = (...words: string[]): Promise<string> => headpond("why", ...words);
+
+async function headpond(...words: string[]): Promise<string> {
   const env = { ...process.env, HEADPOND_MASTERS: show.cluster.masters.join(), HEADPOND_TOKEN: tokens.admin };
-  return (await promisify(execFile)(process.execPath, [main, "why", ...words], { env })).stdout;
+  return (await promisify(execFile)(process.execPath, [main, ...words], { env })).stdout;
 }
 
 async function waitFor(path: string, cause: Wait["cause"], kind: Wait["kind"] = "load"): Promise<Wait> {
@@ -45,6 +49,12 @@ test("a model that nothing waits for is READY, also by its alias, or not request
   assert.match((await waitFor("/models/acme/chat@prod", "ready", "model")).message, /v2 is READY on 3 of 3 workers/);
   assert.match(await why("/models/acme/cold"), /not-requested.*headpond load \/models\/acme\/cold/s);
   await assert.rejects(show.client.why({ worker: "nowhere" }), { code: "not-found" });
+});
+
+test("a command for one worker takes the host name that why takes", async () => {
+  assert.partialDeepStrictEqual(JSON.parse(await headpond("cluster", "drain", "H3", "--cancel", "--json")), {
+    worker: "w3",
+  });
 });
 
 test("a load that a budget stops has the same cause everywhere, until the budget is removed", async () => {
@@ -128,14 +138,39 @@ test("a load and a rollout that do not fit have the cause no-space, and the mode
   cluster.put(`${path}/_SUCCESS`, "");
   await cluster.addWorker({ capacityBytes: 2_000_000 });
   await assert.rejects(client.load(path, { to: "worker=w4" }), { code: "no-space" });
-  await waitFor(path, "no-space");
+  assert.match(
+    String((await waitFor(path, "no-space")).remedy),
+    /^Give the worker a directory .* larger than this file/,
+  );
   assert.equal((await client.why({ worker: "w4" }))[0]?.cause, "no-space");
   await client.policies.set("large", { match: [path], to: "all" });
-  await waitFor(path, "no-space", "rollout");
+  assert.match(String((await waitFor(path, "no-space", "rollout")).remedy), /^Enlarge the cache/);
   await cluster.until("three of four copies are READY", async () => {
     const values = (await get("metrics")).matchAll(/^headpond_master_model(?:s_below_target|_\w+_workers)\S* (\d+)$/gm);
     return Array.from(values, ([, value]) => value).join() === "1,4,3";
   });
+});
+
+test("a CachedModel has the cause that why gives, until it is ready", async () => {
+  const { client, cluster } = show;
+  const path = "/models/acme/wanted" as Path;
+  for (const name of ["model.bin", "config.json", "_SUCCESS"]) cluster.put(`${path}/${name}`, `"${path}/${name}"`);
+  const terms = { from: "*", to: "*", per: "month", unit: "bytes", limit: 1, hard: true, readers: "continue" } as const;
+  await client.egress.setBudget({ name: "wanted", path, ...terms });
+  const metadata = { name: "wanted", namespace: "ml", uid: "1", generation: 1 };
+  const resource: CachedModel = { metadata, spec: { model: path, copies: 1 } };
+  const policy = policyOf(resource, path);
+  await client.policies.set(policyNameOf(resource), policy);
+  const statusBecomes = (wanted: string) =>
+    cluster.until(wanted, async () => {
+      const versions = (await client.policies.versions()).filter((each) => each.policy === policyNameOf(resource));
+      const [{ workers }, jobs, waits] = await Promise.all([client.cluster(), client.jobs(), client.why()]);
+      const { status } = observe(resource, policy, { workers, versions, jobs, waits, nowMs: 0 });
+      return `${status.conditions[0]?.reason} ${status.cause}` === wanted;
+    });
+  await statusBecomes("BudgetExceeded budget");
+  await client.egress.removeBudget("wanted");
+  await statusBecomes("Cached undefined");
 });
 
 test("an eviction is an event of its model and its worker", async () => {

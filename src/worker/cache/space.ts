@@ -9,6 +9,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
 import { type Path, parentPath } from "../../base/path.ts";
+import { tooLarge } from "../../base/status/space-remedies.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -100,6 +101,11 @@ export class CacheSpace {
     await this.#deps.clock.nextTurn();
     for (const directory of healthy) {
       if (await this.evictFor(directory, () => directory.shortageFor(needed))) return directory;
+    }
+    const largestBytes = Math.max(0, ...this.#deps.directories.map(({ capacityBytes }) => capacityBytes));
+    if (healthy.length > 0 && needed > largestBytes) {
+      const sizes = `${formatBytes(needed)}, and the largest cache directory has ${formatBytes(largestBytes)}`;
+      throw new HeadpondError("no-space", `${path} needs ${sizes}: ${tooLarge.file}`);
     }
     const why =
       healthy.length === 0

@@ -191,11 +191,19 @@ export class Fetcher {
     return this.#fills.size;
   }
 
-  /** Whether checked blocks stand in the queue of the disks. */
+  /** Whether the disks hold back transfers: blocks queue for them, or more blocks await a write than are arriving. */
   get waitsForDisk(): boolean {
-    return (
-      this.#room.diskWrites.waiterCount > 0 || [...this.#fills.values()].some(({ ring }) => ring?.get("waiting") === 1)
-    );
+    if (this.#room.diskWrites.waiterCount > 0) return true;
+    const transfers = new Set<Ring>();
+    let unwritten = 0;
+    for (const { file, phase, ring, filledBytes, length, awaitsResources } of this.#fills.values()) {
+      if (ring?.get("waiting") === 1) return true;
+      // Small files wait for their batch, not for the disk.
+      if (file.isSmall || phase === "stored" || phase === "failed") continue;
+      if (filledBytes === length) unwritten++;
+      else if (ring !== undefined && !awaitsResources) transfers.add(ring);
+    }
+    return unwritten > transfers.size;
   }
 
   /** Whether most origin reads of the file get bytes faster than this worker takes them. Undefined without any. */

@@ -103,7 +103,8 @@ export class ReadCauses {
 
   /** Undefined if the failure is the client's own, such as a request for a missing file. */
   explainFailure({ file, error }: PendingRead): ReadCause | undefined {
-    const cause = file === undefined ? undefined : causeOfError(error);
+    const found = causeOfError(error);
+    const cause = file !== undefined || found?.cause === "origin-error" ? found : undefined;
     // Metadata and a budget's allowances come from the leader.
     const needsLeader = file === undefined || cause?.cause === "budget";
     return needsLeader && !this.#deps.hasLeader() ? { cause: "no-leader" } : cause;
@@ -156,7 +157,9 @@ export class ReadCauses {
     if (share?.limits.requests === 0 && !hasLeader()) return { cause: "no-leader" };
     const saturated = limit();
     if (saturated !== undefined && saturated !== "origin") return { cause: limitCauses[saturated] };
-    if (isLate && fill.awaitsResources) return { cause: fetcher.waitsForDisk ? "disk" : "queued" };
+    // A fill without a ring has no read slot yet. Blocks keep their slots until they are written.
+    if (isLate && (fill.awaitsResources || fill.ring === undefined) && fetcher.waitsForDisk) return { cause: "disk" };
+    if (isLate && fill.awaitsResources) return { cause: "queued" };
     if (peer !== undefined) {
       if (isLate && !this.#asked.has(file.id)) void this.#askPeer(peer, fill);
       return this.#verdicts.peer.get(file.id) ?? { cause: "transferring" };

@@ -92,6 +92,16 @@ test("the answer for a client that keeps failing does not change while it tries 
   assert.deepEqual(listed(), ["10.1.0.7 /models/acme/chat origin-slow 1"]);
 });
 
+test("a failed lookup is reported under the requested path, until the client reads that", () => {
+  const { begin, listed } = setUp();
+  const path = "/models/acme/chat/a";
+  Object.assign(begin("a"), { path, file: undefined, error: { cause: "origin-error" } }).end();
+  Object.assign(begin("b"), { path: "/models/acme/chat/b" }).end();
+  assert.deepEqual(listed(), [`10.1.0.7 ${path} origin-error 0`]);
+  Object.assign(begin("a"), { path }).end();
+  assert.deepEqual(listed(), []);
+});
+
 test("a read that times out keeps the cause for which it waited", () => {
   const { begin, pass, listed } = setUp();
   const read = begin("a");

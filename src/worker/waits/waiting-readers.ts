@@ -77,9 +77,13 @@ export class WaitingReaders implements ReadObserver {
   onEnd(read: PendingRead, isFailed: boolean, last: ReadCause | undefined): void {
     const file = read.file?.id;
     if (!isFailed) {
-      if (file === undefined || !this.#failedFiles.has(file)) return;
-      const reader = this.#readers.get(keyOf(this.#identify(read)));
-      if (reader?.failure?.file === file) reader.failure = undefined;
+      if (file === undefined || !(this.#failedFiles.has(file) || this.#failedFiles.has(undefined))) return;
+      const { gateway, client, path } = read;
+      // A reader whose lookup has failed is known by the path that it requested.
+      for (const named of [read, { gateway, client, path, file: undefined }]) {
+        const reader = this.#readers.get(keyOf(this.#identify(named)));
+        if (reader?.failure !== undefined && (reader.failure.file ?? file) === file) reader.failure = undefined;
+      }
       return;
     }
     // A read that timed out has the cause for which it waited.
@@ -125,7 +129,7 @@ export class WaitingReaders implements ReadObserver {
     return this.#readers.get(key);
   }
 
-  #identify({ gateway, client, file, path }: PendingRead): Identity {
+  #identify({ gateway, client, file, path }: Pick<PendingRead, "gateway" | "client" | "file" | "path">): Identity {
     const { remote = "", caller, pod } = client ?? {};
     const address = remote.startsWith("/") ? remote : remote.replace(/:\d+$/, "").replace(/^\[(?:::ffff:)?|\]$/g, "");
     const short = (text: string): string => text.slice(0, waitLimits.detailCharactersMax);
