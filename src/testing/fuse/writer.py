@@ -126,7 +126,10 @@ def rename_open(here, there):
         os.mkdir(f"{here}/d")
         os.rename(f"{here}/target", f"{here}/d/file")
         file.write(b"er")
-        os.rename(f"{here}/d", f"{here}/e")
+        with open(f"{here}/d/unpublished", "xb"):
+            os.rename(f"{here}/d", f"{here}/e")
+            assert sorted(os.listdir(f"{here}/e")) == ["file", "unpublished"] and os.listdir(f"{there}/e") == ["file"]
+            os.unlink(f"{here}/e/unpublished")
         assert os.stat(f"{here}/e/file").st_ino == inode
     assert os.listdir(there) == ["e"] and get(f"{there}/e/file") == b"newer"
     with open(f"{here}/removed", "w+b", buffering=0) as file:

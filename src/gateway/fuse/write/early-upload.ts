@@ -12,7 +12,7 @@ import type { Clock } from "../../../io/clock.ts";
 import type { BodyFile } from "../../../io/disk/body-file.ts";
 import type { FuseMetrics } from "../metrics.ts";
 import type { AttributeChanges } from "../protocol.ts";
-import type { Spool } from "./spool.ts";
+import { type Spool, spoolLimits } from "./spool.ts";
 
 export const earlyUploadLimits = {
   /** Files that the mounts of one worker upload while they are being written. Others are uploaded when they are published. */
@@ -143,11 +143,13 @@ export class EarlyUpload {
   /** Ends without an error only after `finish`. */
   async *#body(signal: AbortSignal): AsyncGenerator<Uint8Array, void, undefined> {
     const { spool, pool } = this.#parts;
+    // New buffers for each step would cause a full garbage collection every few steps.
+    const buffers = Buffer.allocUnsafeSlow(2 * spoolLimits.pieceBytes);
     for (let position = 0, isLast = false; !isLast; ) {
       await this.#grownTo(position + pool.stepBytes, signal);
       isLast = this.#attributes !== undefined;
       const end = isLast ? spool.sizeBytes : spool.sizeBytes - (spool.sizeBytes % pool.stepBytes);
-      for await (const piece of spool.pieces(position, end)) {
+      for await (const piece of spool.pieces(position, end, buffers)) {
         signal.throwIfAborted();
         yield piece;
       }

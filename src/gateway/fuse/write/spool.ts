@@ -109,10 +109,16 @@ export class Spool {
     }
   }
 
-  /** By default the whole file. A piece is valid until the next one is requested, and the next is read meanwhile. */
-  async *pieces(start = 0, end = this.#sizeBytes): AsyncGenerator<Uint8Array, void, undefined> {
-    const pieceBytes = Math.min(spoolLimits.pieceBytes, end - start);
-    const buffers = Buffer.allocUnsafeSlow(Math.min(2 * pieceBytes, end - start));
+  /**
+   * By default the whole file. A piece is valid until the next one is requested, and the next is read meanwhile.
+   * `buffers` holds two pieces, or the whole range.
+   */
+  async *pieces(
+    start = 0,
+    end = this.#sizeBytes,
+    buffers = Buffer.allocUnsafeSlow(Math.min(2 * spoolLimits.pieceBytes, end - start)),
+  ): AsyncGenerator<Uint8Array, void, undefined> {
+    const { pieceBytes } = spoolLimits;
     const begin = (position: number): Promise<Uint8Array> => {
       const offset = (position - start) % (2 * pieceBytes);
       const piece = buffers.subarray(offset, offset + Math.min(pieceBytes, end - position));

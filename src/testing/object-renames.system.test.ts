@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MiB } from "../../base/units.ts";
-import { connect } from "../../client/connect.ts";
-import { withCluster } from "../../testing/processes/cluster.ts";
-import { findS3Server, startS3Server } from "../../testing/processes/s3-server.ts";
+import { MiB } from "../base/units.ts";
+import { connect } from "../client/connect.ts";
+import { withCluster } from "./processes/cluster.ts";
+import { findS3Server, startS3Server } from "./processes/s3-server.ts";
 
 const found = await findS3Server();
 
