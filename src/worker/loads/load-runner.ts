@@ -7,7 +7,8 @@
 import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId, JobId } from "../../base/ids.ts";
+import type { FileVersionId, JobId, MountId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -27,9 +28,9 @@ import { HeldTasks } from "./held-tasks.ts";
 import type { Scheduler } from "./scheduler.ts";
 
 export type LoadRunnerLimits = {
-  /** Files in the scheduler's queues, counting jobs of equal or higher priority. Those that await a digest do not count. */
+  /** Files of one mount in the scheduler's queue, counting jobs of equal or higher priority. Those that await a digest do not count. */
   readonly filesMax: number;
-  /** Small files are fetched in groups: files and bytes per group, and concurrent groups. */
+  /** Small files are fetched in groups: files and bytes per group, and concurrent groups per mount. */
   readonly groupFilesMax: number;
   readonly groupBytesMax: number;
   readonly groupsMax: number;
@@ -87,6 +88,8 @@ type Task = {
   isFetched: boolean;
   trace?: LoadFileSpan | undefined;
 };
+/** By priority, and then by key in the order of arrival. */
+type ReadyTasks = Map<Priority, Map<string, Task>>;
 type LoadOrder = Extract<WorkerOrder, { kind: "load" }>;
 
 /** Cancellation of a task. The signal is created lazily: it costs more than the rest of a small file's task. */
@@ -114,12 +117,12 @@ export class LoadRunner {
   readonly #deps: LoadRunnerDependencies;
   /** By job and file, so that a repeated order finds its task. */
   readonly #waiting = new Map<string, Task>();
-  /** Waiting tasks with reserved space, by priority and then arrival. */
-  readonly #ready = new Map<Priority, Map<string, Task>>();
+  /** Waiting tasks with reserved space. */
+  readonly #ready = new Map<MountId, ReadyTasks>();
   readonly #running = new Set<Promise<void>>();
   readonly #active = new Map<string, Task>();
-  /** Running groups and their priorities. */
-  readonly #groups = new Map<Promise<void>, Priority>();
+  /** Running groups and their first tasks. */
+  readonly #groups = new Map<Promise<void>, Task>();
   /** Files of running jobs, protected from eviction until the job ends. */
   readonly #kept = new Map<JobId, Set<CachedFile>>();
   /** Serializes the space reservations of orders. */
@@ -202,8 +205,9 @@ export class LoadRunner {
     for (const task of [...this.#waiting.values(), ...this.#active.values()]) {
       task.order = orders.get(task.descriptor.id) ?? task.order;
     }
-    for (const [priority, tasks] of this.#ready) {
-      this.#ready.set(priority, new Map([...tasks].sort(([, a], [, b]) => a.order - b.order)));
+    for (const ready of this.#ready.values()) {
+      for (const [priority, tasks] of ready)
+        ready.set(priority, new Map([...tasks].sort(([, a], [, b]) => a.order - b.order)));
     }
     this.#startMore();
   }
@@ -213,7 +217,7 @@ export class LoadRunner {
     for (const [key, task] of this.#waiting) {
       if (task.jobId !== jobId) continue;
       this.#waiting.delete(key);
-      this.#ready.get(task.priority)?.delete(key);
+      this.#queueOf(task).delete(key);
       task.trace?.end();
       task.end.come(new HeadpondError("cancelled", `job ${jobId} was cancelled`));
     }
@@ -238,19 +242,28 @@ export class LoadRunner {
     for (const jobId of [...this.#kept.keys()]) this.#releaseJob(jobId);
   }
 
+  /** The limits apply per mount, so that a slow or silent store does not hold up loads from other stores. */
   #startMore(): void {
+    for (const ready of this.#ready.values()) this.#startFrom(ready);
+  }
+
+  #startFrom(ready: ReadyTasks): void {
     while (!this.#closed) {
-      const next = this.#next();
+      const next = this.#next(ready);
       if (next === undefined) return;
       const [key, task] = next;
       const { filesMax, groupsMax } = this.#deps.limits;
+      const isSameMount = ({ descriptor }: Task): boolean => descriptor.mountId === task.descriptor.mountId;
       if (isSmallFile(task)) {
-        if ([...this.#groups.values()].filter((other) => other <= task.priority).length >= groupsMax) return;
-        this.#startGroup(task.priority);
+        const groups = [...this.#groups.values()].filter(
+          (other) => isSameMount(other) && other.priority <= task.priority,
+        );
+        if (groups.length >= groupsMax) return;
+        this.#startGroup(task);
         continue;
       }
       const before = [...this.#active.values()].filter(
-        (other) => !isSmallFile(other) && !other.isFetched && isAhead(other, task),
+        (other) => !isSmallFile(other) && !other.isFetched && isSameMount(other) && isAhead(other, task),
       );
       if (before.length >= filesMax) return;
       this.#take(key, task);
@@ -266,16 +279,16 @@ export class LoadRunner {
 
   #take(key: string, task: Task): void {
     this.#waiting.delete(key);
-    this.#ready.get(task.priority)?.delete(key);
+    this.#queueOf(task).delete(key);
     this.#active.set(key, task);
   }
 
   /** Starts the next small files as a group, up to the first large one. */
-  #startGroup(priority: Priority): void {
+  #startGroup(first: Task): void {
     const { groupFilesMax, groupBytesMax } = this.#deps.limits;
     const tasks = new Map<string, Task>();
     let bytes = 0;
-    for (const [key, task] of this.#ready.get(priority) ?? []) {
+    for (const [key, task] of this.#queueOf(first)) {
       if (this.#active.has(key)) continue;
       bytes += task.descriptor.sizeBytes;
       if (!isSmallFile(task) || tasks.size >= groupFilesMax || (bytes > groupBytesMax && tasks.size > 0)) break;
@@ -287,7 +300,7 @@ export class LoadRunner {
       this.#noteEnds(new Set(Array.from(tasks.values(), ({ jobId }) => jobId)));
       this.#startMore();
     });
-    this.#groups.set(work, priority);
+    this.#groups.set(work, first);
   }
 
   /** Files that the group does not deliver are retried individually. */
@@ -318,13 +331,19 @@ export class LoadRunner {
     await Promise.all(alone);
   }
 
-  #next(): readonly [string, Task] | undefined {
-    for (const priority of [...this.#ready.keys()].sort((a, b) => a - b)) {
+  #next(ready: ReadyTasks): readonly [string, Task] | undefined {
+    for (const priority of [...ready.keys()].sort((a, b) => a - b)) {
       // A cancelled task may still be ending.
-      for (const entry of this.#ready.get(priority) ?? []) if (!this.#active.has(entry[0])) return entry;
-      if (this.#ready.get(priority)?.size === 0) this.#ready.delete(priority);
+      for (const entry of ready.get(priority) ?? []) if (!this.#active.has(entry[0])) return entry;
+      if (ready.get(priority)?.size === 0) ready.delete(priority);
     }
     return undefined;
+  }
+
+  /** The ready tasks of this one's mount and priority. */
+  #queueOf({ descriptor, priority }: Task): Map<string, Task> {
+    const ready = getOrCreate(this.#ready, descriptor.mountId, (): ReadyTasks => new Map());
+    return getOrCreate(ready, priority, () => new Map());
   }
 
   #run(task: Task): Promise<void> {
@@ -426,8 +445,7 @@ export class LoadRunner {
   #makeReady(task: Task): boolean {
     const key = keyOf(task);
     if (this.#waiting.get(key) !== task) return false;
-    const ready = this.#ready.get(task.priority) ?? new Map<string, Task>();
-    this.#ready.set(task.priority, ready.set(key, task));
+    this.#queueOf(task).set(key, task);
     return true;
   }
 

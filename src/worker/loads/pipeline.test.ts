@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { JobId } from "../../base/ids.ts";
-import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import type { JobId, MountId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 
 const readerLoads = { ...testLimits.readerLoads, bulkBytes: 16 * testBlockBytes, lingerMs: 50 };
 
@@ -72,5 +73,33 @@ test("a short read starts no load, and the load of a reader that leaves ends", a
     response.destroy();
     await cluster.until("the load has ended", () => worker.claims.of(cached) === undefined);
     release();
+  });
+});
+
+test("a load from a silent store does not hold up a load from another mount", async () => {
+  await withCluster(async (cluster) => {
+    const loads = { ...testLimits.loads, filesMax: 2, groupFilesMax: 1, groupsMax: 2 };
+    const origin = { ...testLimits.origin, stallTimeoutMs: 600_000 };
+    const worker = await cluster.addWorker("w1", { limits: { loads, origin } });
+    const otherId = 77 as MountId;
+    const mount = { uri: "memory://test", readOnly: true, options: {} };
+    const mounts = [mountId, otherId].map((id) => ({ ...mount, id, path: `/m${id}` as Path }));
+    cluster.master.push({ kind: "mounts", mounts });
+    const [large, small] = [3 * testBlockBytes + 70_000, 100];
+    const silent = [large, large, small, small, small, large].map((bytes) => cluster.addFile(bytes).file);
+    const files = [small, large].map((bytes) => ({ ...cluster.addFile(bytes).file, mountId: otherId }));
+    const read = cluster.memory.read.bind(cluster.memory);
+    const { promise, resolve } = Promise.withResolvers<void>();
+    cluster.memory.read = async (key, options) => {
+      if (silent.some((file) => file.key === key)) await promise;
+      await read(key, options);
+    };
+    const areLoaded = (wanted: typeof files): boolean => wanted.every(({ id }) => worker.cache.get(id)?.isComplete);
+    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files: silent });
+    cluster.master.push({ kind: "load", jobId: 2 as JobId, priority: 5, files });
+    await cluster.until("the second load is done", () => areLoaded(files));
+    assert.ok(silent.every(({ id }) => worker.cache.get(id)?.isComplete !== true));
+    resolve();
+    await cluster.until("the first load is done", () => areLoaded(silent));
   });
 });
