@@ -130,6 +130,8 @@ const receiveBufferBytes = 1024 * 1024;
 /** How long a connection is silent before its system asks the other one whether it is there. */
 const keepAliveMs = 15_000;
 
+const requesterLeft = new HeadpondError("cancelled", "the requester left");
+
 type Flow = {
   readonly to: FleetWorker;
   readonly fill: FleetFill;
@@ -263,7 +265,7 @@ export class FleetSimulator implements FleetNetwork {
         isOver = true;
         timer.clear();
         signal?.removeEventListener("abort", onAbort);
-        gone.abort(new HeadpondError("cancelled", "the requester left"));
+        gone.abort(requesterLeft);
         settle();
       };
       const timer = from.clock.timer(timeoutMs, () =>

@@ -7,7 +7,7 @@
 
 import type { WorkerId } from "../../base/ids.ts";
 import { blocksBehind, meanRate, type Participant, recentRate, timeBehind } from "./participant.ts";
-import type { RingPlan } from "./route.ts";
+import { placeOf, type RingPlan } from "./route.ts";
 
 export type LagLimits = {
   /** A worker that lags its upstream neighbour by this much is set apart. */
@@ -185,10 +185,11 @@ export function leaveLateOnesApart(participants: Iterable<Participant>, blocksMa
 /** The worker's upstream neighbour, if it is always the same one. */
 function neighbour(
   participants: ReadonlyMap<WorkerId, Participant>,
-  { ring, rings }: RingPlan,
+  plan: RingPlan,
   worker: WorkerId,
 ): Participant | undefined {
-  const at = ring.indexOf(worker);
+  const { ring, rings } = plan;
+  const at = placeOf(plan, worker);
   if (at === -1) return undefined;
   const before = rings === 1 ? (at - 1 + ring.length) % ring.length : at - rings;
   return participants.get(ring[before] as WorkerId);

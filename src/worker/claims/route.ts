@@ -64,11 +64,11 @@ export function isFeeding(plan: RingPlan, worker: WorkerId): boolean {
   return placeOf(plan, worker) !== -1 || (plan.feeders ?? []).includes(worker);
 }
 
-const places = new WeakMap<RingPlan, ReadonlyMap<WorkerId, number>>();
+const places = new WeakMap<RingPlan["ring"], ReadonlyMap<WorkerId, number>>();
 
-/** -1: outside of the rings. A plan never changes, so its places are kept. */
-function placeOf(plan: RingPlan, worker: WorkerId): number {
-  const known = getOrCreate(places, plan, () => new Map(plan.ring.map((member, at) => [member, at])));
+/** -1: outside of the rings. A ring never changes, so its places are kept. */
+export function placeOf({ ring }: RingPlan, worker: WorkerId): number {
+  const known = getOrCreate(places, ring, () => new Map(ring.map((member, at) => [member, at])));
   return known.get(worker) ?? -1;
 }
 

@@ -7,7 +7,8 @@ import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { ClaimService, claimServiceLimits } from "./service.ts";
 import { claimLimits } from "./table.ts";
-import type { ClaimReply, ClaimRequest } from "./wire.ts";
+import { ClaimView } from "./view.ts";
+import { type ClaimReply, type ClaimRequest, newsOf } from "./wire.ts";
 
 const [self, a, b] = ["w0", "w1", "w2"] as unknown as readonly [WorkerId, WorkerId, WorkerId];
 const file = { id: "7-1", sizeBytes: 400, blockSizeBytes: 10 } as unknown as FileDescriptor;
@@ -71,5 +72,21 @@ test("a file that was freed right after its load gets a new table, and a late wo
   const again = await ask(question(a, {}, { session: "second" }));
   assert.notEqual(again.table, first.table);
   assert.equal((await ask(question(b, {}, { session: "second" }))).table, again.table);
+  await service.close();
+});
+
+test("the ring is sent again only if it has changed, or to a worker that does not keep it", async () => {
+  const { service, ask } = openService();
+  const alone = await ask(question(a, {}, { keepsRing: true }));
+  await ask(question(b, {}, {}));
+  const known = await ask(question(a, alone, { keepsRing: true, sequence: 2 }));
+  assert.deepEqual([known.ringSince, known.ring.toSorted()], [undefined, [a, b]]);
+  const short = await ask(question(a, known, { keepsRing: true, sequence: 3 }));
+  assert.deepEqual(short.ring, []);
+  const view = new ClaimView(a);
+  for (const reply of [known, short]) view.learn(reply.table, newsOf(reply, view));
+  assert.deepEqual(view.participants, known.ring);
+  assert.deepEqual((await ask(question(a, known, { sequence: 4 }))).ring, known.ring);
+  assert.deepEqual((await ask(question(a, { ...known, table: "old" }, { keepsRing: true }))).ring, known.ring);
   await service.close();
 });

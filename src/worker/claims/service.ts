@@ -110,7 +110,9 @@ export class ClaimService {
     const knows = asked.table === entry.name ? asked.version : -1;
     if (knows === entry.table.version && asked.waitMs > 0) await this.#change(entry, asked, signal);
     const since = asked.table === entry.name ? asked.claimsVersion : 0;
-    return replyOf(entry.name, entry.table.news(since), this.#gapMs(entry.table, asked.by));
+    const { planVersion } = entry.table;
+    const ringSince = asked.keepsRing === true && knows >= planVersion ? planVersion : undefined;
+    return replyOf(entry.name, entry.table.news(since), this.#gapMs(entry.table, asked.by), ringSince);
   }
 
   /** Feeders and the first workers of the rows keep the origin busy, so the size of the load does not slow them. */

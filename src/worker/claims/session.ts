@@ -269,6 +269,8 @@ export class ClaimSession {
       this.#answeredMs = this.#deps.clock.monotonicMs();
       if (turn !== this.#coordinators) return;
       this.#gapMs = reply.gapMs;
+      // The view has moved to another table since the request, so it no longer has the ring that this reply leaves out.
+      if (reply.ringSince !== undefined && (reply.table !== this.view.table || this.#version < reply.ringSince)) return;
       this.#told = turn;
       if (reply.table !== this.view.table) {
         this.#version = 0;
@@ -277,7 +279,7 @@ export class ClaimSession {
       }
       if (reply.version < this.#version) return;
       this.#version = reply.version;
-      this.view.learn(reply.table, newsOf(reply));
+      this.view.learn(reply.table, newsOf(reply, this.view));
       this.#startOwn();
       this.#wake();
       if (!this.#leaving) this.#deps.onUpdate?.();
@@ -351,6 +353,7 @@ export class ClaimSession {
       ...(this.#deps.asks === true ? { asks: true } : {}),
       ...(this.#leaving && !file.isFull ? { leaves: true } : {}),
       ...(this.#leaving ? {} : this.#deps.schedule?.()),
+      keepsRing: true,
       waitMs,
     };
   }

@@ -416,3 +416,12 @@ test("the rest of a slow worker's run moves to one worker", () => {
   const owners = new Set(run.map((block) => claims.owner(block)));
   assert.ok(owners.size === 1 && !owners.has(b), [...owners].join());
 });
+
+test("the table of a queued file waits longer for the workers of a large load, but not for ever", () => {
+  const claims = table(1000);
+  const queued = { queue: { before: 1, after: 0 }, expects: 1000 };
+  pass(claims, 0, 1000, (nowMs) => claims.report(report(a, [], queued), nowMs));
+  assert.equal(claims.claimedCount, 0);
+  pass(claims, 1100, 1300, (nowMs) => claims.report(report(a, [], queued), nowMs));
+  assert.ok(claims.claimedCount > 0);
+});

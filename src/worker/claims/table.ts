@@ -72,6 +72,11 @@ const reportGapMs = 600;
 const scanGapMs = 50;
 /** In a large load, a worker that joins this soon after the first claims enters the ring. */
 const lateMs = 1000;
+/**
+ * The table of a queued file waits this much longer for each worker that shared the previous file. In a large load they
+ * report seldom and join late, and each that enters running rows changes the neighbours of all behind it.
+ */
+const joinMsPerWorker = 1;
 /** Claims are uneven: a worker may exceed its share by this factor. */
 const unevenness = 1.25;
 /** A slow worker keeps a claim that will finish within this time. */
@@ -96,6 +101,7 @@ export class ClaimTable {
   readonly #log: number[] = [];
   #version = 0;
   #plan: RingPlan = { ring: [], rings: 1 };
+  #planVersion = 0;
   #feeders: ReadonlySet<WorkerId> | undefined;
   #outside: readonly WorkerId[] = [];
   /** Everything before it has an owner, or is in `#again`. */
@@ -155,6 +161,11 @@ export class ClaimTable {
     return this.#plan;
   }
 
+  /** The version at which the plan last changed. */
+  get planVersion(): number {
+    return this.#planVersion;
+  }
+
   /** Claimed blocks that are not there yet. */
   get claimedCount(): number {
     return this.#claimed;
@@ -204,6 +215,8 @@ export class ClaimTable {
     }
     if (report.succeeds) this.#succeed(report, nowMs);
     this.#expected = Math.min(this.#expected, report.expects ?? this.#expected);
+    if (this.#participants.size === 0 && (report.queue?.before ?? 0) > 0)
+      this.#settledMs += joinMsPerWorker * (report.expects ?? 0);
     const participant = this.#join(report, nowMs);
     this.#awaited?.delete(report.worker);
     const isOld = participant.session === report.session && report.sequence < participant.sequence;
@@ -583,7 +596,7 @@ export class ClaimTable {
     this.#outside = [...this.#participants.values()]
       .filter(({ worker, done }) => !done && !ring.has(worker))
       .map(({ worker }) => worker);
-    this.#version++;
+    this.#planVersion = ++this.#version;
   }
 }
 

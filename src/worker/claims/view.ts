@@ -16,6 +16,7 @@ export class ClaimView {
   #waits: ReadonlySet<number> = new Set();
   #plan: RingPlan = { ring: [], rings: 1 };
   #outside: readonly WorkerId[] = [];
+  #participants: readonly WorkerId[] | undefined;
   #runBlocks = 1;
   #version = 0;
   #claimsVersion = 0;
@@ -55,7 +56,12 @@ export class ClaimView {
 
   /** All unfinished participants, and some finished ones. */
   get participants(): readonly WorkerId[] {
-    return [...this.#plan.ring, ...(this.#plan.feeders ?? []), ...this.#outside];
+    return (this.#participants ??= [...this.#plan.ring, ...(this.#plan.feeders ?? []), ...this.#outside]);
+  }
+
+  /** Unfinished participants that are in no ring. */
+  get outside(): readonly WorkerId[] {
+    return this.#outside;
   }
 
   claimant(block: number): WorkerId | undefined {
@@ -107,6 +113,7 @@ export class ClaimView {
     this.#version = news.version;
     this.#claimsVersion = news.claimsVersion;
     this.#waits = new Set(news.waits);
+    if (news.plan !== this.#plan) this.#participants = undefined;
     this.#outside = news.outside;
     this.#runBlocks = news.runBlocks;
     this.pacer = news.pacer;

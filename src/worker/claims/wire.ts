@@ -6,8 +6,10 @@ import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
 import { BlockBitmap } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
 import { Count, Type, WorkerIdSchema } from "../../base/schema.ts";
 import type { ClaimReport, ClaimUpdate } from "./report.ts";
+import type { RingPlan } from "./route.ts";
 
 /** Blocks named in one report. */
 export const listedMax = 1024;
@@ -53,6 +55,8 @@ export const ClaimRequest = Type.Object({
   queue: Type.Optional(Type.Object({ before: Count, after: Count })),
   window: Type.Optional(Type.Object(windowSize)),
   expects: Type.Optional(Count),
+  /** The reply may leave out a ring that the sender knows. */
+  keepsRing: Type.Optional(Type.Boolean()),
   /** How long the answer may wait for something new. */
   waitMs: Type.Integer({ minimum: 0, maximum: 10_000 }),
 });
@@ -67,6 +71,8 @@ export const ClaimReply = Type.Object({
   workers: Type.Array(WorkerIdSchema),
   /** Claimed blocks that must not be read from the origin yet. */
   waits: BlockList,
+  /** The ring has not changed since this version, so `ring`, `feeders`, `outside` and `tail` are left empty. */
+  ringSince: Type.Optional(Count),
   ring: Type.Array(WorkerIdSchema),
   rings: Type.Integer({ minimum: 1 }),
   /** The claimants, if there are several rings. */
@@ -82,6 +88,8 @@ export const ClaimReply = Type.Object({
   gapMs: Count,
 });
 export type ClaimReply = Static<typeof ClaimReply>;
+
+const noRing: RingPlan = { ring: [], rings: 1 };
 
 const request = Compile(ClaimRequest);
 const reply = Compile(ClaimReply);
@@ -126,7 +134,9 @@ export function reportOf(asked: ClaimRequest, table: string, blockCount: number)
   };
 }
 
-export function replyOf(table: string, news: ClaimUpdate, gapMs: number): ClaimReply {
+/** `ringSince`: the version at which the ring last changed, if the requester knows that ring. */
+export function replyOf(table: string, news: ClaimUpdate, gapMs: number, ringSince?: number): ClaimReply {
+  const { ring, feeders, tail } = ringSince === undefined ? news.plan : noRing;
   const workers = [...new Set(news.claims.map(([, , claimant]) => claimant))];
   return {
     table,
@@ -135,26 +145,29 @@ export function replyOf(table: string, news: ClaimUpdate, gapMs: number): ClaimR
     claims: news.claims.map(([first, count, claimant]) => [first, count, workers.indexOf(claimant)]),
     workers,
     waits: news.waits.slice(0, listedMax),
-    ring: [...news.plan.ring],
+    ring: ring as WorkerId[],
     rings: news.plan.rings,
-    ...(news.plan.feeders === undefined ? {} : { feeders: [...news.plan.feeders] }),
-    outside: [...news.outside],
-    ...(news.plan.tail === undefined ? {} : { tail: [...news.plan.tail] }),
+    outside: ringSince === undefined ? [...news.outside] : [],
+    ...(ringSince === undefined ? {} : { ringSince }),
+    ...(feeders === undefined ? {} : { feeders: [...feeders] }),
+    ...(tail === undefined ? {} : { tail: [...tail] }),
     ...(news.pacer === undefined ? {} : { pacer: news.pacer }),
     ...(news.runBlocks > 1 ? { run: news.runBlocks } : {}),
     gapMs,
   };
 }
 
-export function newsOf(reply: ClaimReply): ClaimUpdate {
+/** `known` stands in for a ring that the reply leaves out. */
+export function newsOf(reply: ClaimReply, known: Pick<ClaimUpdate, "plan" | "outside">): ClaimUpdate {
+  const hasRing = reply.ringSince === undefined;
   const { version, claimsVersion, claims, workers, waits, ring, rings, feeders, outside, run, tail, pacer } = reply;
   return {
     version,
     claimsVersion,
     claims: claims.map(([first, count, index]) => [first, count, workers[index] as (typeof workers)[number]]),
     waits,
-    plan: { ring, rings, feeders, tail },
-    outside,
+    plan: hasRing ? { ring, rings, feeders, tail } : known.plan,
+    outside: hasRing ? outside : known.outside,
     runBlocks: run ?? 1,
     pacer,
   };
