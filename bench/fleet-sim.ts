@@ -3,6 +3,9 @@
  * and claims code, with the CPU cost of runs, bytes and reports. A simulated block stands for a run of 64 MiB, and a hop
  * takes one step. Also simulates eight machines with real block sizes and an object store with 90 MB/s per connection,
  * and compares the simulator with real processes.
+ *
+ * A simulated second of 1,000 machines takes one to four minutes of CPU time. Give it memory with
+ * `NODE_OPTIONS="--max-old-space-size=10000 --max-semi-space-size=256"`.
  */
 
 import { MiB } from "../src/base/units.ts";
@@ -158,7 +161,11 @@ async function simulate(
   given: FleetCase,
 ): Promise<FleetOutcome & { readonly slowestMs: number }> {
   const cpu = process.cpuUsage();
-  const outcome = await new FleetSimulator(given).run();
+  const simulator = new FleetSimulator(given);
+  const progress = setInterval(() => {
+    note(`${(simulator.nowMs / 1000).toFixed(1)} s simulated, of at least ${(boundMs(given) / 1000).toFixed(1)} s`);
+  }, 30_000);
+  const outcome = await simulator.run().finally(() => clearInterval(progress));
   const slowestMs = Math.max(...outcome.doneMs.map((ms) => ms ?? Number.POSITIVE_INFINITY));
   const cpuSeconds = process.cpuUsage(cpu).user / 1e6;
   const times = `${(slowestMs / 1000).toFixed(1)} s of ${(boundMs(given) / 1000).toFixed(1)} s`;

@@ -220,6 +220,10 @@ export class FleetSimulator implements FleetNetwork {
     this.#plan();
   }
 
+  get nowMs(): number {
+    return this.#time.nowMs;
+  }
+
   /** Runs until every live worker is complete. Throws after `timeoutMs` of simulated time. */
   async run(): Promise<FleetOutcome> {
     const { stepMs, timeoutMs = 600_000, seed } = this.#case;
