@@ -12,9 +12,9 @@ const root = dirname(__dirname);
 const sources = join(root, "src", "cli", "main.ts");
 const built = join(root, "dist", "cli", "main.js");
 
-// Disks are served by libuv's threads. With its four, writes past the page cache keep all others waiting, and a disk that could take
-// twelve at once is half idle. Counts only before the first use.
-process.env.UV_THREADPOOL_SIZE ??= "16";
+// libuv's threads serve all files. Its default of four leaves a fast disk half idle, and hanging file:// stores can take 64
+// (src/io/disk/foreign-calls.ts). Takes effect only before the first use.
+process.env.UV_THREADPOOL_SIZE ??= "80";
 
 cacheCompiledCode();
 // Stack traces name the sources that the few files of the program were built from; at a price, for Node reads the maps at the first

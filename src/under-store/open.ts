@@ -10,6 +10,7 @@ import { copiesDefault, copiesMax, workersUri } from "../base/worker-storage.ts"
 import type { AddressGuard } from "../io/address-guard.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
+import { foreignDisk } from "../io/disk/foreign-calls.ts";
 import { refuseOwnMount } from "../io/fuse/own-mounts.ts";
 import { HttpClient } from "../io/http/client.ts";
 import type { IoThreads } from "../io/io-threads.ts";
@@ -200,7 +201,7 @@ async function openLocal({ uri, options, random, dependencies }: Opening): Promi
   const links = options.oneOf("links", ["inside", "all"], "inside");
   const root = parseFileUri(uri);
   refuseOwnMount(root, "a file:// store");
-  return LocalUnderStore.open({ root, links, disk, random, logger });
+  return LocalUnderStore.open({ root, links, disk: foreignDisk(disk, root), random, logger });
 }
 
 async function openS3(opening: Opening): Promise<UnderStore> {

@@ -27,9 +27,11 @@ export function receiveRange(
   options: CallOptions<number, unknown>,
 ): Promise<ReceiveOutcome> {
   const file = typeof range.file === "number" ? range.file : range.file.descriptor;
+  const threadCount = Math.max(1, threads.countMax);
   const posted = order(true);
-  if (file === undefined || !canPost(posted)) return runInline(receiveFile, { range, order: order(false) }, options);
-  return threads.run(receiveFile, { range: { ...range, file }, order: posted }, options);
+  if (file === undefined || !canPost(posted))
+    return runInline(receiveFile, { range, order: order(false), threadCount }, options);
+  return threads.run(receiveFile, { range: { ...range, file }, order: posted, threadCount }, options);
 }
 
 function canPost({ ring, target }: ReceiveOrder): boolean {

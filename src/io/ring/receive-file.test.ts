@@ -34,7 +34,14 @@ function setUp(context: TestContext, stepBytes?: number) {
     rmSync(directory, { recursive: true });
   });
   const ring = Ring.create([slot], blockBytes, wanted.length);
-  const range = { file, name: "weights", position, lengthBytes: wanted.length, version: toFileStat(fstatSync(file)) };
+  const range = {
+    file,
+    directory,
+    name: "weights",
+    position,
+    lengthBytes: wanted.length,
+    version: toFileStat(fstatSync(file)),
+  };
   const writing = { ring: ring.ref, target: { file: target, position: 0 }, crc: undefined };
   const rest = { hold: { firstMs: 0, share: 0 }, endsBody: true, isUrgent: false, progressMs: 10, stepBytes };
   return { source, copy, ring, range, order: { ...writing, ...rest, checksums: "none" as const } };
@@ -44,7 +51,7 @@ test("a thread hashes and writes all blocks but the last, which stays in the rin
   const { copy, ring, range, order } = setUp(context);
   let counted = 0;
   assert.equal(
-    await threads.run(receiveFile, { range, order }, { onUpdate: (bytes) => (counted += bytes) }),
+    await threads.run(receiveFile, { range, order, threadCount: 1 }, { onUpdate: (bytes) => (counted += bytes) }),
     "complete",
   );
   assert.equal(counted, wanted.length);
@@ -60,7 +67,7 @@ test("no block that was read after the file changed is verified", async (context
     writeFileSync(source, Buffer.alloc(content.length), { flag: "r+" });
     utimesSync(source, 1000, 1000);
   };
-  await assert.rejects(threads.run(receiveFile, { range, order }, { onUpdate }), {
+  await assert.rejects(threads.run(receiveFile, { range, order, threadCount: 1 }, { onUpdate }), {
     code: "version-mismatch",
     message: "weights changed while it was read",
   });
@@ -77,7 +84,11 @@ test("a hanging read is abandoned, and its late bytes do not reach the ring", as
   };
   const file = { read, stat: () => assert.fail("nothing was read") };
   const aborter = new AbortController();
-  const receiving = runInline(receiveFile, { range: { ...range, file }, order }, { signal: aborter.signal });
+  const receiving = runInline(
+    receiveFile,
+    { range: { ...range, file }, order, threadCount: 1 },
+    { signal: aborter.signal },
+  );
   const buffer = await asked.promise;
   aborter.abort(new Error("too slow"));
   await assert.rejects(receiving, /too slow/);

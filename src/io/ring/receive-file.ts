@@ -7,13 +7,15 @@ import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { FileStat } from "../disk/disk.ts";
+import { ForeignCalls, foreignCallLimits } from "../disk/foreign-calls.ts";
 import { type FileRef, fileAt } from "../disk/node-disk.ts";
 import type { Operation } from "../io-threads.ts";
 import { type ReceiveOrder, type ReceiveOutcome, type RunSource, receiveRun } from "./receive-run.ts";
 
 export type FileRange = {
   readonly file: FileRef<"read" | "stat">;
-  /** For messages. */
+  /** The store's directory, and the file's name in it. */
+  readonly directory: string;
   readonly name: string;
   readonly position: number;
   readonly lengthBytes: number;
@@ -21,14 +23,25 @@ export type FileRange = {
   readonly version: Pick<FileStat, "sizeBytes" | "modifiedMs">;
 };
 
+type FileOrder = {
+  readonly range: FileRange;
+  readonly order: ReceiveOrder;
+  /** The threads that share the limit on a store's reads. The same for all orders of a process. */
+  readonly threadCount: number;
+};
+
 const chunkBytes = MiB;
 const spareChunksMax = 4;
 const spareChunks: Buffer[] = [];
+let callsOfThread: ForeignCalls | undefined;
 
 /** Throws `version-mismatch` if the file changes, and the errors of the file system. */
-export const receiveFile: Operation<{ range: FileRange; order: ReceiveOrder }, ReceiveOutcome, number, unknown> = {
+export const receiveFile: Operation<FileOrder, ReceiveOutcome, number, unknown> = {
   name: "receive-file",
-  run: ({ range, order }, call) => receiveRun(new FileSource(range, call.signal), order, call),
+  run({ range, order, threadCount }, call) {
+    callsOfThread ??= new ForeignCalls(Math.max(1, Math.floor(foreignCallLimits.storeCallsMax / threadCount)));
+    return receiveRun(new FileSource(range, callsOfThread, call.signal), order, call);
+  },
 };
 
 class FileSource implements RunSource {
@@ -36,10 +49,12 @@ class FileSource implements RunSource {
   readonly headers = {};
   readonly trailers = {};
   readonly #range: FileRange;
+  readonly #calls: ForeignCalls;
   readonly #signal: AbortSignal;
   #doneBytes = 0;
 
-  constructor(range: FileRange, signal: AbortSignal) {
+  constructor(range: FileRange, calls: ForeignCalls, signal: AbortSignal) {
+    this.#calls = calls;
     this.#range = range;
     this.#signal = signal;
   }
@@ -52,11 +67,10 @@ class FileSource implements RunSource {
     // After a failure a read may still be using the chunk, so it is not returned then.
     const chunk = spareChunks.pop() ?? Buffer.allocUnsafeSlow(chunkBytes);
     for (let filled = 0; filled < wanted; ) {
-      const reading = file.read(chunk.subarray(0, wanted - filled), position + this.#doneBytes);
-      const count = await untilAborted(reading, this.#signal);
+      const count = await this.#call(() => file.read(chunk.subarray(0, wanted - filled), position + this.#doneBytes));
       if (count === 0) throw new HeadpondError("version-mismatch", `${name} became shorter while it was read`);
       if (filled + count === wanted) {
-        const now = await untilAborted(file.stat(), this.#signal);
+        const now = await this.#call(() => file.stat());
         if (now.sizeBytes !== version.sizeBytes || now.modifiedMs !== version.modifiedMs) {
           throw new HeadpondError("version-mismatch", `${name} changed while it was read`);
         }
@@ -72,4 +86,13 @@ class FileSource implements RunSource {
 
   /** Reads end by the call's signal, and the caller closes the file. */
   destroy(): void {}
+
+  #call<T>(call: () => Promise<T>): Promise<T> {
+    const signal = this.#signal;
+    const unlessAborted = async (): Promise<T> => {
+      signal.throwIfAborted();
+      return call();
+    };
+    return untilAborted(this.#calls.run(this.#range.directory, unlessAborted), signal);
+  }
 }

@@ -196,7 +196,7 @@ export class LocalUnderStore implements UnderStore {
         throw new HeadpondError("invalid", `${key} has ${sizeBytes} bytes, not ${position} + ${length}`);
       }
       if (receive !== undefined) {
-        const range = { file, name: key, position, lengthBytes: length, version };
+        const range = { file, directory: this.#root, name: key, position, lengthBytes: length, version };
         return await receive(range, { endsBody: true, onBytes: () => {} });
       }
       buffer = this.#spareBuffers.pop() ?? Buffer.allocUnsafeSlow(readChunkBytes);
