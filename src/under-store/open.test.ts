@@ -3,6 +3,7 @@ import fs from "node:fs";
 import os from "node:os";
 import path from "node:path";
 import { test } from "node:test";
+import { foreignCallLimits } from "../io/disk/foreign-calls.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
@@ -105,4 +106,15 @@ test("secrets are refused in URIs, and never repeated", async () => {
     sessionToken: "env:TOKEN",
     unknown: "***",
   });
+});
+
+test("a file:// store whose file system hangs makes a limited number of calls", async (context) => {
+  const directory = fs.mkdtempSync(path.join(os.tmpdir(), "headpond-open-"));
+  context.after(() => fs.rmdirSync(directory));
+  const disk = new NodeDisk();
+  const store = await openUnderStore(`file://${directory}`, {}, { ...dependencies, disk, environment: {} });
+  const realPath = context.mock.method(disk, "realPath", () => new Promise(() => {}));
+  for (let i = 0; i < 100; i++) void store.head(`file-${i}`);
+  await new Promise(setImmediate);
+  assert.equal(realPath.mock.callCount(), foreignCallLimits.storeCallsMax);
 });
