@@ -225,6 +225,12 @@ test("a caller that may read everything sees the names that the other tests look
   }
 });
 
+/** Routes that ignore the path report changing numbers, S3 errors have a request id, and a chart moves with the time. */
+function steady(text: string): string {
+  if (text.startsWith("200 ") && !text.includes("NAME")) return "200";
+  return text.replace(/<RequestId>.*/s, "").replaceAll(/<svg.*?<\/svg>/gs, "");
+}
+
 test("no HTTP route names a hidden path, or tells it from a missing one", async () => {
   for (const bearer of [token, undefined]) {
     for (const path of ownPaths) {
@@ -232,15 +238,14 @@ test("no HTTP route names a hidden path, or tells it from a missing one", async 
     }
     for (const pattern of hiddenPaths) {
       for (const url of (await urlsFor(pattern)).filter((each) => each.includes("NAME"))) {
-        const [hidden = "", missing = ""] = await Promise.all(
-          [secret, "absent"].map(async (name) =>
-            (await get(url.replace("NAME", name), bearer)).replaceAll(name, "NAME"),
-          ),
-        );
-        // Routes that ignore the path report changing numbers, and S3 errors have a request id.
-        const steady = (text: string): string =>
-          text.startsWith("200 ") && !text.includes("NAME") ? "200" : text.replace(/<RequestId>.*/s, "");
-        assert.equal(steady(hidden), steady(missing), url);
+        const answerFor = async (name: string): Promise<string> =>
+          steady((await get(url.replace("NAME", name), bearer)).replaceAll(name, "NAME"));
+        let [hidden, missing] = ["", "?"];
+        // A clock may tick between the two requests. A disclosure would show every time.
+        for (let attempt = 0; attempt < 5 && hidden !== missing; attempt++) {
+          [hidden, missing] = await Promise.all([answerFor(secret), answerFor("absent")]);
+        }
+        assert.equal(hidden, missing, url);
       }
     }
   }

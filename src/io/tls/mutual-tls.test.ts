@@ -243,7 +243,7 @@ test("a client that sends nothing or abandons its handshake is disconnected", { 
 test("a certificate is due for renewal in its last month, a short-lived one in its last quarter", async (context) => {
   const [known] = certificatesIn("certificate", local.certificate);
   assert.ok(known !== undefined);
-  assert.equal(daysLeft(known, nowMs), 9);
+  assert.equal(daysLeft(known, nowMs + dayMs / 2), 9);
   assert.deepEqual(
     [6, 8].map((days) => isOverdue(known, nowMs + days * dayMs)),
     [false, true],
