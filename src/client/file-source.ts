@@ -320,7 +320,10 @@ class Attempts {
     const retryAfterMs = Number(busy?.details?.["retryAfterMs"] ?? 0);
     const pauseMs = Math.max(this.#pauseMs, retryAfterMs);
     this.#pauseMs = Math.min(this.#pauseMs * 2, roundPauseMaxMs);
-    if (clock.monotonicMs() + pauseMs >= this.#deadlineMs) throw this.#finalError(errors, busy);
+    if (clock.monotonicMs() + pauseMs >= this.#deadlineMs) {
+      // A worker's `not-found` is about this version. Callers would take it to mean that the path does not exist.
+      throw allGone ? await this.#gone(errors) : this.#finalError(errors, busy);
+    }
     const isWithoutTicket = errors.some(isExpiredTicket) && this.#pauseMs <= roundPauseFirstMs * 2;
     if (!allGone && !isWithoutTicket && errors.length > 0) await clock.sleep(pauseMs, signal).catch(() => {});
     try {
@@ -346,7 +349,7 @@ class Attempts {
 
   #finalError(errors: readonly HeadpondError[], busy: HeadpondError | undefined): HeadpondError {
     if (busy !== undefined) return busy;
-    const cause = errors.find((error) => !isGone(error)) ?? errors[0];
+    const cause = errors.find((error) => !isGone(error));
     if (cause !== undefined) return cause;
     return new HeadpondError("unavailable", `no live worker can serve ${this.#parts.file.path}: start one`);
   }
