@@ -293,7 +293,8 @@ export class HttpClientConnection {
       this.#lowWater?.expect(0);
       return first;
     }
-    const destination = user.destination?.();
+    const wanted = user.destination?.();
+    const destination = wanted?.buffer instanceof SharedArrayBuffer ? undefined : wanted;
     this.#lowWater?.expect(
       destination === undefined ? Math.min(user.certainBytes?.() ?? 0, own.length) : destination.length,
     );
