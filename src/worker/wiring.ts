@@ -88,6 +88,7 @@ import { DamageLog } from "./verify/damage-log.ts";
 import { FileDigests } from "./verify/file-digest.ts";
 import { PeerDigests } from "./verify/peer-digests.ts";
 import { ReadAhead } from "./verify/read-ahead.ts";
+import { ReadGuard } from "./verify/read-guard.ts";
 import { ReadCauses, ReadFailures } from "./waits/causes.ts";
 import { addWaitingReaderMetrics, WaitingReaders } from "./waits/waiting-readers.ts";
 import { ChainReplication } from "./writes/chain-replication.ts";
@@ -486,6 +487,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     onMismatch: () => metrics.damaged("file"),
     isNowhereElse: (file) => isNowhereElse(file, stores),
   });
+  const guard = new ReadGuard({ digests, fetcher, threads });
   const readAhead = new ReadAhead({
     clock,
     logger,
@@ -550,6 +552,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     claims,
     fetcher,
     digests,
+    guard,
     readAhead,
     scrub,
     reports,
