@@ -29,6 +29,8 @@ export type FileStat = {
   readonly kind: "file" | "directory" | "other";
   readonly sizeBytes: number;
   readonly modifiedMs: number;
+  /** ctime, which a program cannot set. Absent if the disk does not report it. */
+  readonly changedMs?: number;
   readonly inode: number;
 };
 
@@ -105,6 +107,11 @@ export interface Disk {
    * only its own reader. Absent if unsupported.
    */
   makeReader?(): (paths: readonly string[], bytesMax: number) => Promise<readonly (SmallRead | Error)[]>;
+  /**
+   * Reports the names in a directory that are written, created or removed, until the returned function is called.
+   * Reports can be lost. Absent if unsupported; throws if the system has no watches left.
+   */
+  watch?(path: string, onName: (name: string) => void): () => void;
   /** An exclusive lock that the kernel drops when the process dies; `undefined` if another process holds it. */
   lock(path: string): Promise<DiskLock | undefined>;
 }

@@ -75,6 +75,12 @@ export class NodeDisk implements Disk {
     });
   }
 
+  watch(path: string, onName: (name: string) => void): () => void {
+    const watcher = fs.watch(path, { persistent: false }, (_event, name) => onName(name ?? ""));
+    watcher.on("error", () => watcher.close());
+    return () => watcher.close();
+  }
+
   realPath(path: string): Promise<string> {
     return fs.promises.realpath(path);
   }
