@@ -11,6 +11,7 @@ import { Worker } from "node:worker_threads";
 import { type ErrorDocument, errorFromDocument, HeadpondError } from "../base/errors.ts";
 import { untilAborted } from "../base/until-aborted.ts";
 import { type Logger, silentLogger } from "./logger.ts";
+import { testNodeFeatures } from "./system/node-self-test.ts";
 import { type SharedMemory, sharedMemories } from "./system/shared-buffers.ts";
 import { systemCalls } from "./system/system-calls.ts";
 
@@ -74,6 +75,15 @@ export class IoThreads {
   /** Resolves when the first thread is ready or has failed. With `countMax` 0, operations run on the calling thread. */
   static async open(options: { readonly countMax: number; readonly logger: Logger }): Promise<IoThreads> {
     const threads = new IoThreads(options.countMax, options.logger);
+    // Threads inherit the result when they start.
+    const { features, failures } = await testNodeFeatures();
+    if (failures.length > 0) {
+      const fields = { node: process.version, features, failures };
+      options.logger.warn(
+        "this Node release failed a self-test: transfers use more CPU time, but stay correct",
+        fields,
+      );
+    }
     // Native code is loaded by one thread at a time.
     if (options.countMax > 0) await systemCalls();
     await threads.#grow()?.started;

@@ -6,7 +6,8 @@ import { type TestContext, test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { HttpClient } from "./http/client.ts";
-import { descriptorOf, LowWater } from "./low-water.ts";
+import { LowWater } from "./low-water.ts";
+import { plainDescriptor } from "./system/node-internals.ts";
 import { NodeClock } from "./node-clock.ts";
 import { type SystemCalls, systemCalls } from "./system/system-calls.ts";
 
@@ -92,7 +93,7 @@ test("a marked socket wakes nobody for less, and at once when the mark goes", { 
   socket.on("data", (bytes: Buffer) => {
     got += bytes.length;
   });
-  const descriptor = descriptorOf(socket) ?? assert.fail();
+  const descriptor = plainDescriptor(socket) ?? assert.fail();
   assert.ok(kernel.setReceiveLowWater(descriptor, 1000) >= 0);
   other?.write(Buffer.alloc(999));
   // Long enough that bytes without a mark would have come.

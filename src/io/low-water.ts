@@ -7,6 +7,7 @@
  */
 
 import type net from "node:net";
+import { plainDescriptor } from "./system/node-internals.ts";
 import type { SystemCalls } from "./system/system-calls.ts";
 
 /** Highest mark. A higher one saves little and fills the kernel's buffer. */
@@ -79,7 +80,7 @@ export class LowWaterMark {
 
   #set(bytes: number): void {
     if (bytes === this.#bytes) return;
-    const descriptor = descriptorOf(this.#socket);
+    const descriptor = plainDescriptor(this.#socket);
     // The socket is closed, and its descriptor may have been reused.
     if (descriptor === undefined) return this.#marked.leave(this);
     if (this.#calls.setReceiveLowWater(descriptor, bytes) < 0) return undefined;
@@ -88,12 +89,4 @@ export class LowWaterMark {
     else this.#marked.enter(this);
     return undefined;
   }
-}
-
-/** The descriptor of an open plain-text socket, from an undocumented property of Node. */
-export function descriptorOf(socket: net.Socket | net.Server): number | undefined {
-  const inside = socket as { readonly destroyed?: boolean; readonly encrypted?: boolean; _handle?: unknown };
-  if (inside.destroyed === true || inside.encrypted === true) return undefined;
-  const descriptor = (inside._handle as { readonly fd?: unknown } | null | undefined)?.fd;
-  return typeof descriptor === "number" && descriptor > 2 ? descriptor : undefined;
 }

@@ -1,6 +1,7 @@
 /** Measures the bytes that a socket has received and this process has not read yet. */
 
 import type net from "node:net";
+import { socketDescriptor } from "./system/node-internals.ts";
 import type { Arrivals, SystemCalls } from "./system/system-calls.ts";
 
 /** A peer that has been idle this long has nothing in flight. */
@@ -21,7 +22,6 @@ export function unreadBytes(socket: net.Socket, calls: SystemCalls | undefined, 
 
 /** Undefined if the system gives no data. */
 export function arrivalsOf(socket: net.Socket, calls: SystemCalls | undefined): Arrivals | undefined {
-  // An undocumented property of Node. A TLS socket reports the descriptor of its TCP socket.
-  const descriptor = (socket as net.Socket & { _handle?: { readonly fd?: unknown } | null })._handle?.fd;
-  return typeof descriptor === "number" && descriptor > 2 ? calls?.arrivals(descriptor) : undefined;
+  const descriptor = socketDescriptor(socket);
+  return descriptor === undefined ? undefined : calls?.arrivals(descriptor);
 }

@@ -196,7 +196,21 @@ export class ByteReader {
   }
 }
 
-/** Node's own fast path behind `toString`, absent from its types. It takes any bytes: those of other masters are no `Buffer`, and would have to become one each. */
-const { utf8Slice } = Buffer.prototype as unknown as {
-  readonly utf8Slice: (this: Uint8Array, start: number, end: number) => string;
-};
+type Utf8Slice = (this: Uint8Array, start: number, end: number) => string;
+
+/** Node's undocumented fast path behind `toString`, which needs no `Buffer` around the bytes, if it passes a self-test. */
+const utf8Slice: Utf8Slice = testedUtf8Slice() ?? publicUtf8Slice;
+
+function testedUtf8Slice(): Utf8Slice | undefined {
+  const internal = (Buffer.prototype as { readonly utf8Slice?: Utf8Slice }).utf8Slice;
+  const sample = Uint8Array.of(0, 0, 0x61, 0xc3, 0xa9, 0xff, 0).subarray(1);
+  try {
+    return internal?.call(sample, 1, 5) === publicUtf8Slice.call(sample, 1, 5) ? internal : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+function publicUtf8Slice(this: Uint8Array, start: number, end: number): string {
+  return Buffer.from(this.buffer, this.byteOffset, this.length).toString("utf8", start, end);
+}

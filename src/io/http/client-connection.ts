@@ -12,6 +12,8 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { LowWater, LowWaterMark } from "../low-water.ts";
 import type { Origin } from "../outbound/proxy-rules.ts";
 import { openRoute, type Route, type RouteOptions } from "../outbound/route.ts";
+import { nodeFeatures, readTarget, replaceReadBuffer } from "../system/node-internals.ts";
+import { testNodeFeatures } from "../system/node-self-test.ts";
 import type { SystemCalls } from "../system/system-calls.ts";
 import type { MutualTls } from "../tls/mutual-tls.ts";
 import { arrivalsOf, unreadBytes } from "../unread-bytes.ts";
@@ -49,11 +51,11 @@ const firstReadBytes = 16 * 1024;
 /** TLS delivers 16 KiB records. They are batched in the destination up to this size or the end of the tick. */
 const gatheredBytesMax = 128 * 1024;
 
+/** A read of this size shows a large transfer, for which the self-test of Node's internals pays. */
+const selfTestBytesMin = 256 * 1024;
+
 /** Receives bytes that are no longer wanted. */
 const nowhere = Buffer.allocUnsafeSlow(firstReadBytes);
-
-/** Node's internal hook for replacing the `onread` buffer. */
-type BufferedSocket = net.Socket & { readonly _handle?: { useUserBuffer?(buffer: Uint8Array): void } | null };
 
 export class HttpClientConnection {
   readonly origin: Origin;
@@ -117,11 +119,14 @@ export class HttpClientConnection {
       const own = Buffer.allocUnsafeSlow(readBufferBytes);
       const first = own.subarray(0, firstReadBytes);
       let isMade = false;
-      const onread = {
+      // Node ignores `onread` for TLS over an existing socket.
+      const usesReadBuffers = tunnel === undefined && nodeFeatures().readBuffers;
+      const readBuffers = {
         // Called once when the socket is created, and after each read.
-        buffer: (): Uint8Array => (isMade ? opened.#nextBuffer(own, first) : first),
+        buffer: (): Uint8Array => (isMade ? readTarget(opened.#nextBuffer(own, first)) : first),
         callback: (count: number): boolean => opened.#gather(count),
       };
+      const onread = usesReadBuffers ? readBuffers : undefined;
       let socket: net.Socket;
       if (secure === undefined) socket = net.connect({ ...target, onread });
       else {
@@ -133,8 +138,7 @@ export class HttpClientConnection {
       const opened = new HttpClientConnection(origin, socket, secure !== undefined, options);
       opened.#readBuffer = first;
       isMade = true;
-      // Node ignores `onread` for TLS over an existing socket.
-      if (tunnel !== undefined) socket.on("data", (bytes: Buffer) => opened.receive(bytes) || socket.pause());
+      if (!usesReadBuffers) socket.on("data", (bytes: Buffer) => opened.receive(bytes) || socket.pause());
       const onAbort = (): void => {
         socket.destroy();
         reject(signal?.reason as Error);
@@ -233,7 +237,7 @@ export class HttpClientConnection {
 
   destroy(): void {
     // Pending records are still decrypted into the last buffer, which may have a new owner: redirect them.
-    if (this.#isEncrypted && this.#isInPlace) (this.#socket as BufferedSocket)._handle?.useUserBuffer?.(nowhere);
+    if (this.#isEncrypted && this.#isInPlace) replaceReadBuffer(this.#socket, nowhere);
     this.#socket.destroy();
   }
 
@@ -294,12 +298,22 @@ export class HttpClientConnection {
       return first;
     }
     const wanted = user.destination?.();
-    const destination = wanted?.buffer instanceof SharedArrayBuffer ? undefined : wanted;
+    const destination = wanted !== undefined && this.#canReadInto(wanted) ? wanted : undefined;
     this.#lowWater?.expect(
       destination === undefined ? Math.min(user.certainBytes?.() ?? 0, own.length) : destination.length,
     );
     this.#isInPlace = destination !== undefined;
     return destination ?? own;
+  }
+
+  /** Otherwise the bytes arrive in the connection's own buffer, and the user copies them. */
+  #canReadInto(destination: Uint8Array): boolean {
+    const { sharedReadBuffers, tlsReadBuffers } = nodeFeatures();
+    const isPossible =
+      (tlsReadBuffers || !this.#isEncrypted) &&
+      (sharedReadBuffers || !(destination.buffer instanceof SharedArrayBuffer));
+    if (!isPossible && destination.length >= selfTestBytesMin) void testNodeFeatures({ inBackground: true });
+    return isPossible;
   }
 
   #broken(): HeadpondError {

@@ -8,10 +8,10 @@ import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { runInline } from "../io-threads.ts";
-import { descriptorOf } from "../low-water.ts";
 import type { FileSender } from "../sendfile/file-sender.ts";
 import { type Body, postable, sendBody } from "../sendfile/send.ts";
 import type { BufferPool } from "../system/aligned-buffer.ts";
+import { plainDescriptor } from "../system/node-internals.ts";
 import { refOf } from "../system/shared-buffers.ts";
 import { ThreadSocket } from "../tls/thread-socket.ts";
 import type { Span } from "../tracing/span.ts";
@@ -320,7 +320,7 @@ export class HttpResponse {
   #sendableSocket(): number | ThreadSocket | undefined {
     const { socket } = this.#connection;
     if (!this.#isWritable()) return undefined;
-    return socket instanceof ThreadSocket ? socket : descriptorOf(socket);
+    return socket instanceof ThreadSocket ? socket : plainDescriptor(socket);
   }
 
   #isWritable(): boolean {
@@ -339,7 +339,7 @@ export class HttpResponse {
     const suffix = isChunk ? `\r\n${after}` : after;
     this.#unsent = "";
     const length = prefix.length + bytes.length + suffix.length;
-    const descriptor = length <= assembly.length && socket.writableLength === 0 ? descriptorOf(socket) : undefined;
+    const descriptor = length <= assembly.length && socket.writableLength === 0 ? plainDescriptor(socket) : undefined;
     if (descriptor !== undefined) {
       assembly.write(prefix, "latin1");
       assembly.set(bytes, prefix.length);

@@ -13,7 +13,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { AddressGuard } from "../address-guard.ts";
 import { connectionTimeout, proxyRefusal } from "./failures.ts";
 import { type Origin, proxyFor } from "./proxy-rules.ts";
-import { connectRoute, openRoute } from "./route.ts";
+import { connectRoute, openPlainTunnel, openRoute } from "./route.ts";
 import type { OutboundSettings } from "./settings.ts";
 
 export type OutboundAgentsOptions = {
@@ -23,8 +23,8 @@ export type OutboundAgentsOptions = {
   readonly keptMax?: number;
 };
 
-/** Node calls this method for each request, but its types omit it. */
-type RequestQueue = { addRequest(request: http.ClientRequest, options: http.ClientRequestArgs): void };
+/** Node calls this method for each request, but does not document it. */
+type RequestQueue = { addRequest?(request: http.ClientRequest, options: http.ClientRequestArgs): void };
 
 const connectTimeoutMs = 10_000;
 
@@ -33,6 +33,8 @@ export class OutboundAgents {
   readonly https: http.Agent;
   readonly #options: OutboundAgentsOptions;
   readonly #opening = new Set<AbortController>();
+  /** Node has called `addRequest`. If it asks for a connection without doing so, plain HTTP uses a tunnel too. */
+  #seesRequests = false;
 
   constructor(options: OutboundAgentsOptions) {
     this.#options = options;
@@ -40,8 +42,10 @@ export class OutboundAgents {
     this.http = this.#routed(new http.Agent(pooling), false);
     this.https = this.#routed(new https.Agent(pooling), true);
     const queue = this.http as unknown as RequestQueue;
-    const addRequest = queue.addRequest.bind(queue);
+    const addRequest = queue.addRequest?.bind(queue);
+    if (addRequest === undefined) return;
     queue.addRequest = (request, target) => {
+      this.#seesRequests = true;
       this.#addressToProxy(request, originOfRequest(target, false));
       addRequest(request, target);
     };
@@ -71,7 +75,10 @@ export class OutboundAgents {
     const timer = setTimeout(() => stop.abort(connectionTimeout(attempt, connectTimeoutMs)), connectTimeoutMs);
     this.#opening.add(stop);
     try {
-      return await connectRoute(await openRoute(origin, { outbound, guard, signal: stop.signal }), stop.signal);
+      const options = { outbound, guard, signal: stop.signal };
+      if (attempt.proxy !== undefined && !origin.secure && !this.#seesRequests)
+        return await openPlainTunnel(origin, attempt.proxy, options);
+      return await connectRoute(await openRoute(origin, options), stop.signal);
     } finally {
       clearTimeout(timer);
       this.#opening.delete(stop);

@@ -52,6 +52,14 @@ export async function openRoute(origin: Origin, { outbound, guard, signal }: Rou
   return { ...route, tls: { ...route.tls, socket } };
 }
 
+/** A plain-text connection through the proxy's CONNECT tunnel, for a caller that cannot address requests to the proxy. */
+export async function openPlainTunnel(origin: Origin, proxy: ProxyServer, options: RouteOptions): Promise<net.Socket> {
+  const toProxy = await openRoute(origin, options);
+  const socket = await connectRoute(toProxy, options.signal);
+  await requestTunnel(socket, { origin, proxy, failure: toProxy.failure, signal: options.signal });
+  return socket;
+}
+
 /** Resolves when the socket is ready for use. The caller must then handle its errors. */
 export function connectRoute(route: Route, signal: AbortSignal | undefined): Promise<net.Socket> {
   const { target, tls: secure, failure } = route;

@@ -12,7 +12,7 @@ import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { Call, IoThread, IoThreads, Operation } from "../io-threads.ts";
-import { descriptorOf } from "../low-water.ts";
+import { nodeFeatures, parentSocket, plainDescriptor } from "../system/node-internals.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import { keepAliveDelayMs, socketAddress } from "../tcp-connection.ts";
 import { type AcceptorEvents, type AcceptorSettings, TlsAcceptor } from "./acceptor.ts";
@@ -57,12 +57,12 @@ export class ThreadAcceptor {
 
   /**
    * Takes over a connection of which only `greeting` has been read, and destroys `socket`. Returns false and leaves the
-   * socket untouched if there is no thread, or no `koffi` to duplicate its descriptor.
+   * socket untouched if there is no thread, or no way to duplicate its descriptor.
    */
   accept(socket: net.Socket, greeting: Uint8Array, settings: AcceptorSettings): boolean {
     const calls = this.#calls;
     const thread = this.#threads.pick(({ connectionCount }) => connectionCount);
-    const original = descriptorOf(socket);
+    const original = nodeFeatures().tlsParents ? plainDescriptor(socket) : undefined;
     if (calls === undefined || thread === undefined || original === undefined) return false;
     let descriptor = calls.duplicate(original);
     if (descriptor < 0) return false;
@@ -200,7 +200,8 @@ export const acceptConnection: Operation<AcceptOrder, void, ConnectionUpdate> = 
       },
       onFailed: (_remote, reason) => call.notify({ kind: "failed", remote, reason }),
     });
-    const acceptor = acceptors.get(listener) ?? new TlsAcceptor(settings, (socket) => handshakes.get(tcpOf(socket)));
+    const acceptor =
+      acceptors.get(listener) ?? new TlsAcceptor(settings, (socket) => handshakes.get(parentSocket(socket) ?? socket));
     acceptors.set(listener, acceptor);
     if (call.signal.aborted) tcp.destroy();
     else acceptor.accept(tcp, settings.identity);
@@ -243,11 +244,6 @@ function relay(socket: net.Socket, call: Call<ConnectionUpdate, void>): void {
     unreadBytes += chunk.length;
     if (unreadBytes > unreadBytesMax) socket.pause();
   });
-}
-
-/** The socket that a TLS socket wraps, from an undocumented property of Node. */
-function tcpOf(socket: net.Socket): net.Socket {
-  return (socket as net.Socket & { readonly _parent: net.Socket })._parent;
 }
 
 /** A copy that has its memory to itself: posting a view would copy all the memory behind it. */
