@@ -7,8 +7,8 @@ import { isHeadpondError } from "../base/errors.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { HttpClient } from "./http/client.ts";
 import { LowWater } from "./low-water.ts";
-import { plainDescriptor } from "./system/node-internals.ts";
 import { NodeClock } from "./node-clock.ts";
+import { plainDescriptor } from "./system/node-internals.ts";
 import { type SystemCalls, systemCalls } from "./system/system-calls.ts";
 
 const clock = new NodeClock();

@@ -39,19 +39,22 @@ export function judge(headers: Headers, content: Content): Verdict {
 }
 
 /**
- * Parses a single byte range. Multiple ranges, other units and malformed values get the whole content, as the standard
- * allows; no model client requests multiple ranges.
+ * Parses a single byte range, whose numbers may have any size. Multiple ranges, other units and malformed values get the
+ * whole content, as the standard allows; no model client requests multiple ranges.
  */
 function parseRange(text: string, sizeBytes: number): Verdict {
-  const match = /^bytes=\s*([0-9]{0,16})\s*-\s*([0-9]{0,16})\s*$/i.exec(text);
-  const first = match?.[1] ?? "";
-  const last = match?.[2] ?? "";
-  if (match === null || (first === "" && last === "")) return { kind: "whole" };
+  const specs = /^bytes[ \t]*=/i.test(text) ? text.slice(text.indexOf("=") + 1).split(",") : [];
+  // A list may have empty elements, and a repeated header repeats its unit.
+  const [spec, ...others] = new Set(specs.map((each) => each.trim().replace(/^bytes=/i, "")).filter(Boolean));
+  const [, first = "", last = ""] = /^([0-9]*)[ \t]*-[ \t]*([0-9]*)$/.exec(spec ?? "") ?? [];
+  if (others.length > 0 || (first === "" && last === "")) return { kind: "whole" };
   if (first === "") {
+    if (Number(last) === 0) return { kind: "unsatisfiable" };
     const suffix = Math.min(Number(last), sizeBytes);
-    if (suffix === 0) return { kind: "unsatisfiable" };
-    return { kind: "part", position: sizeBytes - suffix, length: suffix };
+    // The suffix of an empty file is satisfiable, but `content-range` cannot express it.
+    return suffix === 0 ? { kind: "whole" } : { kind: "part", position: sizeBytes - suffix, length: suffix };
   }
+  // A number above 2^53 is rounded, but stays beyond the end of every file.
   const position = Number(first);
   if (last !== "" && Number(last) < position) return { kind: "whole" };
   if (position >= sizeBytes) return { kind: "unsatisfiable" };
@@ -74,9 +77,10 @@ export function matchesAny(list: string, etag: string, comparison: "strong" | "w
   return false;
 }
 
+/** `Date.parse` alone would take "1" for a date, and the asctime form, which has no zone, for local time. */
 function parseDate(text: string | undefined): number | undefined {
-  if (text === undefined) return undefined;
-  const timeMs = Date.parse(text);
+  if (text === undefined || !/\d\d:\d\d:\d\d/.test(text)) return undefined;
+  const timeMs = Date.parse(/:\d\d \d{4}$/.test(text) ? `${text} GMT` : text);
   return Number.isNaN(timeMs) ? undefined : timeMs;
 }
 

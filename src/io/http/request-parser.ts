@@ -68,6 +68,10 @@ export class HttpRequestParser extends HttpMessageParser {
       if (!singleValued.has(name)) headers[name] = `${earlier}${name === "cookie" ? "; " : ", "}${value}`;
     });
     if (!isHttp10 && headers["host"] === undefined) throw this.malformed("it has no host header");
+    const target = text.slice(space + 1, lineEnd - " HTTP/1.1".length).trim();
+    // The authority of an absolute target replaces the header (RFC 9112, section 3.2.2).
+    if (target[0] !== "/")
+      headers["host"] = /^[a-z]+:\/\/(?:[^/?#@]*@)?([^/?#]+)/i.exec(target)?.[1] ?? headers["host"];
     const expect = isHttp10 ? undefined : headers["expect"];
     if (expect !== undefined && !/^100-continue(?:[ \t]*,[ \t]*100-continue)*$/i.test(expect)) {
       throw new Refusal(417, "the only supported expectation is 100-continue");
@@ -78,7 +82,7 @@ export class HttpRequestParser extends HttpMessageParser {
     this.expectBody(body);
     this.#handlers.onHead({
       method: text.slice(0, space),
-      target: text.slice(space + 1, lineEnd - " HTTP/1.1".length).trim(),
+      target,
       isHttp10,
       headers,
       repeated,

@@ -21,7 +21,8 @@ const knownNames = new Map<string, KnownName>();
 
 /** Header fields. Setting a name again replaces its value, whatever its case. */
 export class ResponseFields {
-  hasLength = false;
+  /** The value of `content-length`. */
+  lengthBytes: number | undefined;
   hasDate = false;
   /** Whether `connection: close` was set. The server writes that header and `transfer-encoding` itself. */
   closes = false;
@@ -42,7 +43,7 @@ export class ResponseFields {
       case "transfer-encoding":
         return;
       case "content-length":
-        this.hasLength = true;
+        this.lengthBytes = Number(value);
         break;
       case "date":
         this.hasDate = true;

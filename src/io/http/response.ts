@@ -4,6 +4,7 @@
  */
 
 import { writeSync } from "node:fs";
+import net from "node:net";
 import type tls from "node:tls";
 import { assert } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -69,6 +70,8 @@ export class HttpResponse {
   /** The head, from `head` until it goes out with the first bytes of the body. */
   #unsent = "";
   #framing: "none" | "plain" | "chunked" = "plain";
+  /** What remains of the announced length. A body of another length would shift every response that follows. */
+  #leftBytes: number | undefined;
   #keepsAlive = false;
   /** `ended`: the handler has ended it. `closed`: the kernel has all of it, or the client is gone. */
   #state: "open" | "ended" | "closed" = "open";
@@ -115,7 +118,7 @@ export class HttpResponse {
     const { clock, limits, isClosing } = this.#connection;
     if (span !== undefined && (status >= 400 || span.hasId)) fields.set(traceIdHeader, span.context.traceId);
     const hasBody = this.#request.method !== "HEAD" && status !== 204 && status !== 304;
-    const hasLength = !hasBody || fields.hasLength;
+    const hasLength = !hasBody || fields.lengthBytes !== undefined;
     // HTTP/1.0 has no chunks, so the end of the connection ends the body.
     const isChunked = !hasLength && !this.#requestHead.isHttp10;
     // A client that was not asked for its body may or may not send it.
@@ -123,6 +126,7 @@ export class HttpResponse {
     this.#keepsAlive =
       this.#requestHead.keepAlive && !isClosing && !isBodyInDoubt && !fields.closes && (hasLength || isChunked);
     this.#framing = isChunked ? "chunked" : hasBody ? "plain" : "none";
+    this.#leftBytes = hasBody ? fields.lengthBytes : undefined;
     const connection = this.#keepsAlive
       ? `Connection: keep-alive\r\nKeep-Alive: timeout=${Math.floor(limits.idleTimeoutMs / 1000)}\r\n`
       : "Connection: close\r\n";
@@ -147,6 +151,13 @@ export class HttpResponse {
     const { socket, clock, limits, remote } = this.#connection;
     if (!this.#isWritable()) return Promise.reject(clientGone(remote));
     if (!this.headSent) this.head(200);
+    if (this.#leftBytes !== undefined) {
+      if (bytes.length > this.#leftBytes) {
+        this.destroy();
+        return Promise.reject(new HeadpondError("internal", "a response's body is longer than its content-length"));
+      }
+      this.#leftBytes -= bytes.length;
+    }
     const isHeld =
       (socket as Partial<tls.TLSSocket>).encrypted === true && this.#unflushed.length >= encryptedWritesMax;
     const settle = (error?: Error | null): void => {
@@ -185,7 +196,10 @@ export class HttpResponse {
     const write = (bytes: Uint8Array): Promise<void> => this.write(bytes);
     const posted = this.canSendFile ? postable(body) : undefined;
     if (sender === undefined || posted === undefined) return runInline(sendBody, { ...order, to: { write } }, call);
-    return sender.send(await this.#bareSocket(), { ...order, body: posted }, call, write);
+    const leftBytes = this.#leftBytes;
+    const sent = await sender.send(await this.#bareSocket(), { ...order, body: posted }, call, write);
+    if (leftBytes !== undefined) this.#leftBytes = leftBytes - sent;
+    return sent;
   }
 
   /** The I/O thread paths for this response, if available. `begin` runs before each send and writes the head. */
@@ -215,7 +229,11 @@ export class HttpResponse {
   destroy(): void {
     if (this.#state === "closed") return;
     this.#state = "closed";
-    this.#connection.socket.destroy();
+    const { socket } = this.#connection;
+    // An orderly close would complete a body that the end of the connection delimits (HTTP/1.0).
+    const endsAtClose = this.headSent && this.#framing === "plain" && this.#leftBytes === undefined;
+    if (endsAtClose && socket instanceof net.Socket && !("encrypted" in socket)) socket.resetAndDestroy();
+    else socket.destroy();
   }
 
   /** Called by the connection when the client has disconnected. */
@@ -362,6 +380,7 @@ export class HttpResponse {
   #end(last: Uint8Array, after: string): void {
     const { socket } = this.#connection;
     if (this.#state !== "open") return;
+    if (this.#leftBytes !== undefined && this.#leftBytes !== last.length) return this.destroy();
     this.#state = "ended";
     // The connection is closing, and will call `abort`.
     if (!socket.writable) return;

@@ -16,6 +16,8 @@ import { HttpResponse } from "./response.ts";
 
 /** As nginx's `lingering_time`. */
 const lingerMs = 30_000;
+/** Shorter after a malformed request, whose sender may never close. */
+const refusalLingerMs = 1000;
 
 /** The server, as its connections see it. */
 export type ConnectionHost = {
@@ -61,10 +63,9 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     this.clock = host.clock;
     this.#host = host;
     this.#leftMs = host.limits.headersTimeoutMs;
-    // The end of the input means that the client has left. Some clients shut down their side right after the request,
-    // so a handler that responds at once still gets the chance.
     socket.allowHalfOpen = true;
-    socket.on("end", () => setImmediate(() => this.#close()));
+    // After the handlers of the requests that came with it, which may respond at once.
+    socket.on("end", () => setImmediate(() => this.#onInputEnded()));
     // An error destroys the socket.
     socket.on("error", () => {});
     socket.on("close", () => {
@@ -114,13 +115,7 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
       this.#enter("idle", this.limits.idleTimeoutMs);
       this.#parse();
     } else if (!isCurrent || (body === undefined && this.#isLastRequest)) this.#close();
-    else {
-      // Lingering close (RFC 9112, section 9.6). Closing a socket with unread data resets the connection, and a client
-      // that is still sending a body or pipelined requests would lose the response.
-      this.#enter("closing", lingerMs);
-      this.#setPaused(false);
-      this.socket.end();
-    }
+    else this.#linger(lingerMs);
     this.#host.onResponseClosed();
   }
 
@@ -128,7 +123,13 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
   sweep(elapsedMs: number): void {
     if (this.#leftMs > 0) this.#leftMs -= elapsedMs;
     else if (this.#phase === "head") this.#refuse(new Refusal(408, "the request was not received completely in time"));
-    else this.socket.destroy();
+    else this.cut();
+  }
+
+  /** Closes the connection at once, in a way that no client takes for the end of a response. */
+  cut(): void {
+    this.#response?.destroy();
+    this.socket.destroy();
   }
 
   onHead(head: RequestHead): void {
@@ -202,9 +203,29 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     const isDue = this.#phase === "head" || this.#response?.headSent === false;
     if (isDue && this.socket.writable) this.socket.write(refusal.toResponse());
     // Aborting a response frees its buffers for other requests, so its queued writes must not be flushed.
-    if (this.#response?.headSent === true) this.socket.destroy();
-    this.#close();
+    if (this.#response?.headSent === true) this.cut();
+    this.#linger(refusalLingerMs);
     this.#abort();
+  }
+
+  /**
+   * A client that has announced its last request may close its side and still wait for the response (RFC 9112, section
+   * 9.6); if it has left instead, the first write shows that. Any other client has left, and its work is cancelled.
+   */
+  #onInputEnded(): void {
+    if (this.#phase === "serving" && this.#isLastRequest && this.#body === undefined) return;
+    this.#close();
+  }
+
+  /**
+   * Lingering close (RFC 9112, section 9.6). Closing a socket with unread data resets the connection, and a client that
+   * is still sending would lose the response.
+   */
+  #linger(timeoutMs: number): void {
+    if (this.socket.readableEnded) return this.#close();
+    this.#enter("closing", timeoutMs);
+    this.#setPaused(false);
+    if (!this.socket.destroyed) this.socket.end();
   }
 
   /** Closes both directions once the output is flushed, or a half-open client would keep the connection. */

@@ -471,3 +471,60 @@ test("a response that closes the connection arrives whole at a client that pipel
   }
   assert.ok(count > body.length, `${count} bytes`);
 });
+
+test("a client that half-closes after its last request gets a response that takes time", async (context) => {
+  const { port } = await start(context, async (request, response) => {
+    const body = await request.text();
+    await new NodeClock().sleep(50);
+    response.text(200, `late ${body}`);
+  });
+  for (const version of ["HTTP/1.0", "HTTP/1.1\r\nhost: x\r\nconnection: close"]) {
+    const socket = net.connect(port, "127.0.0.1").end(`PUT / ${version}\r\ncontent-length: 2\r\n\r\nab`);
+    assert.match(String(Buffer.concat(await socket.toArray())), /^HTTP\/1.1 200 .*late ab$/s);
+  }
+});
+
+test("a body that the end of the connection delimits is reset when it fails", async (context) => {
+  const hasBegun = Promise.withResolvers<void>();
+  const { port } = await start(context, async (_request, response) => {
+    await response.write(Buffer.from("half"));
+    await hasBegun.promise;
+    throw new HeadpondError("unavailable", "the rest is missing");
+  });
+  const socket = net.connect(port, "127.0.0.1");
+  socket.write("GET / HTTP/1.0\r\n\r\n");
+  socket.once("data", () => hasBegun.resolve());
+  await assert.rejects(once(socket, "end"), { code: "ECONNRESET" });
+});
+
+test("a body that differs from its content-length never runs into the next response", async (context) => {
+  const { port } = await start(context, async ({ path }, response) => {
+    if (path === "/next") return response.text(200, "next");
+    response.head(200, { "content-length": 4 });
+    await response.write(Buffer.from(path.slice(1)));
+    return response.end();
+  });
+  for (const body of ["ab", "abcdef"]) {
+    const answer = await raw(port, `GET /${body} HTTP/1.1\r\nhost: x\r\n\r\nGET /next HTTP/1.0\r\n\r\n`);
+    assert.doesNotMatch(answer, /next|abcd/);
+  }
+});
+
+test("a client that is still sending gets the refusal of its request", async (context) => {
+  const { port } = await start(context, async (_request, response) => response.empty(204));
+  const socket = net.connect({ port, host: "127.0.0.1", allowHalfOpen: true });
+  context.after(() => socket.destroy());
+  socket.write("PUT / HTTP/1.1\r\nhost: x\r\ncontent-length: many\r\n\r\n");
+  await new Promise<void>((resolve, reject) =>
+    socket.on("error", reject).write(Buffer.alloc(8 * 2 ** 20), (error) => (error ? reject(error) : resolve())),
+  );
+  assert.match(String(Buffer.concat(await socket.toArray())), /^HTTP\/1.1 400 .*content-length is not a number/s);
+});
+
+test("the authority of an absolute target replaces the host header", async (context) => {
+  const { port } = await start(context, async ({ headers, path }, response) =>
+    response.text(200, `${headers["host"]} ${path}`),
+  );
+  const answer = await raw(port, "GET http://bucket.example:9/a HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");
+  assert.match(answer, /bucket\.example:9 \/a$/);
+});

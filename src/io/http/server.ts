@@ -146,7 +146,7 @@ export class HttpServer {
     }
     const sockets = [...this.#connections].map(({ socket }) => socket);
     const cut = sockets.map((socket) => new Promise((resolve) => socket.once("close", resolve)));
-    for (const socket of sockets) socket.destroy();
+    for (const connection of this.#connections) connection.cut();
     await Promise.all(cut);
   }
 
