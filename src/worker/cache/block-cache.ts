@@ -500,6 +500,7 @@ export class BlockCache {
           this.#logger.warn("a cached file is no longer accessible: dropped", { id, file: dataPath, error });
           this.#remove([lost]).catch(() => {});
         },
+        onUse: () => {},
         onIdle: (idle) => this.#noteIdle(idle),
       },
       state,

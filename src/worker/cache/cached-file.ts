@@ -51,6 +51,8 @@ export type CachedFileDependencies = {
   readonly isNowhereElse: (file: CachedFile) => boolean;
   /** The data file can be neither read nor written, so the version must be removed. */
   readonly onUnusable: (file: CachedFile, error: unknown) => void;
+  /** It was acquired, protected or pinned, or the reverse. */
+  readonly onUse: (file: CachedFile) => void;
   /** Called when the last user of the handles has finished. */
   readonly onIdle: (file: CachedFile) => void;
 };
@@ -235,12 +237,14 @@ export class CachedFile {
   acquire(): void {
     this.#openCount++;
     this.isSpare = false;
+    this.#deps.onUse(this);
     this.lastAccessMs = this.#deps.clock.monotonicMs();
   }
 
   release(): void {
     assert(this.#openCount > 0, `${this.id} was released more often than acquired`);
     this.#openCount--;
+    this.#deps.onUse(this);
     this.lastAccessMs = this.#deps.clock.monotonicMs();
     this.#noteIdle();
   }
@@ -248,11 +252,13 @@ export class CachedFile {
   /** Load jobs and fills protect a file from eviction. */
   protect(): void {
     this.#protectCount++;
+    this.#deps.onUse(this);
   }
 
   unprotect(): void {
     assert(this.#protectCount > 0, `${this.id} was unprotected more often than protected`);
     this.#protectCount--;
+    this.#deps.onUse(this);
   }
 
   /** Reads without verifying. Returns the byte count: 0 if the disk fails or a block in the range is unverified. */
@@ -558,6 +564,7 @@ export class CachedFile {
   setPinned(pinned: boolean): void {
     if (this.#state.pinned === pinned) return;
     this.#state.pinned = pinned;
+    this.#deps.onUse(this);
     // Report the pin once it is durable. A failure has already failed the directory.
     this.#change(async () => [{ kind: "pinned", pinned }]).then(
       () => this.#deps.onChange(this, {}),

@@ -20,6 +20,7 @@ export class PassingFile extends CachedFile {
         onTouched: () => {},
         isNowhereElse: () => false,
         onUnusable: () => {},
+        onUse: () => {},
       },
       emptyIndexState(descriptor),
       undefined,
