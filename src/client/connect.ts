@@ -22,6 +22,7 @@ import { HeadpondClient } from "./client.ts";
 import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
 import { LocalDataPort, type LocalReader, type LocalWriter } from "./local-data-port.ts";
 import { withCheckedPaths } from "./master-calls.ts";
+import type { OutageMode } from "./outage-cache.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
 
 export type { Caller, Credential, Grant, Identification, Limit, Right } from "../base/auth/access.ts";
@@ -140,7 +141,12 @@ export type ConnectOptions = {
   readonly place?: string;
   /** Set to false to use only the first master and follow no redirects. Default true. */
   readonly follow?: boolean;
-  /** Serve cached metadata instead of failing when no master is reachable. Default false. */
+  /**
+   * While no master is reachable, repeat earlier results that cannot change: the files of a commit. Other reads fail
+   * with `unavailable`. Default false.
+   */
+  readonly immutableOnUnavailable?: boolean;
+  /** While no master is reachable, repeat any earlier result, although it may be stale. Default false. */
   readonly staleOnUnavailable?: boolean;
   /**
    * Cache the results of `open` under read leases. Needs a worker's permissions.
@@ -246,7 +252,7 @@ function connectParts(options: ConnectOptions): ClientParts {
     clientName,
     place: options.place === undefined ? undefined : parsePlace(options.place),
     preferredWorker,
-    staleOnUnavailable: options.staleOnUnavailable,
+    outageMode: outageModeOf(options),
     readLeases: options.readLeases,
   };
 }
@@ -258,4 +264,9 @@ function warnOfRaise(change: FeatureLevelChange): void {
 function checkedToken(token: string): string {
   if (/^[!-~]+$/.test(token)) return token;
   throw new HeadpondError("invalid", "invalid token: it must be printable ASCII without spaces or line breaks");
+}
+
+function outageModeOf({ staleOnUnavailable, immutableOnUnavailable }: ConnectOptions): OutageMode | undefined {
+  if (staleOnUnavailable === true) return "stale";
+  return immutableOnUnavailable === true ? "immutable" : undefined;
 }

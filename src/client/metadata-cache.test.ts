@@ -78,17 +78,9 @@ test("it keeps no more answers and no more weight than its limits", async () => 
   for (const key of ["a", "b", "c", "d"]) await cache.answer(key, async () => key);
   assert.equal(cache.size, 3);
   await assert.rejects(cache.answer("a", down));
-  await cache.answer(
-    "heavy",
-    async () => "x",
-    () => 9,
-  );
+  await cache.answer("heavy", async () => "x", { weigh: () => 9 });
   assert.equal(cache.size, 2);
-  await cache.answer(
-    "too heavy",
-    async () => "x",
-    () => 11,
-  );
+  await cache.answer("too heavy", async () => "x", { weigh: () => 11 });
   await assert.rejects(cache.answer("too heavy", down));
   assert.equal(await cache.answer("heavy", down), "x");
 });

@@ -1,7 +1,6 @@
 /**
- * Fallback cache of the masters' last responses, enabled by `staleOnUnavailable`. It is used only while no master is
- * reachable, and never saves a request otherwise. Names may be stale, but data stays correct because it belongs to
- * immutable file versions.
+ * Fallback cache of the masters' last responses. It is used only while no master is reachable, and never saves a
+ * request otherwise. Its users decide which responses may be repeated (outage-cache.ts).
  */
 
 import { type HeadpondError, isHeadpondError } from "../base/errors.ts";
@@ -19,7 +18,20 @@ export type MetadataCacheLimits = {
 
 const defaultLimits: MetadataCacheLimits = { entriesMax: 10_000, weightMax: 200_000, retryAfterMs: 1000, probeMs: 250 };
 
-type Entry = { readonly value: unknown; readonly weight: number };
+export type AnswerOptions<T> = {
+  readonly weigh?: ((value: T) => number) | undefined;
+  /** Whether the value may be returned without a master. Default: every value. */
+  readonly mayRepeat?: (value: T) => boolean;
+  /** Also keep values that may not be repeated, to pass them to `ask`. */
+  readonly needsLast?: boolean | undefined;
+};
+
+type Entry = { readonly value: unknown; readonly weight: number; readonly mayRepeat: boolean };
+
+/** Whether the error may mean that no master is reachable. */
+export function isOutage(error: unknown): error is HeadpondError {
+  return isHeadpondError(error, "unavailable", "not-leader", "timeout");
+}
 
 export class MetadataCache {
   readonly #clock: Clock;
@@ -46,19 +58,20 @@ export class MetadataCache {
     return this.#entries.size;
   }
 
+  /** Whether the last request found no master. */
+  get isDown(): boolean {
+    return this.#down !== undefined;
+  }
+
   /** Calls `ask` with the cached value and caches the result. Returns the cached value if no master is reachable. */
-  async answer<T>(
-    key: string,
-    ask: (last: T | undefined) => Promise<T>,
-    weigh: (value: T) => number = () => 1,
-  ): Promise<T> {
-    const known = this.#entries.get(key);
+  async answer<T>(key: string, ask: (last: T | undefined) => Promise<T>, options: AnswerOptions<T> = {}): Promise<T> {
+    const known = this.#repeatable(key);
     const down = this.#down;
     if (down !== undefined && this.#clock.monotonicMs() < down.untilMs) {
       if (known === undefined) throw down.error;
       return this.#use<T>(key, known);
     }
-    const fresh = this.#refresh(key, () => ask(known?.value as T | undefined), weigh);
+    const fresh = this.#refresh(key, () => ask(this.#entries.get(key)?.value as T | undefined), options);
     if (down === undefined || known === undefined) return fresh;
     const settled = new AbortController();
     const fallback = this.#clock.sleep(this.#limits.probeMs, settled.signal).then(
@@ -73,14 +86,16 @@ export class MetadataCache {
     return Promise.race([fresh, fallback]).finally(() => settled.abort());
   }
 
-  async #refresh<T>(key: string, ask: () => Promise<T>, weigh: (value: T) => number, isRetry = false): Promise<T> {
+  async #refresh<T>(key: string, ask: () => Promise<T>, options: AnswerOptions<T>, isRetry = false): Promise<T> {
     try {
       const value = await ask();
       this.#down = undefined;
-      this.#store(key, { value, weight: weigh(value) });
+      const mayRepeat = options.mayRepeat?.(value) ?? true;
+      if (!mayRepeat && options.needsLast !== true) this.#delete(key);
+      else this.#store(key, { value, weight: options.weigh?.(value) ?? 1, mayRepeat });
       return value;
     } catch (error) {
-      if (!isHeadpondError(error, "unavailable", "not-leader", "timeout")) {
+      if (!isOutage(error)) {
         // A master responded, and the cached value is no longer valid.
         if (isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "unauthenticated"))
           this.#delete(key);
@@ -90,13 +105,18 @@ export class MetadataCache {
         this.#down = undefined;
         // The masters may have come back only just now.
         if (isRetry || !this.#entries.has(key)) throw error;
-        return this.#refresh(key, ask, weigh, true);
+        return this.#refresh(key, ask, options, true);
       }
       this.#markDown(error);
-      const last = this.#entries.get(key);
+      const last = this.#repeatable(key);
       if (last === undefined) throw error;
       return this.#use<T>(key, last);
     }
+  }
+
+  #repeatable(key: string): Entry | undefined {
+    const entry = this.#entries.get(key);
+    return entry?.mayRepeat === true ? entry : undefined;
   }
 
   #markDown(error: HeadpondError): void {

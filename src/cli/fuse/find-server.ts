@@ -129,7 +129,7 @@ function connectAs({ context, credentials }: Pick<Parts, "context" | "credential
     timeoutMs: context.timeoutMs,
     ...(credentials().token === undefined ? {} : { token: () => credentials().token ?? "" }),
     ...(place === undefined ? {} : { place }),
-    staleOnUnavailable: true,
+    immutableOnUnavailable: true,
     raiseFeatureLevel: false,
   });
 }

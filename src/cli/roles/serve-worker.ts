@@ -96,7 +96,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       preferredWorker: worker.address(),
       localReader: worker.reader,
       localWriter: worker.writer,
-      staleOnUnavailable: true,
+      immutableOnUnavailable: true,
       readLeases: true,
       // The Hub mirror mounts on a client's first read, which must not end an upgrade's rollback.
       raiseFeatureLevel: false,

@@ -1,7 +1,6 @@
 /** The connection, session and caches that all methods of a client share. */
 
 import type { WorkerAddress } from "../../base/cluster.ts";
-import { isHeadpondError } from "../../base/errors.ts";
 import type { Place } from "../../base/place.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -9,7 +8,8 @@ import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { Method, ReplyOf } from "../../rpc/method.ts";
 import type { DataPort } from "../data-port.ts";
 import type { MasterCallOptions, MasterCalls } from "../master-calls.ts";
-import { MetadataCache } from "../metadata-cache.ts";
+import { isOutage } from "../metadata-cache.ts";
+import { type MetadataRead, OutageCache, type OutageMode } from "../outage-cache.ts";
 import { LeasedCache } from "../read-leases.ts";
 import type { ReadOptions } from "../read-options.ts";
 import { Session } from "../session.ts";
@@ -27,13 +27,18 @@ export type ClientParts = {
   readonly place?: Place | undefined;
   /** The worker to try first, and the fallback when no master lists any. A gateway passes its own worker. */
   readonly preferredWorker?: WorkerAddress | undefined;
-  readonly staleOnUnavailable?: boolean | undefined;
+  /** Absent: every metadata read needs a master. */
+  readonly outageMode?: OutageMode | undefined;
   readonly readLeases?: boolean | undefined;
   readonly clientName?: string | undefined;
 };
 
 /** The reply to `open`, as a read lease caches it. */
 export type Opened = Omit<ReplyOf<MasterMethods["open"]>, "workersTag" | "leaseMs">;
+
+export function isMarkedImmutable(reply: { readonly isImmutable?: boolean }): boolean {
+  return reply.isImmutable === true;
+}
 
 const reachTimeoutMs = 1000;
 const readOnly: MasterCallOptions = Object.freeze({ readOnly: true });
@@ -42,17 +47,17 @@ export class ClientCore {
   readonly parts: ClientParts;
   readonly masters: MasterCalls;
   readonly session: Session;
-  readonly metadataCache: MetadataCache | undefined;
   readonly leased: LeasedCache<Opened> | undefined;
+  readonly #outage: OutageCache | undefined;
 
   constructor(parts: ClientParts) {
     this.parts = parts;
     this.masters = parts.masters;
     this.session = new Session({ ...parts, clientName: parts.clientName ?? "headpond-sdk" });
     if (parts.readLeases === true) this.leased = new LeasedCache(parts);
-    if (parts.staleOnUnavailable === true) {
-      this.metadataCache = new MetadataCache({ clock: parts.clock, reachesMasters: () => this.#reachesMasters() });
-    }
+    const { outageMode: mode, clock } = parts;
+    if (mode !== undefined)
+      this.#outage = new OutageCache({ mode, clock, reachesMasters: () => this.#reachesMasters() });
   }
 
   /** Sends a request that changes nothing. */
@@ -67,9 +72,9 @@ export class ClientCore {
     return this.masters.call(method, request, callOptions);
   }
 
-  /** Calls `ask`. With `staleOnUnavailable`, returns its last result for `key` while no master responds. */
-  lastKnown<T>(key: string, ask: (last: T | undefined) => Promise<T>, weigh?: (value: T) => number): Promise<T> {
-    return this.metadataCache === undefined ? ask(undefined) : this.metadataCache.answer(key, ask, weigh);
+  /** Asks the masters. If none responds, returns the last reply where `outageMode` allows it. */
+  lastKnown<T>(read: MetadataRead<T>): Promise<T> {
+    return this.#outage === undefined ? read.ask(undefined) : this.#outage.read(read);
   }
 
   async close(): Promise<void> {
@@ -83,7 +88,7 @@ export class ClientCore {
       await this.read(masterService.methods.stat, { path: "/" }, { timeoutMs: reachTimeoutMs });
       return true;
     } catch (error) {
-      return !isHeadpondError(error, "unavailable", "not-leader", "timeout");
+      return !isOutage(error);
     }
   }
 }

@@ -13,7 +13,7 @@ import { chooseWorkers } from "../worker-choice.ts";
 import { WorkerHealth } from "../worker-health.ts";
 import type { WriteBody, WriteOptions, WrittenFile } from "../write-request.ts";
 import { writeFile } from "../writer.ts";
-import type { ClientCore, Opened } from "./core.ts";
+import { type ClientCore, isMarkedImmutable, type Opened } from "./core.ts";
 import { NamespaceApi } from "./namespace.ts";
 import { defined } from "./request-fields.ts";
 
@@ -50,13 +50,15 @@ export abstract class FilesApi extends NamespaceApi {
     const leased = options.consistency === undefined ? this.#core.leased : undefined;
     const { file, holders, workers, ticket, metadata } =
       leased?.get(path) ??
-      (await this.#core.lastKnown(`open ${path}`, async () =>
-        leased === undefined
-          ? (
-              await this.#open(path, options, undefined)
-            ).value
-          : leased.fill(path, (holder) => this.#open(path, options, holder)),
-      ));
+      (await this.#core.lastKnown<Opened>({
+        key: `open ${path}`,
+        subject: path,
+        ask: () =>
+          leased === undefined
+            ? this.#open(path, options, undefined).then(({ value }) => value)
+            : leased.fill(path, (holder) => this.#open(path, options, holder)),
+        isLasting: isMarkedImmutable,
+      }));
     return this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
   }
 
@@ -90,9 +92,13 @@ export abstract class FilesApi extends NamespaceApi {
    * const workers = await client.holders(file.descriptor.id);
    */
   async holders(id: FileVersionId, options: CallOptions = {}): Promise<readonly WorkerId[]> {
-    const reply = await this.#core.lastKnown(`describe ${id}`, () =>
-      this.#core.read(methods.describe, { id }, options),
-    );
+    const reply = await this.#core.lastKnown({
+      key: `describe ${id}`,
+      subject: `the location of ${id}`,
+      ask: () => this.#core.read(methods.describe, { id }, options),
+      // Only a hint: a read tries other workers too.
+      isLasting: () => true,
+    });
     return reply.holders;
   }
 

@@ -11,7 +11,7 @@ import { Aliases } from "../aliases.ts";
 import { LoadJob, watchJob } from "../job.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { Policies } from "../policies.ts";
-import type { ClientCore } from "./core.ts";
+import { type ClientCore, isMarkedImmutable } from "./core.ts";
 import { FilesApi } from "./files.ts";
 import { type ChangeOptions, defined, requested } from "./request-fields.ts";
 
@@ -232,11 +232,14 @@ export abstract class ModelsApi extends FilesApi {
     } = {},
   ): Promise<readonly ModelStatus[]> {
     const { path, limit, readyOn, selection } = options;
-    return this.#core.lastKnown(
-      `models ${path ?? ""} ${limit ?? ""} ${readyOn ?? ""} ${JSON.stringify(selection)}`,
-      async () => (await this.#core.read(methods.models, defined({ path, limit, readyOn, selection }), options)).models,
-      (models) => models.length,
-    );
+    return this.#core.lastKnown<readonly ModelStatus[]>({
+      key: `models ${path ?? ""} ${limit ?? ""} ${readyOn ?? ""} ${JSON.stringify(selection)}`,
+      subject: "the list of models",
+      ask: async () =>
+        (await this.#core.read(methods.models, defined({ path, limit, readyOn, selection }), options)).models,
+      isLasting: () => false,
+      weigh: (models) => models.length,
+    });
   }
 
   /**
@@ -252,15 +255,20 @@ export abstract class ModelsApi extends FilesApi {
     options: CallOptions & { readonly selection?: FileSelection } = {},
   ): Promise<Revision> {
     const { selection } = options;
-    return this.#core.lastKnown(
-      `revision ${revision} ${JSON.stringify(selection)} ${path}`,
-      async (last) => {
+    const { isImmutable: _, ...found } = await this.#core.lastKnown<Revision & { readonly isImmutable?: boolean }>({
+      key: `revision ${revision} ${JSON.stringify(selection)} ${path}`,
+      subject: `revision ${revision} of ${path}`,
+      ask: async (last) => {
         const request = { path, revision, ...defined({ known: last?.commit, selection }) };
         const { unchanged, ...answer } = await this.#core.read(methods.revision, request, options);
         return unchanged === true && last !== undefined ? last : answer;
       },
-      (answer) => answer.files.length,
-    );
+      // A commit id is a digest of the files, in every store.
+      isLasting: (reply) => reply.commit === revision || isMarkedImmutable(reply),
+      needsLast: true,
+      weigh: (answer) => answer.files.length,
+    });
+    return found;
   }
 
   /**

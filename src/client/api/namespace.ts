@@ -14,7 +14,7 @@ import { listRows } from "../listing.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
 import { type WatchOptions, watchChanges } from "../watch.ts";
-import type { ClientCore } from "./core.ts";
+import { type ClientCore, isMarkedImmutable } from "./core.ts";
 import { type ChangeOptions, defined, requested } from "./request-fields.ts";
 
 const methods = masterService.methods;
@@ -143,10 +143,14 @@ export abstract class NamespaceApi {
    * for (const { path, uri } of await client.mounts()) console.log(path, uri);
    */
   async mounts(options: ReadOptions = {}): Promise<readonly MountInfo[]> {
-    return this.#core.lastKnown(
-      "mounts",
-      async () => reportReadInfo(await this.#core.read(methods.mounts, readFields(options), options), options).mounts,
-    );
+    return this.#core.lastKnown({
+      key: "mounts",
+      subject: "the list of mounts",
+      ask: async () =>
+        reportReadInfo(await this.#core.read(methods.mounts, readFields(options), options), options).mounts,
+      // Gateways need it to authorize the readers of Hub commits.
+      isLasting: () => true,
+    });
   }
 
   // The namespace.
@@ -172,9 +176,10 @@ export abstract class NamespaceApi {
    */
   stat(path: string, options: ReadOptions = {}): Promise<FileStatus> {
     const request = { path, ...readFields(options) };
-    const ask = (): Promise<FileStatus> =>
-      this.#core.read(methods.stat, request, options).then((reply) => reportReadInfo(reply, options).status);
-    return this.#core.metadataCache === undefined ? ask() : this.#core.metadataCache.answer(`stat ${path}`, ask);
+    const ask = () => this.#core.read(methods.stat, request, options);
+    return this.#core
+      .lastKnown({ key: `stat ${path}`, subject: path, ask, isLasting: isMarkedImmutable })
+      .then((reply) => reportReadInfo(reply, options).status);
   }
 
   /**

@@ -7,7 +7,7 @@ import { committedAttributesOf } from "./committed-attributes.ts";
 import { FuseError } from "./protocol.ts";
 import { below, type Entry, type MountAccess, type NamedEntry, type Opened, type Tree } from "./tree.ts";
 
-/** After this long without a master, a worker's client answers with what it saw last. */
+/** After this long without a master, a Hub commit is served as last seen. Other calls are repeated. */
 const timeoutMs = 10_000;
 
 export class NamespaceTree implements Tree {

@@ -95,8 +95,8 @@ export class VersionedTree implements Tree {
     if (!isWithin(path, versions)) return this.#shown(path, await this.#named(path, signal));
     const found = await this.#commitAt(path);
     if (found !== undefined) return found.tree.lookup(found.path);
-    const isKept = [...this.#parts.commits.rows.keys()].some((kept) => isWithin(kept, path));
-    if (isKept || (await this.#named(within(versions, path), signal)).kind !== "file") return folder(path);
+    if (this.#leadsToCommit(path) || (await this.#named(within(versions, path), signal)).kind !== "file")
+      return folder(path);
     throw new FuseError("ENOENT");
   }
 
@@ -272,6 +272,11 @@ export class VersionedTree implements Tree {
     return ["main", ...aliases.flatMap((name) => (name.startsWith(prefix) ? name.slice(prefix.length) : []))];
   }
 
+  /** Whether a kept commit lies at or below this path of `.versions`. The way to it must not need a master. */
+  #leadsToCommit(path: Path): boolean {
+    return [...this.#parts.commits.rows.keys()].some((kept) => isWithin(kept, path));
+  }
+
   #isInHub(path: Path): boolean {
     return isWithin(path, hub) && isWithin(this.#parts.hubRoot, this.#parts.root);
   }
@@ -290,7 +295,10 @@ export class VersionedTree implements Tree {
   async #hubEntry(path: Path, signal: AbortSignal): Promise<Entry> {
     if (path === hub) return folder(path);
     const { model, part, leaf } = this.#parseHub(path);
-    if (leaf === undefined) return this.#named(model, signal).then(() => folder(path));
+    if (leaf === undefined) {
+      if (!this.#leadsToCommit(below(versions, model))) await this.#named(model, signal);
+      return folder(path);
+    }
     const target = await this.#hubTarget(path);
     if (part === "snapshots") return { ...link(path, 0), sizeBytes: relativeLink(path, target).length };
     const commit = baseName(target);

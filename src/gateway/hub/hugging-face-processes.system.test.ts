@@ -136,12 +136,13 @@ test("stock clients work against a real cluster, through changes and without a m
       });
 
       await t.test(
-        "with the master killed, a repository that was asked for before still arrives whole",
+        "with the master killed, a commit that was asked for before still arrives whole",
         async (context) => {
           const wanted = await download(context, "2.4.0", "acme/put");
           if (wanted === undefined) return;
+          const { sha } = (await (await fetch(`${endpoint}/api/models/acme/put`)).json()) as { sha: string };
           await cluster.master.process.stop("SIGKILL");
-          const done = await download(context, "2.4.0", "acme/put");
+          const done = await download(context, "2.4.0", "acme/put", "--revision", sha);
           const [commit] = Object.keys(digestsBelow((done as NonNullable<typeof done>).snapshots)).map(
             (name) => name.split(path.sep)[0] as string,
           );

@@ -183,22 +183,23 @@ export class HubRepositories {
   async isServable(file: HubFile): Promise<boolean> {
     const options = { timeoutMs: this.#limits.metadataTimeoutMs };
     const { id, mountId, etag, sizeBytes } = file.file;
-    try {
-      const status = await this.#client.stat(file.file.path, options);
-      // Compare by ETag, because a new file version may have the same content.
-      if (status.etag === etag && status.sizeBytes === sizeBytes) return true;
-    } catch (error) {
-      if (isUnreachable(error)) return true;
+    const orAbsent = (error: unknown): undefined => {
       if (!isAbsent(error)) throw error;
-    }
+      return undefined;
+    };
     try {
-      if ((await this.#client.holders(id, options)).length > 0) return true;
+      // The holders come first, because they are also known while no master is reachable.
+      const holders = await this.#client.holders(id, options).catch(orAbsent);
+      if (holders !== undefined && holders.length > 0) return true;
+      const status = await this.#client.stat(file.file.path, options).catch(orAbsent);
+      // Compare by ETag, because a new file version may have the same content.
+      if (status?.etag === etag && status.sizeBytes === sizeBytes) return true;
+      if (holders === undefined) return false;
       // Objects below a store root are immutable, whichever revision the mount has now.
       const mounts = await this.#client.mounts(options);
       return mounts.some((mount) => mount.id === mountId && mount.root !== undefined);
     } catch (error) {
       if (isUnreachable(error)) return true;
-      if (isAbsent(error)) return false;
       throw error;
     }
   }

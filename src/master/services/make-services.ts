@@ -50,6 +50,7 @@ import { EgressService } from "./egress.ts";
 import type { ForgottenWorkers } from "./forgotten-workers.ts";
 import { addHealthMetrics } from "./health-metrics.ts";
 import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
+import { markImmutable } from "./immutable-middleware.ts";
 import { LeaseService } from "./leases.ts";
 import { MemberService } from "./members.ts";
 import { ModelSummaries } from "./model-summaries.ts";
@@ -330,7 +331,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
   const authorized = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
   const leased = withReadLeases(aliased(authorized, { aliases, leadership }), { leases: readLeases, leadership });
-  const limited = limitWorkerCertificates(redacted(leased, access, where), {
+  const limited = limitWorkerCertificates(redacted(markImmutable(leased, leadership), access, where), {
     access,
     registry,
     hub: context.hub,

@@ -47,3 +47,6 @@ export const ticket = { ticket: Type.Optional(Type.String()) };
 
 /** The files of a model that a request refers to. Absent: all. */
 export const selection = Type.Optional(FileSelection);
+
+/** The reply can never become stale, so a client may repeat it while no master is reachable. Since 0.5.0. */
+export const immutable = { isImmutable: Type.Optional(Type.Boolean()) };

@@ -5,7 +5,7 @@ import { Revision, WorkerAddress, WorkerList } from "../../base/cluster.ts";
 import { Attributes, FileDescriptor } from "../../base/file.ts";
 import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withHeldPosition } from "../../base/schema.ts";
 import { stream, unary } from "../method.ts";
-import { Empty, PathText, read, readInfo, selection, ticket } from "./fields.ts";
+import { Empty, immutable, PathText, read, readInfo, selection, ticket } from "./fields.ts";
 
 /** Identifies a worker list. If the request's tag is still current, the reply repeats it and sends an empty list. */
 const workersTag = { workersTag: Type.Optional(Type.String({ maxLength: 256 })) };
@@ -41,6 +41,7 @@ export const locationMethods = {
       metadata: Type.Optional(Type.Object({ attributes: Attributes, contentVersion: Count })),
       /** The reply may be cached for this long after the request was sent, or until it is recalled. */
       leaseMs: Type.Optional(Count),
+      ...immutable,
     }),
   ),
   /**
@@ -122,6 +123,7 @@ export const locationMethods = {
       ...Revision.properties,
       /** The commit equals `known`, and `files` is empty. */
       unchanged: Type.Optional(Type.Boolean()),
+      ...immutable,
     }),
   ),
 };

@@ -4,7 +4,7 @@ import type { Static } from "typebox";
 import { FileStatus, MountInfo } from "../../base/file.ts";
 import { Count, InodeIdSchema, PathSchema, TimeMs, Type } from "../../base/schema.ts";
 import { stream, unary } from "../method.ts";
-import { PathText, read, readInfo } from "./fields.ts";
+import { immutable, PathText, read, readInfo } from "./fields.ts";
 
 /** Progress of an under store scan. `done` marks the final message. */
 export const SyncProgress = Type.Object({
@@ -34,7 +34,11 @@ export const ChangeEvent = Type.Object({
 export type ChangeEvent = Static<typeof ChangeEvent>;
 
 export const namespaceReadMethods = {
-  stat: unary("stat", Type.Object({ path: PathText, ...read }), Type.Object({ status: FileStatus, ...readInfo })),
+  stat: unary(
+    "stat",
+    Type.Object({ path: PathText, ...read }),
+    Type.Object({ status: FileStatus, ...readInfo, ...immutable }),
+  ),
   /** Children in UTF-8 name order, or the whole tree depth first. Paged by the stream's flow control. */
   list: stream(
     "list",

@@ -37,18 +37,21 @@ test("without a master workers serve what they hold and finish what runs; when i
     await withCluster(2, async (cluster) => {
       assert.equal((await cluster.run("mount", "/models", origin.uri)).code, 0);
       assert.equal((await cluster.run("load", "/models/org/m/held.bin", "--to", "all")).code, 0);
-      const readHeld = async (): Promise<void> => {
+      const info = await fetch(`${cluster.workers[0]?.ready.endpoints["hf"]}/api/models/org/m`);
+      const { sha } = (await info.json()) as { sha: string };
+      const readHeld = async ({ byName }: { readonly byName: boolean }): Promise<void> => {
         for (const worker of cluster.workers) {
           const { files = "", hf = "" } = worker.ready.endpoints;
-          for (const url of [`${files}/models/org/m/held.bin`, `${hf}/org/m/resolve/main/held.bin`]) {
+          const names = [`${files}/models/org/m/held.bin`, `${hf}/org/m/resolve/main/held.bin`];
+          for (const url of [`${hf}/org/m/resolve/${sha}/held.bin`, ...(byName ? names : [])]) {
             const response = await fetch(url, { signal: AbortSignal.timeout(60_000) });
             assert.equal(response.status, 200, `${url}: ${response.status}`);
             assert.equal(sha256(new Uint8Array(await response.arrayBuffer())), sha256(held), url);
           }
         }
       };
-      // Each gateway answers without a master what it has answered with one.
-      await readHeld();
+      // Each gateway answers without a master for the commits that it has served with one.
+      await readHeld({ byName: true });
       for (const { way, name, at } of [
         { way: "SIGSTOP", name: "a", at: 0 },
         { way: "SIGKILL", name: "b", at: 1 },
@@ -61,7 +64,7 @@ test("without a master workers serve what they hold and finish what runs; when i
         const { pid } = cluster.master.process;
         if (way === "SIGSTOP") process.kill(pid, "SIGSTOP");
         else await cluster.master.process.stop("SIGKILL");
-        const [bytes] = await Promise.all([response.arrayBuffer(), readHeld()]);
+        const [bytes] = await Promise.all([response.arrayBuffer(), readHeld({ byName: false })]);
         assert.equal(sha256(new Uint8Array(bytes)), sha256(running), `${way}: the read was not finished byte for byte`);
         const masters = ["--masters", cluster.masterAddress, "--timeout", "2s"];
         const refused = await runCli(["fs", "mkdir", "/x", ...masters], cluster.directory);
@@ -80,7 +83,7 @@ test("without a master workers serve what they hold and finish what runs; when i
         assert.equal(job.state, "succeeded", JSON.stringify(job.failed));
         assert.equal(origin.sentBytes, before, `${way}: what was fetched without a master was fetched again`);
       }
-      await readHeld();
+      await readHeld({ byName: true });
     });
   } finally {
     await origin.close();

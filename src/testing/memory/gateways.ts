@@ -60,7 +60,7 @@ export async function startMemoryGateways(
   const { token } = options;
   const client = connect({
     masters: cluster.masters,
-    staleOnUnavailable: true,
+    immutableOnUnavailable: true,
     ...(token === undefined ? {} : { token }),
   });
   if (options.policy !== undefined) client.identify = options.policy.identify;
