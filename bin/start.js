@@ -12,9 +12,9 @@ const root = dirname(__dirname);
 const sources = join(root, "src", "cli", "main.ts");
 const built = join(root, "dist", "cli", "main.js");
 
-// libuv's threads serve all files. Its default of four leaves a fast disk half idle, and hanging file:// stores can take 64
-// (src/io/disk/foreign-calls.ts). Takes effect only before the first use.
-process.env.UV_THREADPOOL_SIZE ??= "80";
+// libuv's threads serve all files. Its default of four leaves a fast disk half idle, and in a server hanging file:// stores
+// can take 192 (src/io/disk/foreign-calls.ts). Takes effect only before the first use.
+process.env.UV_THREADPOOL_SIZE ??= ["master", "worker", "up"].includes(process.argv[2]) ? "208" : "80";
 
 cacheCompiledCode();
 // Stack traces name the sources that the few files of the program were built from; at a price, for Node reads the maps at the first

@@ -13,6 +13,7 @@ import { compareCodePoints } from "../base/compare.ts";
 import { HeadpondError, throwIfCancelled } from "../base/errors.ts";
 import type { ContentDigest } from "../base/file.ts";
 import { checkName, pathBytesMax } from "../base/path.ts";
+import type { Priority } from "../base/slots.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { FileRange } from "../io/ring/receive-file.ts";
 import type { ObjectStaging } from "./staging.ts";
@@ -51,6 +52,8 @@ export type ListOptions = {
 
 /** Connects a read to the cluster-wide origin rate limit. */
 export type ReadBudget = {
+  /** The position among the requests that wait for the store. Absent: that of a reader. */
+  readonly priority?: () => Priority;
   /** Longest delay before the first retry after an error; doubles. Absent: the store's own. */
   readonly backoffMs?: number;
   /** Awaited before each request, including retries. */

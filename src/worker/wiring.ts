@@ -586,7 +586,7 @@ function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
     countMax,
     // At least half of the buffers stay available for fills.
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
-    surge: { countMax: limits.surgeBlocksMax, clock },
+    surge: { countMax: limits.surgeBlocksMax + limits.fetcher.reservedBuffers, clock },
     isShared: threads.countMax > 0,
   });
 }

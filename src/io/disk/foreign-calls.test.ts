@@ -4,7 +4,7 @@ import { setImmediate as turn } from "node:timers/promises";
 import type { Disk } from "./disk.ts";
 import { ForeignCalls, foreignCallLimits, foreignDisk } from "./foreign-calls.ts";
 
-const { storeCallsMax, storesMax, waitingMax } = foreignCallLimits;
+const { storeCallsMax, storesMax, callsMax, waitingMax } = foreignCallLimits;
 
 /** Calls below /hung return only after `resume`. */
 function hangingDisk() {
@@ -33,17 +33,25 @@ test("a hanging store takes a limited number of threads, also through open files
   assert.deepEqual(new Set(await Promise.all(calls)), new Set(["/hung/file"]));
 });
 
-test("many hanging stores take no more threads than a few", async () => {
+test("a healthy store is served beside 60 hanging ones, and any number of them take a bounded number of threads", async () => {
   const { state, disk } = hangingDisk();
-  const calls = Array.from({ length: 200 }, (_, i) => foreignDisk(disk, `/hung${i % 10}`).stat("/hung"));
+  const hang = (from: number, to: number) =>
+    Array.from({ length: (to - from) * 20 }, (_, i) =>
+      foreignDisk(disk, `/hung${from + Math.floor(i / 20)}`).stat("/hung"),
+    );
+  const calls = hang(0, 60);
   await turn();
-  assert.equal(state.hangingCount, storesMax * storeCallsMax);
+  assert.equal(state.hangingCount, storesMax * storeCallsMax + 60 - storesMax);
+  await Promise.all(Array.from({ length: 50 }, () => foreignDisk(disk, "/good").stat("/good/file")));
+  calls.push(...hang(60, 200));
+  await turn();
+  assert.equal(state.hangingCount, callsMax);
   state.resume();
   await Promise.all(calls);
 });
 
 test("a failed call frees its place, and a full queue refuses with the store's name", async () => {
-  const calls = new ForeignCalls(1);
+  const calls = new ForeignCalls(storeCallsMax);
   await assert.rejects(calls.run("/nfs", () => Promise.reject(new Error("EIO"))));
   assert.equal(await calls.run("/nfs", async () => 1), 1);
   const never = (): Promise<never> => new Promise(() => {});

@@ -6,59 +6,45 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { Slots } from "../../base/slots.ts";
 import type { Disk } from "./disk.ts";
 
 export const foreignCallLimits = {
   /** Concurrent calls to one `file://` store. The I/O threads together make as many reads again. */
   storeCallsMax: 16,
-  /** All stores together may make this many times the calls of one. */
+  /** All stores together may make this many times the calls of one. Beyond that, each store makes one call at a time. */
   storesMax: 2,
+  /** Threads of the pool that the main thread's calls may take, and as many again those of the I/O threads. */
+  callsMax: 96,
   /** Calls that wait for one store. Further ones fail. */
   waitingMax: 50_000,
 } as const;
 
-type Store = { runningCount: number; readonly waiting: (() => void)[] };
-
 export class ForeignCalls {
-  readonly #storeCallsMax: number;
-  /** Those with calls, by directory. */
-  readonly #stores = new Map<string, Store>();
-  #runningCount = 0;
+  readonly #slots: Slots;
 
-  constructor(storeCallsMax: number) {
-    this.#storeCallsMax = storeCallsMax;
+  /** `threadCount`: the threads that have an instance each, and divide the limits among them. */
+  constructor(threadCount = 1) {
+    const { storeCallsMax, storesMax, callsMax, waitingMax } = foreignCallLimits;
+    const storeMax = Math.max(1, Math.floor(storeCallsMax / threadCount));
+    const limit = storesMax * storeMax;
+    const reserve = { perStore: 1, total: Math.floor(callsMax / threadCount) - limit };
+    this.#slots = new Slots({ name: "calls", limit, storeMax, reserve, waitersMax: waitingMax });
   }
 
   /** Makes the call now, or when earlier ones have returned. */
-  run<T>(directory: string, call: () => Promise<T>): Promise<T> {
-    const store = getOrCreate(this.#stores, directory, () => ({ runningCount: 0, waiting: [] }));
-    if (this.#hasRoom(store)) return this.#start(store, call);
-    if (store.waiting.length >= foreignCallLimits.waitingMax) {
-      return Promise.reject(new HeadpondError("under-store", `the file system of ${directory} does not respond`));
+  async run<T>(directory: string, call: () => Promise<T>): Promise<T> {
+    const request = { store: directory };
+    const release =
+      this.#slots.tryTake(request) ??
+      (await this.#slots.take(request).catch((cause: unknown) => {
+        throw new HeadpondError("under-store", `the file system of ${directory} does not respond`, { cause });
+      }));
+    try {
+      return await call();
+    } finally {
+      release();
     }
-    return new Promise((resolve) => store.waiting.push(() => resolve(this.#start(store, call))));
-  }
-
-  #hasRoom({ runningCount }: Store): boolean {
-    return runningCount < this.#storeCallsMax && this.#runningCount < foreignCallLimits.storesMax * this.#storeCallsMax;
-  }
-
-  /** `call` must not throw synchronously. */
-  #start<T>(store: Store, call: () => Promise<T>): Promise<T> {
-    store.runningCount++;
-    this.#runningCount++;
-    const end = (): void => {
-      store.runningCount--;
-      this.#runningCount--;
-      // The least busy store goes first.
-      for (const [directory, next] of [...this.#stores].sort(([, a], [, b]) => a.runningCount - b.runningCount)) {
-        if (this.#hasRoom(next)) next.waiting.shift()?.();
-        if (next.runningCount + next.waiting.length === 0) this.#stores.delete(directory);
-      }
-    };
-    const result = call();
-    result.then(end, end);
-    return result;
   }
 }
 
@@ -68,7 +54,7 @@ const synchronous = new Set<string | symbol>(["makeReader", "readSync", "writeSy
 
 /** `disk` for a store in `directory`: its calls, and those of the files that it opens, count against the limits. */
 export function foreignDisk(disk: Disk, directory: string): Disk {
-  const calls = getOrCreate(callsOfDisks, disk, () => new ForeignCalls(foreignCallLimits.storeCallsMax));
+  const calls = getOrCreate(callsOfDisks, disk, () => new ForeignCalls());
   const limited = <T extends object>(inner: T): T =>
     new Proxy(inner, {
       get(_, name) {

@@ -86,6 +86,8 @@ export type HttpClientRequest = {
   readonly goesOn?: (() => Promise<boolean>) | undefined;
   /** Expect a large body and use an I/O thread, if available. Default: true for large ranges. */
   readonly isBulk?: boolean;
+  /** Each pool has its own connections to the origin, so its requests never wait for those of another. */
+  readonly pool?: string;
 };
 
 type Waiter = { readonly resolve: () => void; readonly reject: (error: Error) => void };
@@ -158,7 +160,7 @@ export class HttpClient {
     checkHead(exchangeRequest);
     const thread = isBulk(request, exchangeRequest.headers) ? this.#threads?.pick() : undefined;
     if (thread !== undefined) return this.#requestOn(thread, request, url);
-    const pool = this.#pool(url);
+    const pool = this.#pool(url, request.pool);
     // A proxy forwards plain HTTP request by request; https passes through a tunnel unchanged.
     const forwarder = pool.origin.secure ? undefined : pool.proxy;
     const sent = forwarder === undefined ? exchangeRequest : addressedToProxy(exchangeRequest, url, forwarder);
@@ -236,11 +238,11 @@ export class HttpClient {
     return { limits: this.#limits, tls: this.#tls, parts: this.#parts?.options, outbound: this.#outbound, isGuarded };
   }
 
-  #pool(url: URL): Pool {
+  #pool(url: URL, name = ""): Pool {
     if (url.protocol !== "http:" && url.protocol !== "https:") {
       throw new HeadpondError("invalid", `${url.href}: the protocol must be http or https`);
     }
-    const key = `${url.protocol}//${url.host}`;
+    const key = `${url.protocol}//${url.host} ${name}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
       const origin = originOf(url);

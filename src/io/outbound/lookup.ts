@@ -6,15 +6,20 @@
 import dns from "node:dns";
 import type net from "node:net";
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { getOrCreate } from "../../base/maps.ts";
 
 const hostsMax = 1000;
 /** The number of lookups so far, by host. Starts at a random value, so that processes do not act in step. */
 const turns = new BoundedMap<string, number>({ entriesMax: hostsMax });
 
+type Callback = Parameters<net.LookupFunction>[2];
+/** The callers of running lookups, by resolver and query. */
+const running = new WeakMap<net.LookupFunction, Map<string, Callback[]>>();
+
 /** Wraps `lookup` so that each call puts another address first. The resolver's preferred family stays first. */
 export function rotatingLookup(lookup: net.LookupFunction = dns.lookup): net.LookupFunction {
   return (host, options, callback) => {
-    lookup(host, { ...options, all: true }, (error, found) => {
+    lookUpOnce(lookup, host, { ...options, all: true }, (error, found) => {
       if (error) return callback(error, []);
       const turn = turns.get(host) ?? Math.floor(Math.random() * 2 ** 16);
       turns.set(host, turn + 1);
@@ -25,6 +30,24 @@ export function rotatingLookup(lookup: net.LookupFunction = dns.lookup): net.Loo
       return callback(null, first.address, first.family);
     });
   };
+}
+
+/** Joins a running lookup of the same host. Each takes a pool thread, so a name that hangs would otherwise take many. */
+function lookUpOnce(lookup: net.LookupFunction, host: string, options: dns.LookupOptions, callback: Callback): void {
+  const queries = getOrCreate(running, lookup, () => new Map<string, Callback[]>());
+  const query = JSON.stringify([host, options]);
+  const callers = getOrCreate(queries, query, () => []);
+  if (callers.push(callback) > 1) return;
+  const answer: Callback = (error, found) => {
+    queries.delete(query);
+    for (const caller of callers) caller(error, found);
+  };
+  try {
+    lookup(host, options, answer);
+  } catch (error) {
+    queries.delete(query);
+    throw error;
+  }
 }
 
 /** Sorts first, because a resolver that rotates as well could cancel the rotation. */

@@ -7,7 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { FileStat } from "../disk/disk.ts";
-import { ForeignCalls, foreignCallLimits } from "../disk/foreign-calls.ts";
+import { ForeignCalls } from "../disk/foreign-calls.ts";
 import { type FileRef, fileAt } from "../disk/node-disk.ts";
 import type { Operation } from "../io-threads.ts";
 import { type ReceiveOrder, type ReceiveOutcome, type RunSource, receiveRun } from "./receive-run.ts";
@@ -39,7 +39,7 @@ let callsOfThread: ForeignCalls | undefined;
 export const receiveFile: Operation<FileOrder, ReceiveOutcome, number, unknown> = {
   name: "receive-file",
   run({ range, order, threadCount }, call) {
-    callsOfThread ??= new ForeignCalls(Math.max(1, Math.floor(foreignCallLimits.storeCallsMax / threadCount)));
+    callsOfThread ??= new ForeignCalls(threadCount);
     return receiveRun(new FileSource(range, callsOfThread, call.signal), order, call);
   },
 };

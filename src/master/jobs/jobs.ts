@@ -48,6 +48,8 @@ import { endedOn, endedStatus, endedText } from "./status.ts";
 
 export type JobLimits = {
   readonly runningMax: number;
+  /** Jobs that each under store may have, even if those of other stores have reached `runningMax`. */
+  readonly runningPerStore: number;
   /** Ended jobs that are retained regardless of age. */
   readonly endedKeptMax: number;
   /** Jobs that ended within this time are retained too, because a client may be about to query them. */
@@ -65,6 +67,7 @@ export type JobLimits = {
 
 export const jobLimits: JobLimits = {
   runningMax: 64,
+  runningPerStore: 8,
   endedKeptMax: 200,
   endedKeptMs: 600_000,
   endedMax: 5_000,
@@ -317,7 +320,7 @@ export class Jobs {
     const path = parsePath(request.path);
     parsePlaceSelector(request.to);
     const selection = normalizeSelection(request.selection);
-    if (this.#running.size + this.#planning.size >= this.#limits.runningMax) {
+    if (!this.#admits(path)) {
       throw new HeadpondError("overloaded", `${this.#running.size} jobs are running: wait for one, or cancel one`);
     }
     const { proposer } = this.#deps;
@@ -342,6 +345,15 @@ export class Jobs {
       return { job: this.status(jobId), plan: document.plan };
     }
     return { job: this.status(jobId), plan: this.#planOfKnown(jobId) };
+  }
+
+  /** The rule of `Slots`. Jobs are counted instead of holding slots, because they outlive a leader. */
+  #admits(path: Path): boolean {
+    const { runningMax, runningPerStore } = this.#limits;
+    if (this.#running.size + this.#planning.size < runningMax) return true;
+    const origin = this.#originOf(path);
+    const ofStore = this.active().filter((job) => this.#originOf(job.path) === origin);
+    return ofStore.length < Math.min(runningPerStore, runningMax);
   }
 
   find(id: JobId): JobStatus | undefined {

@@ -17,6 +17,7 @@ import {
   toHeadpondError,
 } from "../../base/errors.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { Slots } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -33,6 +34,8 @@ import { DirectoryMarkers } from "./directory-markers.ts";
 export type IntentLimits = {
   /** Intents driven at one time; others wait. */
   readonly drivenMax: number;
+  /** Intents that each mount may have driven, even if those of other mounts have reached `drivenMax`. */
+  readonly drivenPerMount: number;
   /** How long a request waits for its intent, at most. */
   readonly waitMs: number;
   readonly backoffMinMs: number;
@@ -45,6 +48,7 @@ export type IntentLimits = {
 
 export const intentLimits: IntentLimits = {
   drivenMax: 256,
+  drivenPerMount: 32,
   waitMs: 30_000,
   backoffMinMs: 200,
   backoffMaxMs: 30_000,
@@ -90,14 +94,21 @@ export class Intents {
   readonly #limits: IntentLimits;
   readonly #markers: DirectoryMarkers;
   readonly #driven = new Map<number, Promise<Ended>>();
-  readonly #waiting: (() => void)[] = [];
-  #active = 0;
+  readonly #slots: Slots;
   #stopping: AbortController | undefined;
 
   constructor(dependencies: IntentsDependencies) {
     this.#deps = dependencies;
     this.#markers = new DirectoryMarkers(dependencies);
     this.#limits = { ...intentLimits, ...dependencies.limits };
+    const { drivenMax: limit, drivenPerMount: perStore } = this.#limits;
+    // The namespace limits the open intents, and none of them may be dropped.
+    this.#slots = new Slots({
+      name: "intent slots",
+      limit,
+      reserve: { perStore },
+      waitersMax: Number.POSITIVE_INFINITY,
+    });
   }
 
   get drivenCount(): number {
@@ -197,7 +208,7 @@ export class Intents {
   }
 
   async #run(intent: Intent, isFirst: boolean, signal: AbortSignal): Promise<Ended> {
-    await this.#enter();
+    const release = await this.#slots.take({ store: intent.mountId });
     try {
       let isFresh = isFirst;
       let ending: Ending | undefined;
@@ -220,7 +231,7 @@ export class Intents {
         await this.#deps.clock.sleep(backoffMs, signal);
       }
     } finally {
-      this.#leave();
+      release();
     }
   }
 
@@ -395,17 +406,6 @@ export class Intents {
     const mount = this.#deps.namespace.mountWithSecrets(mountId);
     if (mount === undefined) throw new HeadpondError("not-found", `mount ${mountId} is not there any more`);
     return this.#deps.stores.of(mount);
-  }
-
-  async #enter(): Promise<void> {
-    if (this.#active >= this.#limits.drivenMax) await new Promise<void>((resolve) => this.#waiting.push(resolve));
-    else this.#active++;
-  }
-
-  #leave(): void {
-    const next = this.#waiting.shift();
-    if (next === undefined) this.#active--;
-    else next();
   }
 }
 

@@ -10,6 +10,7 @@ import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } fr
 import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { type Path, parsePath } from "../../base/path.ts";
+import { Slots } from "../../base/slots.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -37,6 +38,8 @@ export type StagedWriteLimits = {
   /** A staged object is discarded a second time after this, because a worker may still have been writing it. */
   readonly discardAgainMs: number;
   readonly discardsAtOnce: number;
+  /** Discards that each mount may run, even if those of other mounts have reached `discardsAtOnce`. */
+  readonly discardsPerMount: number;
 };
 
 const stagedWriteLimits: StagedWriteLimits = {
@@ -44,6 +47,7 @@ const stagedWriteLimits: StagedWriteLimits = {
   discardRetryMs: 30_000,
   discardAgainMs: 2000,
   discardsAtOnce: 32,
+  discardsPerMount: 4,
 };
 
 export type StagedWritesDependencies = {
@@ -66,11 +70,14 @@ export class StagedWriteService {
   /** Commits of one path queue here, so that they do not fail on each other's intent. */
   readonly #commits = new Map<Path, Mutex>();
   readonly #discarding = new Set<FileVersionId>();
+  readonly #discardSlots: Slots;
   readonly #discardedOnce = new Set<FileVersionId>();
 
   constructor(dependencies: StagedWritesDependencies) {
     this.#deps = dependencies;
     this.#limits = { ...stagedWriteLimits, ...dependencies.limits };
+    const { discardsAtOnce: limit, discardsPerMount: perStore } = this.#limits;
+    this.#discardSlots = new Slots({ name: "discards", limit, reserve: { perStore } });
   }
 
   /** Throws `unsupported` if the client must write directly: below the feature level, or for a store without staging. */
@@ -215,7 +222,9 @@ export class StagedWriteService {
     const { proposer } = leadership;
     const mount = leadership.mountById(mountId);
     this.#dueMs.set(id, clock.monotonicMs());
-    if (mount === undefined || this.#discarding.has(id) || this.#discarding.size >= this.#limits.discardsAtOnce) return;
+    if (mount === undefined || this.#discarding.has(id)) return;
+    const release = this.#discardSlots.tryTake({ store: mountId });
+    if (release === undefined) return;
     this.#discarding.add(id);
     try {
       if (handle !== undefined) {
@@ -239,6 +248,7 @@ export class StagedWriteService {
       if (!isHeadpondError(error, "not-leader")) logger.warn("failed to discard a staged object", { key, error });
     } finally {
       this.#discarding.delete(id);
+      release();
     }
   }
 

@@ -10,6 +10,7 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { type Path, relativePath } from "../../base/path.ts";
+import { Slots } from "../../base/slots.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -31,6 +32,7 @@ export type PublishingLimits = {
   readonly halfReplacedMs: number;
   /** Delay before retrying a failed under store. */
   readonly retryMs: number;
+  /** Concurrent checks. A mount that has none may always start one. */
   readonly checksAtOnce: number;
 };
 
@@ -56,8 +58,10 @@ type Seen = {
   failure: string | undefined;
 };
 
+type Due = { readonly model: Model; readonly series: Path; readonly seen: Seen; readonly signal: AbortSignal };
+
 export type PublishingDependencies = {
-  readonly files: Pick<TreeFiles, "collect">;
+  readonly files: Pick<TreeFiles, "collect" | "mountsOf">;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
   readonly trees: RevisionTrees;
@@ -72,15 +76,17 @@ export class Publishing {
   readonly #deps: PublishingDependencies;
   readonly #limits: PublishingLimits;
   readonly #seen = new BoundedMap<Path, Seen>({ entriesMax: seenMax });
-  /** Versions due for a check, oldest first. */
-  readonly #due = new Map<Path, { readonly model: Model; readonly series: Path; readonly seen: Seen }>();
-  #checking = 0;
+  /** Versions that wait for a slot to be checked in. */
+  readonly #due = new Map<Path, Due>();
+  readonly #checks: Slots;
   /** Since this master started. */
   publishedCount = 0;
 
   constructor(dependencies: PublishingDependencies) {
     this.#deps = dependencies;
     this.#limits = { ...publishingLimits, ...dependencies.limits };
+    const limit = this.#limits.checksAtOnce;
+    this.#checks = new Slots({ name: "checks", limit, reserve: { perStore: 1 }, waitersMax: Number.POSITIVE_INFINITY });
   }
 
   /** Resets the state, because another leader may have seen more. */
@@ -126,29 +132,28 @@ export class Publishing {
   confirm(model: Model, series: Path, signal: AbortSignal): void {
     const seen = this.#see(model.path, model.commit);
     if (seen.isChecking || this.#deps.clock.monotonicMs() < seen.nextMs) return;
-    this.#due.set(model.path, { model, series, seen });
-    if (this.#checking < this.#limits.checksAtOnce) void this.#checkAll(signal);
+    const { path } = model;
+    const isQueued = this.#due.has(path);
+    this.#due.set(path, { model, series, seen, signal });
+    if (!isQueued) void this.#checks.run({ store: this.#deps.files.mountsOf(path) }, () => this.#checkDue(path));
   }
 
-  /** Works through the queue serially, because a mount may have thousands of models. Never rejects. */
-  async #checkAll(signal: AbortSignal): Promise<void> {
-    const { logger } = this.#deps;
-    this.#checking++;
-    for (const [path, { model, series, seen }] of this.#due) {
-      this.#due.delete(path);
-      if (signal.aborted) break;
-      seen.isChecking = true;
-      try {
-        await this.#check(model, series, seen, signal);
-        seen.failure = undefined;
-      } catch (thrown) {
-        const error = toHeadpondError(thrown);
-        seen.failure = error.message;
-        if (!signal.aborted) logger.warn("could not check whether a version is published", { path, error });
-      }
-      seen.isChecking = false;
+  /** Never rejects. */
+  async #checkDue(path: Path): Promise<void> {
+    const due = this.#due.get(path);
+    this.#due.delete(path);
+    if (due === undefined || due.signal.aborted) return;
+    const { model, series, seen, signal } = due;
+    seen.isChecking = true;
+    try {
+      await this.#check(model, series, seen, signal);
+      seen.failure = undefined;
+    } catch (thrown) {
+      const error = toHeadpondError(thrown);
+      seen.failure = error.message;
+      if (!signal.aborted) this.#deps.logger.warn("could not check whether a version is published", { path, error });
     }
-    this.#checking--;
+    seen.isChecking = false;
   }
 
   async #check(model: Model, series: Path, seen: Seen, signal: AbortSignal): Promise<void> {

@@ -14,6 +14,7 @@ import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
+import { type Release, Slots } from "../../base/slots.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -41,6 +42,10 @@ export type ReplicationLimits = {
   readonly healAfterMs: number;
   /** Concurrent loads that the replication manager starts. */
   readonly loadsMax: number;
+  /** Loads that each mount may have, even if those of other mounts have reached `loadsMax`. */
+  readonly loadsPerMount: number;
+  /** How long a pass waits for the plan of a load. Then it skips the load's mount until the plan is made. */
+  readonly planWaitMs: number;
   /** Files per pass. */
   readonly filesMax: number;
   /** Delay before a failed load is retried. */
@@ -51,6 +56,8 @@ export const replicationLimits: ReplicationLimits = {
   intervalMs: 250,
   healAfterMs: 30_000,
   loadsMax: 8,
+  loadsPerMount: 2,
+  planWaitMs: 1000,
   filesMax: 200_000,
   retryAfterMs: 60_000,
 };
@@ -91,6 +98,10 @@ type DrainProgress = {
   /** Loads that started before the drain are still running on the worker. */
   readonly isFilled: boolean;
 };
+/** A running load, with the retry keys of its task and the name of its demand. */
+type StartedLoad = { readonly keys: readonly string[]; readonly name: string | undefined; readonly release: Release };
+/** `planning`: the mounts for which a load is being planned. */
+type Starts = { readonly slots: Slots; readonly planning: Set<string> };
 type Target = { readonly file: FileDescriptor; readonly min: number; readonly max: number };
 
 export class ReplicationManager {
@@ -111,8 +122,9 @@ export class ReplicationManager {
   /** Time that this pass spent waiting for under stores and the journal. It does not count as cost. */
   #waitedMs = 0;
   #lostMs = 0;
-  /** Running loads, with the retry keys of the task and the name of the demand. */
-  readonly #jobs = new Map<JobId, { readonly keys: readonly string[]; readonly name: string | undefined }>();
+  readonly #jobs = new Map<JobId, StartedLoad>();
+  /** Recreated for each leader term. */
+  #starts: Starts;
   /** Paths whose lack of space is already logged. */
   readonly #loggedShortages = new Set<Path>();
   /** Monotonic time of the earliest retry, by worker and task key. A load on other workers does not delay a new one. */
@@ -122,6 +134,7 @@ export class ReplicationManager {
     this.#deps = dependencies;
     this.#limits = { ...replicationLimits, ...dependencies.limits };
     this.#pins = new PinSync(dependencies);
+    this.#starts = newStarts(this.#limits);
     dependencies.blockMap.onChange(() => void this.#changes++);
   }
 
@@ -132,6 +145,7 @@ export class ReplicationManager {
     this.#stopping = new AbortController();
     this.#pins = new PinSync(this.#deps);
     this.#jobs.clear();
+    this.#starts = newStarts(this.#limits);
     this.#retryMs.clear();
     this.#targetsVersion = -1;
     this.#changes++;
@@ -430,7 +444,7 @@ export class ReplicationManager {
   }
 
   async #startLoads(tasks: readonly CopyTask[]): Promise<void> {
-    const { clock, jobs, logger } = this.#deps;
+    const { clock, files, logger } = this.#deps;
     for (const { path, bytes, lacking } of tasks) {
       if (lacking === 0) this.#loggedShortages.delete(path);
       else if (!this.#loggedShortages.has(path) && this.#loggedShortages.size < retriesRememberedMax) {
@@ -438,34 +452,51 @@ export class ReplicationManager {
         logger.warn("no worker has space for more copies", { path, bytes, lacking });
       }
     }
-    for (const { path, key, workers: chosen, bytes, demand } of tasks) {
-      const { priority, name, selection } = demand;
-      if (this.#jobs.size >= this.#limits.loadsMax) return;
+    const { slots, planning } = this.#starts;
+    for (const task of tasks) {
       const beganMs = clock.monotonicMs();
-      const workers = chosen.filter((id) => (this.#retryMs.get(`${id} ${key}`) ?? 0) <= beganMs);
+      const workers = task.workers.filter((id) => (this.#retryMs.get(`${id} ${task.key}`) ?? 0) <= beganMs);
       if (workers.length === 0) continue;
-      const keys = workers.map((id) => `${id} ${key}`);
-      // Cleared when the load succeeds.
-      if (this.#retryMs.size < retriesRememberedMax) {
-        for (const each of keys) this.#retryMs.set(each, beganMs + this.#limits.retryAfterMs);
-      }
+      const store = files.mountsOf(task.path);
+      const release = planning.has(store) ? undefined : slots.tryTake({ store });
+      if (release === undefined) continue;
+      planning.add(store);
+      const started = this.#startLoad({ ...task, workers }, release).finally(() => planning.delete(store));
+      // A plan lists the under store, which may hang.
+      const over = new AbortController();
       try {
-        const to = `worker=${workers.join("|")}`;
-        const { job } = await jobs.load({ path, to, priority, wish: name, ...(selection && { selection }) });
-        this.#jobs.set(job.id, { keys, name });
-        logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
-      } catch (error) {
-        if (isHeadpondError(error, "not-leader")) throw error;
-        logger.warn("could not start a replication load", { path, workers, error: toHeadpondError(error).message });
+        await Promise.race([started, clock.sleep(this.#limits.planWaitMs, over.signal)]);
       } finally {
+        over.abort();
         this.#waitedMs += clock.monotonicMs() - beganMs;
       }
     }
   }
 
+  /** Rejects only with `not-leader`. */
+  async #startLoad({ path, key, workers, bytes, demand }: CopyTask, release: Release): Promise<void> {
+    const { clock, jobs, logger } = this.#deps;
+    const { priority, name, selection } = demand;
+    const keys = workers.map((id) => `${id} ${key}`);
+    // Cleared when the load succeeds.
+    if (this.#retryMs.size < retriesRememberedMax) {
+      for (const each of keys) this.#retryMs.set(each, clock.monotonicMs() + this.#limits.retryAfterMs);
+    }
+    try {
+      const to = `worker=${workers.join("|")}`;
+      const { job } = await jobs.load({ path, to, priority, wish: name, ...(selection && { selection }) });
+      this.#jobs.set(job.id, { keys, name, release });
+      logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
+    } catch (error) {
+      release();
+      if (isHeadpondError(error, "not-leader")) throw error;
+      logger.warn("could not start a replication load", { path, workers, error: toHeadpondError(error).message });
+    }
+  }
+
   async #reapLoads(): Promise<void> {
     const { clock, jobs, logger, wishes: policies } = this.#deps;
-    for (const [id, { keys, name }] of this.#jobs) {
+    for (const [id, { keys, name, release }] of this.#jobs) {
       if (jobs.isOutdated(id)) {
         logger.info("cancelling a load whose files were replaced or removed", { jobId: id });
         await jobs.cancel(id);
@@ -475,6 +506,7 @@ export class ReplicationManager {
       const state = job?.state;
       if (state === "running" || state === "planning") continue;
       this.#jobs.delete(id);
+      release();
       if (name !== undefined && job !== undefined) policies.onLoadEnded(name, job);
       if (state === "succeeded") for (const key of keys) this.#retryMs.delete(key);
     }
@@ -502,4 +534,8 @@ export class ReplicationManager {
     logger.info("freeing copies above the replica maximum", { files: counts });
     orders.free(surplus);
   }
+}
+
+function newStarts({ loadsMax: limit, loadsPerMount: perStore }: ReplicationLimits): Starts {
+  return { slots: new Slots({ name: "replication loads", limit, reserve: { perStore } }), planning: new Set() };
 }

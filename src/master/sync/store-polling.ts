@@ -5,11 +5,13 @@
 
 import { toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
+import { Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 
 /** A poll is followed by a pause this many times as long. The factor is small because polls mostly wait for I/O. */
 const restPerCost = 4;
+/** Concurrent polls. A mount that has none may always start one. */
 const pollsAtOnce = 8;
 
 type PolledFiles = {
@@ -28,6 +30,7 @@ export async function pollStores(
   /** Per root: the start of its last poll, the end of the pause after it, and its mounts at that time. */
   let polled = new Map<Path, { readonly atMs: number; readonly restMs: number; readonly mounts: string }>();
   const busy = new Set<Path>();
+  const slots = new Slots({ name: "polls", limit: pollsAtOnce, reserve: { perStore: 1 } });
   const poll = async (root: Path, maxAgeMs: number, mounts: string): Promise<void> => {
     const atMs = clock.monotonicMs();
     busy.add(root);
@@ -46,13 +49,13 @@ export async function pollStores(
     const roots = new Set(currentRoots());
     polled = new Map([...polled].filter(([root]) => roots.has(root)));
     for (const root of roots) {
-      if (busy.size >= pollsAtOnce) break;
       const maxAgeMs = files.maxAgeMs(root);
       if (maxAgeMs === Number.POSITIVE_INFINITY || busy.has(root)) continue;
       const mounts = files.mountsOf(root);
       const last = polled.get(root);
       if (last?.mounts === mounts && Math.max(last.atMs + maxAgeMs, last.restMs) > clock.monotonicMs()) continue;
-      void poll(root, maxAgeMs, mounts);
+      const release = slots.tryTake({ store: mounts });
+      if (release !== undefined) void poll(root, maxAgeMs, mounts).finally(release);
     }
     await clock.sleep(intervalMs, signal).catch(() => {});
   }

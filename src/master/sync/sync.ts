@@ -11,6 +11,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/erro
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
+import { Slots } from "../../base/slots.ts";
 import { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -38,6 +39,8 @@ export type SyncLimits = {
   readonly listingsAtOnce: number;
   /** Concurrent background refreshes. Beyond this, stale metadata is served for longer. */
   readonly backgroundMax: number;
+  /** Background refreshes that each mount may run, even if those of other mounts have reached `backgroundMax`. */
+  readonly backgroundPerMount: number;
   /** Time that a request waits for a refresh. Stale metadata is then served while the refresh continues. */
   readonly staleTimeoutMs: number;
   /** Time that a request waits for a digest before it continues without one. */
@@ -50,6 +53,7 @@ export const syncLimits: SyncLimits = {
   pauseAfterFailureMs: 5000,
   listingsAtOnce: 8,
   backgroundMax: 32,
+  backgroundPerMount: 8,
   staleTimeoutMs: 2500,
   digestTimeoutMs: 3000,
 };
@@ -102,12 +106,14 @@ export class MetadataSync {
   readonly #lookups = new Map<string, Promise<void>>();
   readonly #refreshes = new Map<Path, Refresh>();
   readonly #pausedUntilMs = new Map<MountId, number>();
-  #background = 0;
+  readonly #background: Slots;
   #closing = new AbortController();
 
   constructor(dependencies: MetadataSyncDependencies) {
     this.#deps = dependencies;
     this.#limits = { ...syncLimits, ...dependencies.limits };
+    const { backgroundMax: limit, backgroundPerMount: perStore } = this.#limits;
+    this.#background = new Slots({ name: "background refreshes", limit, reserve: { perStore } });
     const size = { entriesMax: this.#limits.rememberedMax };
     this.#absent = new BoundedMap(size);
     this.#checked = new BoundedMap(size);
@@ -531,9 +537,8 @@ export class MetadataSync {
 
   /** Returns undefined if the under store is paused or too many refreshes are running. Never rejects. */
   #inBackground(mount: SyncedMount, work: () => Promise<void>): Promise<void> | undefined {
-    if (this.#background >= this.#limits.backgroundMax || this.#isPaused(mount)) return undefined;
-    this.#background++;
-    return this.#orPause(mount, work()).finally(() => this.#background--);
+    const release = this.#isPaused(mount) ? undefined : this.#background.tryTake({ store: mount.id });
+    return release && this.#orPause(mount, work()).finally(release);
   }
 
   /** Never rejects: after a failure, the known metadata stays in use. */

@@ -10,6 +10,7 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
+import { Slots } from "../../base/slots.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ClaimService, type ClaimServiceLimits } from "../../worker/claims/service.ts";
 import { ClaimSession, type ClaimSessionLimits, type SessionUser } from "../../worker/claims/session.ts";
@@ -25,7 +26,7 @@ import { DomainWaits } from "../../worker/peers/domain-waits.ts";
 import { type Life, Liveness, signsOfLifeLimits } from "../../worker/peers/liveness.ts";
 import { Members } from "../../worker/peers/members.ts";
 import { SourcePace } from "../../worker/peers/source-pace.ts";
-import { loadPriority, Slots } from "../../worker/slots.ts";
+import { loadPriority } from "../../worker/slots.ts";
 import type { ProcessClock } from "./fleet-time.ts";
 
 const { originReadsMax } = fetcherLimits;
@@ -192,7 +193,7 @@ class FleetResources implements ClaimedResources {
 
   async take(slots: Slots): Promise<void> {
     if (this.#slots.has(slots)) return;
-    this.#slots.set(slots, await slots.take(() => priority, this.#signal));
+    this.#slots.set(slots, await slots.take({ priority: () => priority, signal: this.#signal }));
   }
 
   giveUp(): void {

@@ -171,36 +171,32 @@ export class OriginFleet {
       const { signal } = this.#stop;
       const share = worker.shares.of(mountId);
       share.want();
-      await share.slots.run(
-        () => readerPriority,
-        signal,
-        async () => {
-          const { readBytes, readRate } = this.#options;
-          const budget = share.budget(() => readerPriority, signal);
-          await budget.beforeRequest(signal);
-          this.#count("requests", 1);
-          this.requestsAtMs.push(this.clock.monotonicMs());
-          this.requests++;
-          const entry = { leaseUntilMs: this.clock.monotonicMs() + share.leaseLeftMs };
-          worker.active.add(entry);
-          try {
-            if (this.active > this.bearsRequests) {
-              this.throttled++;
-              await this.clock.sleep(20, signal);
-              share.throttled(500);
-              return;
-            }
-            for (let done = 0; done < readBytes; done += chunkBytes) {
-              await this.clock.sleep((chunkBytes / readRate) * 1000, signal);
-              await budget.pace(chunkBytes);
-              worker.bytes += chunkBytes;
-              this.#count("bytes", chunkBytes);
-            }
-          } finally {
-            worker.active.delete(entry);
+      await share.slots.run({ priority: () => readerPriority, signal: signal }, async () => {
+        const { readBytes, readRate } = this.#options;
+        const budget = share.budget(() => readerPriority, signal);
+        await budget.beforeRequest(signal);
+        this.#count("requests", 1);
+        this.requestsAtMs.push(this.clock.monotonicMs());
+        this.requests++;
+        const entry = { leaseUntilMs: this.clock.monotonicMs() + share.leaseLeftMs };
+        worker.active.add(entry);
+        try {
+          if (this.active > this.bearsRequests) {
+            this.throttled++;
+            await this.clock.sleep(20, signal);
+            share.throttled(500);
+            return;
           }
-        },
-      );
+          for (let done = 0; done < readBytes; done += chunkBytes) {
+            await this.clock.sleep((chunkBytes / readRate) * 1000, signal);
+            await budget.pace(chunkBytes);
+            worker.bytes += chunkBytes;
+            this.#count("bytes", chunkBytes);
+          }
+        } finally {
+          worker.active.delete(entry);
+        }
+      });
     };
     read()
       .catch(() => {})

@@ -78,7 +78,7 @@ export class RequestGate {
     budget?: ReadBudget,
   ): Promise<T> {
     for (let attemptNumber = 1; ; attemptNumber++) {
-      await this.#queue.enter(this.#store, signal);
+      const release = await this.#queue.enter(this.#store, signal, budget?.priority);
       let failure: HeadpondError;
       try {
         await budget?.beforeRequest(signal);
@@ -94,7 +94,7 @@ export class RequestGate {
         if (!isTemporary || error.outcome === "unknown") throw error;
         failure = error;
       } finally {
-        this.#queue.leave();
+        release();
       }
       await this.#backOff(failure, attemptNumber, signal, budget);
     }

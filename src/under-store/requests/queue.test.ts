@@ -62,3 +62,27 @@ test("a pause that one store was asked for holds for all of its place, and for n
   for (const { end } of requests) await end();
   await throttled;
 });
+
+test("a store whose requests hang leaves a slot to another store of its place", async () => {
+  const [hanging, healthy] = [gateOf("s3://d/old", "d", 8), gateOf("s3://d/new", "d", 8)];
+  const requests = [ask(hanging, 20), ask(healthy, 5)];
+  await clock.advance(1);
+  assert.deepEqual(
+    requests.map(({ begun }) => begun()),
+    [7, 1],
+  );
+  for (const { end } of requests.toReversed()) await end();
+});
+
+test("a reader's request goes before the waiting requests of a load", async () => {
+  const gate = gateOf("s3://e", undefined, 1);
+  const order: number[] = [];
+  const read = (priority: number): Promise<unknown> =>
+    gate.run("read", undefined, async () => order.push(priority), {
+      priority: () => priority,
+      beforeRequest: () => {},
+      throttled: () => {},
+    });
+  await Promise.all([5, 5, 5, 0].map(read));
+  assert.deepEqual(order, [5, 0, 5, 5]);
+});

@@ -1,21 +1,20 @@
 /**
- * Admits requests to one throttling scope (a bucket, an account or a server): a concurrency limit, a FIFO queue and a
- * shared pause. All stores of a process that use the same scope share one queue.
+ * Admits requests to one throttling scope (a bucket, an account or a server): a concurrency limit, a priority queue
+ * and a shared pause. All stores of a process that use the same scope share one queue, and none can take all its slots.
  */
 
-import { cancellation, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { type Priority, type Release, Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
 
 export type QueueLimits = {
   /** Maximum concurrent requests. If several stores share the queue, the lowest limit applies. */
   readonly requestsMax: number;
-  /** Maximum queued requests; more are refused with `overloaded`. */
+  /** Maximum queued requests of one store; more are refused with `overloaded`. */
   readonly queueMax: number;
   /** If the store asks for a longer pause, the caller gets `overloaded` immediately. */
   readonly pauseMaxMs: number;
 };
-
-type Waiting = { readonly admit: () => void };
 
 /** Keyed by clock, which separates the simulated processes of a test. */
 const known = new WeakMap<Clock, Map<string, RequestQueue>>();
@@ -28,8 +27,7 @@ export class RequestQueue {
   #limits: QueueLimits = { requestsMax: 0, queueMax: 0, pauseMaxMs: 0 };
   /** The current concurrency limit, in [1, requestsMax]; may be fractional. */
   #allowance = 0;
-  #active = 0;
-  readonly #queue: Waiting[] = [];
+  readonly #slots = new Slots({ name: "requests", limit: 0, waitersMax: Number.POSITIVE_INFINITY });
   /** Monotonic time before which no request starts. */
   #pausedUntilMs = 0;
 
@@ -63,30 +61,32 @@ export class RequestQueue {
     return Math.floor(this.#allowance);
   }
 
-  /** Waits for a slot. The caller must release it with `leave`. */
-  async enter(store: string, signal: AbortSignal | undefined): Promise<void> {
+  /** Waits for a slot, and for the end of a pause. */
+  async enter(store: string, signal: AbortSignal | undefined, priority?: () => Priority): Promise<Release> {
     throwIfCancelled(signal);
-    if (this.#active >= this.allowance || this.#queue.length > 0) await this.#waitForSlot(store, signal);
-    else this.#active++;
+    if (this.#slots.waitersOf(store) >= this.#limits.queueMax) {
+      throw new HeadpondError("overloaded", `${this.#limits.queueMax} requests already wait for ${store}`, {
+        details: { retryAfterMs: 1000 },
+      });
+    }
+    let release: Release | undefined;
     try {
+      release = await this.#slots.take({ store, signal, ...(priority && { priority }) });
       for (;;) {
         const pauseMs = this.#pausedUntilMs - this.#clock.monotonicMs();
-        if (pauseMs <= 0) return;
-        await this.sleep(pauseMs, signal);
+        if (pauseMs <= 0) return release;
+        await this.#clock.sleep(pauseMs, signal);
       }
     } catch (error) {
-      this.leave();
+      release?.();
+      throwIfCancelled(signal);
       throw error;
     }
   }
 
-  leave(): void {
-    this.#active--;
-    this.#admit();
-  }
-
   succeeded(): void {
     this.#allowance = Math.min(this.#limits.requestsMax, this.#allowance + 1 / this.#allowance);
+    this.#apply();
   }
 
   /** Records a throttling response. Returns whether it starts a new pause: a burst halves the limit only once. */
@@ -94,6 +94,7 @@ export class RequestQueue {
     const nowMs = this.#clock.monotonicMs();
     const isNewPause = nowMs >= this.#pausedUntilMs;
     if (isNewPause) this.#allowance = Math.max(1, this.#allowance / 2);
+    this.#apply();
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, nowMs + Math.min(pauseMs, this.#limits.pauseMaxMs));
     return isNewPause;
   }
@@ -119,37 +120,12 @@ export class RequestQueue {
     const { requestsMax } = this.#limits;
     // An unthrottled queue may use a raised limit immediately.
     this.#allowance = this.#allowance === before ? requestsMax : Math.min(this.#allowance, requestsMax);
-    this.#admit();
+    this.#apply();
   }
 
-  #admit(): void {
-    while (this.#active < this.allowance) {
-      const next = this.#queue.shift();
-      if (next === undefined) return;
-      this.#active++;
-      next.admit();
-    }
-  }
-
-  #waitForSlot(store: string, signal: AbortSignal | undefined): Promise<void> {
-    if (this.#queue.length >= this.#limits.queueMax) {
-      throw new HeadpondError("overloaded", `${this.#queue.length} requests already wait for ${store}`, {
-        details: { retryAfterMs: 1000 },
-      });
-    }
-    return new Promise((resolve, reject) => {
-      const waiting: Waiting = {
-        admit: () => {
-          signal?.removeEventListener("abort", onAbort);
-          resolve();
-        },
-      };
-      const onAbort = (): void => {
-        this.#queue.splice(this.#queue.indexOf(waiting), 1);
-        reject(cancellation(signal as AbortSignal));
-      };
-      signal?.addEventListener("abort", onAbort, { once: true });
-      this.#queue.push(waiting);
-    });
+  /** The store's limit is a hard bound, so the reserve is a part of it: a slot for each further store, up to a quarter. */
+  #apply(): void {
+    const total = Math.max(0, Math.min(this.#members.size - 1, Math.floor(this.allowance / 4)));
+    this.#slots.setLimit(this.allowance - total, { perStore: 1, total });
   }
 }

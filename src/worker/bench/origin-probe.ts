@@ -107,7 +107,7 @@ async function readPiece(
   const leaveBudget = await allowances.enter({ ...movement, bytes: length, priority, signal });
   try {
     share.want();
-    await share.slots.run(priority, signal, async () => {
+    await share.slots.run({ priority, signal }, async () => {
       const endEgress = await egress.begin({ ...movement, bytes: length });
       const { pace, ...budget } = share.budget(priority, signal);
       const onChunk = ({ length: bytes }: Uint8Array): Promise<void> | undefined => {

@@ -3,8 +3,8 @@
  */
 
 import { present } from "../../base/assert.ts";
+import { Slots } from "../../base/slots.ts";
 import { BufferPool, type BufferPoolOptions } from "../../io/system/aligned-buffer.ts";
-import { Slots } from "../slots.ts";
 
 export type BufferPair = {
   readonly buffers: readonly [Buffer, Buffer];
@@ -23,7 +23,7 @@ export class BufferPairs {
 
   /** Rejects with the signal's reason, or `overloaded`. */
   async take(signal: AbortSignal | undefined): Promise<BufferPair> {
-    const releaseSlot = await this.#turns.take(() => 0, signal);
+    const releaseSlot = await this.#turns.take({ signal });
     const buffers = [present(this.#pool.tryTake(), "a buffer"), present(this.#pool.tryTake(), "another one")] as const;
     let left = buffers.length;
     const give = (buffer: Buffer): void => {

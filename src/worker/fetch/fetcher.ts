@@ -60,6 +60,8 @@ export const fetcherLimits: FetcherLimits = {
   diskReadsMax: 2,
   diskReadsKept: 2,
   diskWritesMax: 12,
+  reservedPerMount: 4,
+  reservedBuffers: 96,
   ringBlocks: 2,
   holdMs: 100,
   holdShare: 0.5,
@@ -267,6 +269,17 @@ export class Fetcher {
     return fills;
   }
 
+  /** Call when a request joins a running fill. */
+  raisePriority(fill: Fill, priority: Priority): void {
+    if (priority >= fill.priority) return;
+    fill.priority = priority;
+    if (priority !== readerPriority) return;
+    // Only a reader breaks up the run: a load wants the blocks in sequence anyway.
+    this.#stopWaiting(fill);
+    this.#deps.origin.shares.of(fill.file.descriptor.mountId).slots.admitWaiters();
+    this.#room.admitWaiters();
+  }
+
   /** `work` is called for a fill that did not run, and never rejects. */
   #begin(file: CachedFile, block: BlockIndex, options: FetchOptions, bringIn: (fill: Fill) => Promise<void>): Fill {
     const key = warmKey(file.id, block);
@@ -274,11 +287,7 @@ export class Fetcher {
     // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
     if (running?.file === file && (running.phase !== "stored" || running.isReadable)) {
       running.waits.add(options.waiting ?? [], this.#deps.members.domain);
-      if (options.priority < running.priority) {
-        running.priority = options.priority;
-        // Only a reader breaks up the run: a load wants the blocks in sequence anyway.
-        if (options.priority === readerPriority) this.#stopWaiting(running);
-      }
+      this.raisePriority(running, options.priority);
       return running;
     }
     const fill = new Fill({

@@ -8,6 +8,7 @@ import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } fr
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { readerPriority } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientConnection } from "../../io/http/client-connection.ts";
@@ -183,6 +184,7 @@ export class PeerClient {
         headers: { [descriptorHeader]: described(first.file.descriptor), ...traceHeaders() },
         signal: both,
         isBulk: !first.file.isSmall,
+        pool: poolOf(first.file, first.priority === readerPriority),
         connectTimeoutMs:
           this.#limits.connectTimeoutMs * (request.waiting === undefined ? 1 : crossRegionTimeoutFactor),
         idleTimeoutMs: watchedIdleMs,
@@ -226,6 +228,7 @@ export class PeerClient {
         url: `http://${address}/v1/groups${query.size > 0 ? `?${query}` : ""}`,
         headers: { "content-type": "application/json", ...traceHeaders() },
         body: Buffer.from(JSON.stringify(files.map(({ id }) => id))),
+        pool: poolOf(files[0], false),
         signal: AbortSignal.any([signal, attempt.signal]),
         connectTimeoutMs: this.#limits.connectTimeoutMs,
         idleTimeoutMs: this.#limits.blockTimeoutMs,
@@ -402,6 +405,11 @@ export class PeerClient {
       }
     }
   }
+}
+
+/** A request keeps its connection while the peer waits for a hanging under store, or for its turn in a load. */
+function poolOf(file: CachedFile | undefined, isForReader: boolean): string {
+  return `${file?.descriptor.mountId} ${isForReader ? "readers" : "loads"}`;
 }
 
 function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string {

@@ -16,7 +16,7 @@ import type { Fill } from "./fill.ts";
 export type Loan = { readonly bytes: Uint8Array; giveBack(): void };
 
 /** 16 MiB, made when they are needed. */
-const smallCountMax = 256;
+export const smallCountMax = 256;
 
 /** Blocks of loads stay warm only for peers that are slightly late, so a load leaves most buffers untouched. */
 const warmOfLoadsMax = 2;

@@ -4,11 +4,11 @@
  */
 
 import type { BlockIndex } from "../../base/ids.ts";
+import { type Priority, type Release, readerPriority, type SlotRequest, Slots } from "../../base/slots.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { type Priority, readerPriority, Slots } from "../slots.ts";
-import type { FillBuffers } from "./buffers.ts";
+import { type FillBuffers, smallCountMax } from "./buffers.ts";
 import type { Fill } from "./fill.ts";
 
 export type FillLimits = {
@@ -26,6 +26,10 @@ export type FillLimits = {
   readonly diskReadsKept: number;
   /** Blocks that the main thread gives the disk at once. Each run also writes from its ring. */
   readonly diskWritesMax: number;
+  /** Peer reads and buffers that each mount, and the readers of each mount, may have when all are in use. */
+  readonly reservedPerMount: number;
+  /** Buffers for that, in total. They take memory only while they are used. */
+  readonly reservedBuffers: number;
   /** Buffers in the ring of a load's run. It gets one if more than a third of the permanent buffers are in use. */
   readonly ringBlocks: number;
   /** How long a run may wait for late followers at its start, before they must read from the file. */
@@ -76,9 +80,14 @@ export class FillCapacity {
   readonly ownReads: Slots;
   readonly diskReads: Slots;
   readonly diskWrites: Slots;
+  /** One for each buffer that a fill holds, so that reads from a hanging store cannot hold them all. */
+  readonly bufferSlots: Slots;
+  readonly smallBufferSlots: Slots;
   readonly limits: FillLimits;
   readonly digests: BlockCrcs;
   readonly threads: IoThreads;
+  /** Without the reserve. */
+  readonly #buffersMax: number;
   #writesBeside = 0;
 
   constructor({ buffers, limits, crcs, threads }: FillDependencies, signal: AbortSignal) {
@@ -87,8 +96,14 @@ export class FillCapacity {
     this.buffers = buffers;
     this.signal = signal;
     this.limits = limits;
-    this.peerReads = new Slots({ name: "peer reads", limit: limits.peerReadsMax });
-    this.ownReads = new Slots({ name: "own blocks from peers", limit: limits.peerReadsMax });
+    const reserve = { perStore: limits.reservedPerMount, forReaders: limits.reservedPerMount };
+    const bufferReserve = { ...reserve, total: limits.reservedBuffers };
+    this.#buffersMax = buffers.surgeCountMax - limits.reservedBuffers;
+    this.bufferSlots = new Slots({ name: "buffers", limit: this.#buffersMax, reserve: bufferReserve });
+    const smallMax = smallCountMax - limits.reservedBuffers;
+    this.smallBufferSlots = new Slots({ name: "buffers for small files", limit: smallMax, reserve: bufferReserve });
+    this.peerReads = new Slots({ name: "peer reads", limit: limits.peerReadsMax, reserve });
+    this.ownReads = new Slots({ name: "own blocks from peers", limit: limits.peerReadsMax, reserve });
     this.diskReads = new Slots({ name: "disk reads", limit: limits.diskReadsMax });
     this.diskWrites = new Slots({ name: "disk writes", limit: limits.diskWritesMax });
   }
@@ -101,10 +116,15 @@ export class FillCapacity {
   beginWriteBeside({ priority }: Fill): boolean {
     const reads = ownReadsKept(this.limits);
     const needed = reads + Math.max(peerBuffersMin, this.peerReads.takenCount + this.ownReads.takenCount);
-    const countMax = priority === readerPriority ? this.buffers.surgeCountMax : this.buffers.countMax;
+    const countMax = priority === readerPriority ? this.#buffersMax : this.buffers.countMax;
     if (this.#writesBeside >= countMax - needed) return false;
     this.#writesBeside++;
     return true;
+  }
+
+  /** Call when a reader has begun to wait for a fill of a load. */
+  admitWaiters(): void {
+    for (const slots of [this.peerReads, this.ownReads, this.bufferSlots, this.smallBufferSlots]) slots.admitWaiters();
   }
 
   endWriteBeside(): void {
@@ -115,8 +135,10 @@ export class FillCapacity {
 export class FillResources {
   readonly fill: Fill;
   readonly capacity: FillCapacity;
-  readonly #slots = new Map<Slots, () => void>();
+  readonly #slots = new Map<Slots, Release>();
   #buffer: Buffer | undefined;
+  /** Held together with the buffer. */
+  #releaseBufferSlot: Release | undefined;
 
   constructor(fill: Fill, room: FillCapacity) {
     this.fill = fill;
@@ -132,13 +154,16 @@ export class FillResources {
   /** Waits for a slot of this kind, unless it has one. */
   async takeSlot(slots: Slots, priority = (): Priority => this.fill.priority): Promise<void> {
     if (this.#slots.has(slots)) return;
-    this.#slots.set(slots, await slots.take(priority, this.capacity.signal));
+    this.#slots.set(slots, await slots.take(this.#request(priority)));
   }
 
   /** Waits for a buffer, unless it has one. */
-  async takeBuffer(): Promise<Buffer> {
+  async takeBuffer(priority = (): Priority => this.fill.priority): Promise<Buffer> {
     if (this.#buffer === undefined) {
-      this.#buffer = await this.capacity.buffers.take(this.capacity.signal, this.fill.file.isSmall);
+      const { buffers, bufferSlots, smallBufferSlots, signal } = this.capacity;
+      const { isSmall } = this.fill.file;
+      this.#releaseBufferSlot ??= await (isSmall ? smallBufferSlots : bufferSlots).take(this.#request(priority));
+      this.#buffer = await buffers.take(signal, isSmall);
       this.fill.begin(this.#buffer);
     }
     return this.#buffer;
@@ -146,8 +171,11 @@ export class FillResources {
 
   /** A buffer for a further slot of a ring, if one can be spared. */
   tryTakeBuffer(isForReader: boolean): Buffer | undefined {
-    this.#buffer = this.capacity.buffers.tryTake(isForReader ? 1 : 1 / 3);
-    if (this.#buffer !== undefined) this.fill.begin(this.#buffer);
+    const { buffers, bufferSlots } = this.capacity;
+    this.#releaseBufferSlot = bufferSlots.tryTake(this.#request(() => this.fill.priority));
+    this.#buffer = this.#releaseBufferSlot && buffers.tryTake(isForReader ? 1 : 1 / 3);
+    if (this.#buffer === undefined) this.#dropBuffer();
+    else this.fill.begin(this.#buffer);
     return this.#buffer;
   }
 
@@ -155,11 +183,14 @@ export class FillResources {
   takeOver(bufferOwner: FillResources, slotOwner: FillResources, filledBytes: number): void {
     const buffer = bufferOwner.#buffer as Buffer;
     const slots = [...slotOwner.#slots];
+    const releaseBufferSlot = bufferOwner.#releaseBufferSlot;
     bufferOwner.#buffer = undefined;
+    bufferOwner.#releaseBufferSlot = undefined;
     slotOwner.#slots.clear();
     void bufferOwner.fill.detach();
     for (const [kind, give] of slots) this.#slots.set(kind, give);
     this.#buffer = buffer;
+    this.#releaseBufferSlot = releaseBufferSlot;
     this.fill.begin(buffer, filledBytes);
   }
 
@@ -189,11 +220,7 @@ export class FillResources {
     if (isBeside) this.#giveSlots();
     try {
       // Finish the write even if the worker is stopping.
-      await diskWrites.run(
-        () => fill.priority,
-        undefined,
-        () => fill.file.commit(fill.block, buffer, checksum),
-      );
+      await diskWrites.run({ priority: () => fill.priority }, () => fill.file.commit(fill.block, buffer, checksum));
       this.#keepWarm(buffer);
     } finally {
       if (isBeside) this.capacity.endWriteBeside();
@@ -212,15 +239,25 @@ export class FillResources {
   /** Releases the remaining resources. */
   giveUp(): void {
     const buffer = this.#buffer;
-    this.#buffer = undefined;
+    this.#dropBuffer();
     if (buffer !== undefined) this.capacity.buffers.give(buffer, this.fill.detach());
     this.#giveSlots();
   }
 
   #keepWarm(buffer: Buffer): void {
     this.fill.setStored();
-    this.#buffer = undefined;
+    this.#dropBuffer();
     this.capacity.buffers.keepWarm(this.fill, buffer);
+  }
+
+  #dropBuffer(): void {
+    this.#buffer = undefined;
+    this.#releaseBufferSlot?.();
+    this.#releaseBufferSlot = undefined;
+  }
+
+  #request(priority: () => Priority): SlotRequest {
+    return { store: this.fill.file.descriptor.mountId, priority, signal: this.capacity.signal };
   }
 
   #giveSlots(): void {

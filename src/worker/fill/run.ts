@@ -10,6 +10,7 @@
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
+import { type Priority, readerPriority, type Slots } from "../../base/slots.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
@@ -19,7 +20,6 @@ import type { ReceiveOrder, ReceiveOutcome } from "../../io/ring/receive-run.ts"
 import { Ring } from "../../io/ring/ring.ts";
 import { RingWriter, type WriteFailure, type WriteOrder } from "../../io/ring/writer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { type Priority, readerPriority, type Slots } from "../slots.ts";
 import type { Fill } from "./fill.ts";
 import type { FillResources } from "./resources.ts";
 
@@ -220,7 +220,7 @@ export class Run {
 
   async #makeRing(): Promise<void> {
     const rest = this.#blocks.slice(this.#doneCount);
-    const buffers = [await this.#last.takeBuffer()];
+    const buffers = [await this.#last.takeBuffer(() => this.priority)];
     this.#ringFrom = this.#doneCount;
     this.#ring = this.#last.fill.ring;
     if (rest.length === 1) return;

@@ -4,6 +4,7 @@
  * read, and if it fails, readers fetch their own blocks and get their own errors.
  */
 
+import { Slots } from "../../base/slots.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -20,6 +21,8 @@ export type ReaderLoadsLimits = {
   readonly lingerMs: number;
   /** Files loaded for readers at once. */
   readonly filesMax: number;
+  /** Files that each mount may have loaded for readers, even if those of other mounts have reached `filesMax`. */
+  readonly filesPerMount: number;
   /** Files for which requested bytes are counted at once. */
   readonly countedFilesMax: number;
 };
@@ -29,6 +32,7 @@ export const readerLoadsLimits: ReaderLoadsLimits = {
   bulkShare: 1 / 8,
   lingerMs: 1000,
   filesMax: 32,
+  filesPerMount: 4,
   countedFilesMax: 1024,
 };
 
@@ -55,10 +59,13 @@ export class ReaderLoads {
   readonly #deps: ReaderLoadsDependencies;
   readonly #demands = new Map<CachedFile, Demand>();
   readonly #loads = new Map<Demand, Promise<void>>();
+  readonly #slots: Slots;
   #isClosed = false;
 
   constructor(dependencies: ReaderLoadsDependencies) {
     this.#deps = dependencies;
+    const { filesMax: limit, filesPerMount: perStore } = dependencies.limits;
+    this.#slots = new Slots({ name: "loads for readers", limit, reserve: { perStore } });
   }
 
   /** Call when a read of `lengthBytes` begins. */
@@ -74,7 +81,7 @@ export class ReaderLoads {
     demand.readers++;
     demand.bytes += lengthBytes;
     const isBulk = demand.bytes >= Math.max(limits.bulkBytes, limits.bulkShare * sizeBytes);
-    if (isBulk && demand.load === undefined && this.#loads.size < limits.filesMax) this.#load(file, demand);
+    if (isBulk && demand.load === undefined) this.#load(file, demand);
     return {
       isScheduled: () => lengthBytes >= limits.bulkBytes && this.#loads.has(demand),
       end: () => {
@@ -91,6 +98,8 @@ export class ReaderLoads {
   }
 
   #load(file: CachedFile, demand: Demand): void {
+    const release = this.#slots.tryTake({ store: file.descriptor.mountId });
+    if (release === undefined) return;
     demand.load = new AbortController();
     file.protect();
     const load = this.#deps.scheduler
@@ -98,6 +107,7 @@ export class ReaderLoads {
       .catch(() => {})
       .finally(() => {
         file.unprotect();
+        release();
         this.#loads.delete(demand);
       });
     this.#loads.set(demand, load);

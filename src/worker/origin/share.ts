@@ -6,12 +6,14 @@
 
 import type { MountId } from "../../base/ids.ts";
 import type { OriginDemand, OriginLease, OriginRates } from "../../base/origin-lease.ts";
+import { type Priority, Slots } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ReadBudget } from "../../under-store/under-store.ts";
 import { RateLimiter } from "../rate-limiter.ts";
-import { type Priority, Slots } from "../slots.ts";
 import { RateMeter } from "./rate-meter.ts";
 
+/** Reads that readers may have from one under store while loads have all its slots. */
+const readerReads = 8;
 /** Burst size of the rate limiters. */
 const burstMs = 200;
 const burstBytesMin = 64 * 1024;
@@ -67,7 +69,11 @@ export class OriginShare {
     this.#onNews = options.onNews;
     this.#onWaited = options.onWaited ?? (() => {});
     this.#onThrottled = options.onThrottled;
-    this.slots = new Slots({ name: `origin reads of mount ${mountId}`, limit: options.readsMax });
+    this.slots = new Slots({
+      name: `origin reads of mount ${mountId}`,
+      limit: options.readsMax,
+      reserve: { forReaders: readerReads },
+    });
     this.#bytes = new RateLimiter({ clock, burstMs, burstMin: burstBytesMin });
     this.#requests = new RateLimiter({ clock, burstMs, burstMin: 1 });
     this.#usedBytes = new RateMeter(clock);
@@ -206,7 +212,10 @@ export class OriginShare {
   apply(): number | undefined {
     const nowMs = this.#clock.monotonicMs();
     const { bytesPerSecond, requests, requestsPerSecond } = this.#limitsAt(nowMs);
-    this.slots.setLimit(Math.min(this.#readsMax, requests ?? this.#readsMax));
+    // The leased quota is a hard bound, which readers must keep too.
+    const quota = requests ?? Number.POSITIVE_INFINITY;
+    const limit = Math.min(this.#readsMax, quota);
+    this.slots.setLimit(limit, { forReaders: readerReads, total: quota - limit });
     this.#bytes.setRate(bytesPerSecond);
     this.#requests.setRate(requestsPerSecond);
     const lease = this.#lease;

@@ -8,6 +8,7 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { withOriginFailures } from "../../base/origin-failures.ts";
+import type { Priority } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { CallerError, type RangeChecksum, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
@@ -165,7 +166,8 @@ async function readOnce(
   signal.addEventListener("abort", onAbort, { once: true });
   const watch = new ReadWatch(run, dependencies, patience, attempt, { mayAskAnew, store });
   const share = shares.of(descriptor.mountId);
-  const { throttled, beforeRequest, pace, stepBytes } = share.budget(() => run.priority, attempt.signal);
+  const priority = (): Priority => run.priority;
+  const { throttled, beforeRequest, pace, stepBytes } = share.budget(priority, attempt.signal);
   /** Call when the bytes are in the ring. */
   const onReceived = (bytes: number): Promise<void> | undefined => {
     if (attempt.signal.aborted) return undefined;
@@ -210,7 +212,12 @@ async function readOnce(
       onUnused: (bytes) => onUnused?.(run, bytes),
       signpost: () => dependencies.signpost(descriptor),
       relay: async (position, length) => dependencies.relay?.(descriptor, position, length),
-      budget: { throttled, beforeRequest: (by) => watch.unhurried(beforeRequest(by)), backoffMs: limits.backoffMs },
+      budget: {
+        priority,
+        throttled,
+        beforeRequest: (by) => watch.unhurried(beforeRequest(by)),
+        backoffMs: limits.backoffMs,
+      },
     });
     await untilAborted(reading, attempt.signal);
     // Another cluster sends the checksums of its blocks.

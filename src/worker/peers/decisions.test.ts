@@ -3,10 +3,11 @@ import { test } from "node:test";
 import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import { Slots } from "../../base/slots.ts";
 import { Crc32c } from "../../io/hash/crc32c.ts";
 import { ChangeSet } from "../cache/change-set.ts";
 import { chooseEvictions, unevictableBytes } from "../cache/eviction.ts";
-import { loadPriority, readerPriority, Slots } from "../slots.ts";
+import { loadPriority, readerPriority } from "../slots.ts";
 import { chooseSource, takesItselfForOwner } from "./source-choice.ts";
 
 const ids = (...names: string[]): WorkerId[] => names as WorkerId[];
@@ -35,18 +36,10 @@ test("a waiting reader goes before load jobs, urgent ones before others, equals 
   const slots = new Slots({ name: "tests", limit: 1, waitersMax: 4 });
   const gate = Promise.withResolvers<void>();
   const ran: string[] = [];
-  const first = slots.run(
-    () => readerPriority,
-    undefined,
-    () => gate.promise,
-  );
+  const first = slots.run({}, () => gate.promise);
   const cancel = new AbortController();
   const late = (name: string, priority: number, signal?: AbortSignal) =>
-    slots.run(
-      () => priority,
-      signal,
-      async () => void ran.push(name),
-    );
+    slots.run({ priority: () => priority, signal }, async () => void ran.push(name));
   const work = [
     late("load 0", loadPriority(0)),
     late("load 9", loadPriority(9)),

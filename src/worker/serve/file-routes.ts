@@ -3,6 +3,7 @@
 import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
+import { Slots } from "../../base/slots.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -13,13 +14,16 @@ import type { Descriptors } from "../masters/descriptors.ts";
 import type { Redact } from "./admission.ts";
 import type { ByteSink, Reader } from "./reader.ts";
 
+/** Streams that each mount may have, even if those of other mounts have reached the limit. */
+const streamsPerMount = 64;
+
 export class FileRoutes {
   readonly #descriptors: Descriptors;
   readonly #reader: Reader;
   readonly #waits: ReadWaits;
   readonly #sender: FileSender | undefined;
   readonly #streamsMax: number;
-  #streams = 0;
+  readonly #streams: Slots;
 
   constructor(options: {
     readonly descriptors: Descriptors;
@@ -35,10 +39,11 @@ export class FileRoutes {
     this.#waits = options.waits;
     this.#sender = options.sender;
     this.#streamsMax = options.streamsMax;
+    this.#streams = new Slots({ name: "streams", limit: options.streamsMax, reserve: { perStore: streamsPerMount } });
   }
 
   get openStreams(): number {
-    return this.#streams;
+    return this.#streams.takenCount;
   }
 
   /** `redact` prepares errors for the client. */
@@ -92,12 +97,12 @@ export class FileRoutes {
     range: { readonly position: number; readonly length: number },
     sendHead: () => void,
   ): Promise<void> {
-    if (this.#streams >= this.#streamsMax) {
+    const release = this.#streams.tryTake({ store: file.mountId });
+    if (release === undefined) {
       throw new HeadpondError("overloaded", `this worker serves ${this.#streamsMax} streams already`, {
         details: { retryAfterMs: 1000 },
       });
     }
-    this.#streams++;
     const read = this.#waits.begin("sdk", request);
     try {
       // Delay the head until the first verified bytes, so that an earlier error can still set the status.
@@ -123,7 +128,7 @@ export class FileRoutes {
       throw error;
     } finally {
       read.end();
-      this.#streams--;
+      release();
     }
   }
 }

@@ -8,6 +8,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
+import { Slots } from "../../base/slots.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { BodyFile } from "../../io/disk/body-file.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -40,6 +41,8 @@ export type IncomingObject = {
 type StoredObject = Omit<ObjectInfo, "key"> & { readonly receipt?: string };
 
 const objectBytesMax = 5 * 1024 ** 4;
+/** Writes that each mount may have, even if those to other mounts have reached the limit. */
+const writesPerMount = 4;
 
 async function stage(
   { staging, uri }: UnderStore,
@@ -57,7 +60,7 @@ export class ObjectRoutes {
   readonly #kept: WorkerStorageWrites;
   readonly #egress: Pick<EgressMeter, "uploaded">;
   readonly #writesMax: number;
-  #writes = 0;
+  readonly #writes: Slots;
 
   constructor(options: {
     readonly stores: UnderStores;
@@ -71,6 +74,7 @@ export class ObjectRoutes {
     this.#kept = options.kept;
     this.#egress = options.egress;
     this.#writesMax = options.writesMax;
+    this.#writes = new Slots({ name: "writes", limit: options.writesMax, reserve: { perStore: writesPerMount } });
   }
 
   async serve(request: HttpRequest, response: HttpResponse, mountText: string, isStaged: boolean): Promise<void> {
@@ -97,12 +101,12 @@ export class ObjectRoutes {
     const { mountId, key, file: version, ifAbsent, handle, sha256: expected, sizeBytes, bodyFile, signal } = object;
     checkFileKey(key);
     const store = await this.#stores.writable(mountId);
-    if (this.#writes >= this.#writesMax) {
+    const release = this.#writes.tryTake({ store: mountId });
+    if (release === undefined) {
       throw new HeadpondError("overloaded", `${this.#writesMax} objects are being written already`, {
         details: { retryAfterMs: 1000 },
       });
     }
-    this.#writes++;
     try {
       const path = joinPath(this.#stores.path(mountId) as Path, key);
       if (isWorkerStorage(this.#stores.mount(mountId))) {
@@ -154,7 +158,7 @@ export class ObjectRoutes {
         throw error;
       }
     } finally {
-      this.#writes--;
+      release();
     }
   }
 }

@@ -7,6 +7,7 @@
 import { BlockBitmap } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { type Release, Slots } from "../../base/slots.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import {
@@ -53,6 +54,8 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
 
 const groupRequestBytesMax = 64 * 1024;
 const runBlocksMax = 64;
+/** Transfers that each mount, and the readers of each mount, may have beyond the limit. */
+const streamReserve = { perStore: 16, forReaders: 16 };
 /** Regions that may wait for one block. */
 const waitingMax = 256;
 const onlyBlock = 0 as BlockIndex;
@@ -85,15 +88,16 @@ type BlockRequest = {
 export class PeerRoutes {
   readonly #deps: PeerRoutesDependencies;
   readonly #sender: BlockSender;
-  #streams = 0;
+  readonly #streams: Slots;
 
   constructor(dependencies: PeerRoutesDependencies) {
     this.#deps = dependencies;
+    this.#streams = new Slots({ name: "streams", limit: dependencies.streamsMax, reserve: streamReserve });
     this.#sender = new BlockSender(dependencies);
   }
 
   get openStreams(): number {
-    return this.#streams;
+    return this.#streams.takenCount;
   }
 
   async serveHoldings(response: HttpResponse, idText: string): Promise<void> {
@@ -128,20 +132,12 @@ export class PeerRoutes {
   }
 
   async serveBlock(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): Promise<void> {
-    const { members, streamsMax } = this.#deps;
-    if (this.#streams >= streamsMax) {
-      throw new HeadpondError("overloaded", `this worker is already sending ${streamsMax} blocks to peers`, {
-        details: { retryAfterMs: 100 },
-      });
-    }
-    this.#streams++;
+    const { members } = this.#deps;
     try {
       await this.#serveBlock(request, response, idText, blockText);
     } catch (error) {
       if (response.headSent) throw error;
       answerReadError(response, error, { [workersHeader]: String(members.version) });
-    } finally {
-      this.#streams--;
     }
   }
 
@@ -205,6 +201,7 @@ export class PeerRoutes {
       onSentOn();
       throw sentOn(file.id, block, turn.from);
     };
+    const release = this.#takeStream(file, asked);
     file.acquire();
     try {
       if (asked.run > 1 && (await this.#serveRun(request, response, file, asked))) return;
@@ -225,6 +222,7 @@ export class PeerRoutes {
         // A requester that resumes mid-block has already received what is available.
         takeTurn(asked.from === 0 && running.filledBytes > 0);
         running.waits.add(asked.waiting ?? [], members.domain);
+        fetcher.raisePriority(running, asked.priority);
         return await this.#sendGrowing(request, response, running, asked);
       }
       if (asked.heldOnly) throw notHeld(idText, block);
@@ -240,7 +238,16 @@ export class PeerRoutes {
     } finally {
       turn?.end();
       file.release();
+      release();
     }
+  }
+
+  #takeStream({ descriptor }: CachedFile, { priority }: BlockRequest): Release {
+    const release = this.#streams.tryTake({ store: descriptor.mountId, priority: () => priority });
+    if (release !== undefined) return release;
+    throw new HeadpondError("overloaded", `this worker is already sending ${this.#deps.streamsMax} blocks to peers`, {
+      details: { retryAfterMs: 100 },
+    });
   }
 
   /** Redirects a request from another region to the worker of this region that has or is fetching the block. */

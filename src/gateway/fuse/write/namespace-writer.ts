@@ -7,6 +7,7 @@ import { type ContentMetadata, metadataOf } from "../../../base/content-metadata
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../../base/file.ts";
 import { isWithin, type Path } from "../../../base/path.ts";
+import { Slots } from "../../../base/slots.ts";
 import type { WrittenFile } from "../../../client/write-request.ts";
 import type { Clock } from "../../../io/clock.ts";
 import type { BodyFile } from "../../../io/disk/body-file.ts";
@@ -47,6 +48,8 @@ export type Upload = {
 export const writerLimits = {
   /** Files that one mount uploads at once. */
   uploadsMax: 16,
+  /** Uploads that each under store may have, even if those to other stores have reached `uploadsMax`. */
+  uploadsPerStore: 2,
   /** How long the list of under stores is reused to refuse files that could not be stored. */
   storesMs: 5000,
   /** A change that has been retried for this long is reported with its cause. */
@@ -58,8 +61,13 @@ const writerRecord = "fuse.writer";
 
 export class NamespaceWriter {
   readonly #parts: NamespaceWriterParts;
-  readonly #waitingUploads: (() => void)[] = [];
-  #uploads = 0;
+  /** The number of drafts limits the waiters. */
+  readonly #uploads = new Slots({
+    name: "uploads",
+    limit: writerLimits.uploadsMax,
+    reserve: { perStore: writerLimits.uploadsPerStore },
+    waitersMax: Number.POSITIVE_INFINITY,
+  });
   /** Innermost first. */
   #stores: { readonly list: readonly MountInfo[]; readonly untilMs: number } = { list: [], untilMs: 0 };
 
@@ -164,12 +172,15 @@ export class NamespaceWriter {
   /** A refusal is never based on an old list. */
   async #storeOf(path: Path, signal: AbortSignal): Promise<MountInfo | undefined> {
     const { access, clock } = this.#parts;
-    const find = (): MountInfo | undefined => this.#stores.list.find((store) => isWithin(path, store.path));
-    if (clock.monotonicMs() >= this.#stores.untilMs || find()?.readOnly !== false) {
+    if (clock.monotonicMs() >= this.#stores.untilMs || this.#knownStoreOf(path)?.readOnly !== false) {
       const list = (await access.client.mounts({ signal })).toSorted((a, b) => b.path.length - a.path.length);
       this.#stores = { list, untilMs: clock.monotonicMs() + writerLimits.storesMs };
     }
-    return find();
+    return this.#knownStoreOf(path);
+  }
+
+  #knownStoreOf(path: Path): MountInfo | undefined {
+    return this.#stores.list.find((store) => isWithin(path, store.path));
   }
 
   async #finishEarly(path: Path, { early, isExclusive, attributes }: Upload): Promise<WrittenFile | undefined> {
@@ -178,16 +189,9 @@ export class NamespaceWriter {
     return early?.finish({ path, isExclusive }, attributes);
   }
 
-  async #writeInTurn(path: Path, upload: Upload): Promise<WrittenFile> {
-    if (this.#uploads < writerLimits.uploadsMax) this.#uploads++;
-    else await new Promise<void>((resolve) => this.#waitingUploads.push(resolve));
-    try {
-      return await this.#repeat(path, (client) => this.#write(client, path, upload));
-    } finally {
-      const next = this.#waitingUploads.shift();
-      if (next === undefined) this.#uploads--;
-      else next();
-    }
+  #writeInTurn(path: Path, upload: Upload): Promise<WrittenFile> {
+    const write = (): Promise<WrittenFile> => this.#repeat(path, (client) => this.#write(client, path, upload));
+    return this.#uploads.run({ store: this.#knownStoreOf(path)?.id }, write);
   }
 
   async #write(client: GatewayClient, path: Path, upload: Upload): Promise<WrittenFile> {

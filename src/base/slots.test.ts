@@ -1,0 +1,61 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate as turn } from "node:timers/promises";
+import { type Release, readerPriority, Slots } from "./slots.ts";
+
+const load = (): number => 5;
+
+/** Takes slots until none is given. */
+function takeAll(slots: Slots, store: string, priority = load): Release[] {
+  const taken: Release[] = [];
+  for (;;) {
+    const release = slots.tryTake({ store, priority });
+    if (release === undefined) return taken;
+    taken.push(release);
+  }
+}
+
+test("one store may use the whole limit, and any number of others still get their reserve", () => {
+  const slots = new Slots({ name: "tests", limit: 8, reserve: { perStore: 2 } });
+  assert.equal(takeAll(slots, "first").length, 8);
+  for (let i = 0; i < 1000; i++) assert.equal(takeAll(slots, `other ${i}`).length, 2);
+});
+
+test("a store's waiters go on with its reserve while the other slots never come back", async () => {
+  const slots = new Slots({ name: "tests", limit: 4, reserve: { perStore: 1 }, waitersMax: 10 });
+  const never = (): Promise<never> => new Promise(() => {});
+  for (let i = 0; i < 14; i++) void slots.run({ store: "hanging" }, never);
+  await assert.rejects(slots.take({ store: "hanging" }), { code: "overloaded" });
+  await Promise.all(Array.from({ length: 10 }, () => slots.run({ store: "healthy" }, turn)));
+  assert.equal(slots.takenCount, 4);
+});
+
+test("the reserve never exceeds its total, nor gives one store more than the limit", () => {
+  const slots = new Slots({ name: "tests", limit: 2, reserve: { perStore: 5, forReaders: 5, total: 3 } });
+  const counts = ["a", "b", "c", "d"].map((store) => takeAll(slots, store, () => readerPriority).length);
+  assert.deepEqual(counts, [2, 2, 1, 0]);
+  assert.equal(new Slots({ name: "tests", limit: 0, reserve: { perStore: 5 } }).tryTake({}), undefined);
+});
+
+test("readers get slots while a load has all, also one that joins a waiting block of the load", async () => {
+  const slots = new Slots({ name: "tests", limit: 4, reserve: { forReaders: 2 } });
+  takeAll(slots, "store");
+  let priority = load();
+  const waiting = slots.take({ store: "store", priority: () => priority });
+  assert.equal(slots.waiterCount, 1);
+  priority = readerPriority;
+  slots.admitWaiters();
+  await waiting;
+  assert.equal(takeAll(slots, "store", () => readerPriority).length, 1);
+});
+
+test("a free slot goes to the store that has the fewest, and is returned only once", async () => {
+  const slots = new Slots({ name: "tests", limit: 3 });
+  const [release] = takeAll(slots, "busy");
+  const admitted: string[] = [];
+  for (const store of ["busy", "idle"]) void slots.take({ store }).then(() => admitted.push(store));
+  release?.();
+  release?.();
+  await turn();
+  assert.deepEqual(admitted, ["idle"]);
+});
