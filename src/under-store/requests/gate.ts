@@ -53,7 +53,7 @@ export class RequestGate {
     this.#store = store;
     this.#limits = { ...requestLimitsDefault, ...limits };
     this.#queue = RequestQueue.of(clock, place);
-    this.#queue.join(this, this.#limits);
+    this.#queue.join(this, store, this.#limits);
   }
 
   /** The current concurrency limit. */

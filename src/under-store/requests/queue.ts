@@ -23,10 +23,12 @@ export class RequestQueue {
   readonly #clock: Clock;
   readonly #forget: () => void;
   /** The gates that share the queue, with their limits. The queue is dropped when the last one leaves. */
-  readonly #members = new Map<object, QueueLimits>();
+  readonly #members = new Map<object, QueueLimits & { readonly store: string }>();
   #limits: QueueLimits = { requestsMax: 0, queueMax: 0, pauseMaxMs: 0 };
   /** The current concurrency limit, in [1, requestsMax]; may be fractional. */
   #allowance = 0;
+  /** Distinct stores among the members. */
+  #storeCount = 0;
   readonly #slots = new Slots({ name: "requests", limit: 0, waitersMax: Number.POSITIVE_INFINITY });
   /** Monotonic time before which no request starts. */
   #pausedUntilMs = 0;
@@ -46,8 +48,8 @@ export class RequestQueue {
     return queue;
   }
 
-  join(member: object, limits: QueueLimits): void {
-    this.#members.set(member, limits);
+  join(member: object, store: string, limits: QueueLimits): void {
+    this.#members.set(member, { ...limits, store });
     this.#limit();
   }
 
@@ -111,6 +113,7 @@ export class RequestQueue {
   #limit(): void {
     const all = [...this.#members.values()];
     const lowest = (name: keyof QueueLimits): number => Math.min(...all.map((limits) => limits[name]));
+    this.#storeCount = new Set(all.map(({ store }) => store)).size;
     const before = this.#limits.requestsMax;
     this.#limits = {
       requestsMax: lowest("requestsMax"),
@@ -125,7 +128,7 @@ export class RequestQueue {
 
   /** The store's limit is a hard bound, so the reserve is a part of it: a slot for each further store, up to a quarter. */
   #apply(): void {
-    const total = Math.max(0, Math.min(this.#members.size - 1, Math.floor(this.allowance / 4)));
+    const total = Math.max(0, Math.min(this.#storeCount - 1, Math.floor(this.allowance / 4)));
     this.#slots.setLimit(this.allowance - total, { perStore: 1, total });
   }
 }
