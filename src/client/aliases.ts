@@ -14,6 +14,8 @@ export type SetAliasOptions = CallOptions & {
   readonly ifVersion?: number;
   /** Defer the switch until the new version is READY wherever the current version is. */
   readonly whenReady?: boolean;
+  /** Fail with `corrupt` if a policy would refuse the version, for example for truncated weights or a missing shard. */
+  readonly check?: boolean;
 };
 
 /**
@@ -44,13 +46,14 @@ export class Aliases {
 
   /** Points the alias `path` to `target`, a model directory or another alias, on all gateways. */
   set(path: string, target: string, options: SetAliasOptions = {}): Promise<Alias> {
-    const { commit, ifVersion, whenReady, ...call } = options;
+    const { commit, ifVersion, whenReady, check, ...call } = options;
     const request = {
       path,
       target,
       ...(commit === undefined ? {} : { commit }),
       ...(ifVersion === undefined ? {} : { ifVersion }),
       ...(whenReady === undefined ? {} : { whenReady }),
+      ...(check === undefined ? {} : { check }),
     };
     // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.setAlias, request, { ...call, retryUnknown: true });

@@ -39,6 +39,7 @@ export function addAlias({ program, signal }: Commands): void {
       "v12, acme/chat/v12, @COMMIT, a Hub tag, hf://org/name@TAG, or another alias such as @staging",
     )
     .option("--when-ready", "Switch only when the new version is READY wherever the current one is")
+    .option("--check", "Refuse a version that a policy would refuse, such as one with truncated weights")
     .option("--if-version <n>", "Fail unless the alias has this version number (0: it must not exist)")
     .run(signal, async (context, flags, word: string, version: string) => {
       const { path, target, ...commit } = await switchOf(context, word, version);
@@ -47,6 +48,7 @@ export function addAlias({ program, signal }: Commands): void {
         ...commit,
         ...(wanted === undefined ? {} : { ifVersion: parseCount(String(wanted), "--if-version") }),
         whenReady: flags["whenReady"] === true,
+        check: flags["check"] === true,
         signal,
       });
       context.output.message(alias, sentence(alias));
@@ -59,11 +61,13 @@ export function addAlias({ program, signal }: Commands): void {
       context.output.message({ removed: path }, `removed ${path}`);
     });
   leaf(program, "rollback", "Point an alias back to its previous version", "headpond rollback acme/chat@prod", {
-    details: "If that version is not loaded, the alias switches once it is READY wherever the current one is.",
+    details:
+      "The version is checked as a policy checks a new one. If it is not loaded, the alias switches once it is READY wherever the current one is.",
   })
     .argument("<alias>", "Alias, e.g. acme/chat@prod")
     .option("--to <version>", "Roll back to this version: v11, acme/chat/v11 or @COMMIT")
     .option("--now", "Switch immediately; reads go to the under store until the version is loaded")
+    .option("--force", "Skip the check for truncated or missing files")
     .run(signal, async (context, flags, word: string) => {
       const now = await find(context, word);
       const before = flags["to"] === undefined ? versionBefore(now) : undefined;
@@ -75,7 +79,7 @@ export function addAlias({ program, signal }: Commands): void {
       const { target } = to;
       const commit = to.commit === undefined ? {} : { commit: to.commit };
       const whenReady = flags["now"] !== true && !(await isLoaded(context, now, to));
-      const options = { ...commit, ifVersion: now.version, whenReady, signal };
+      const options = { ...commit, ifVersion: now.version, whenReady, check: flags["force"] !== true, signal };
       const alias = await context.client().aliases.set(now.path, target, options);
       context.output.message(alias, sentence(alias));
     });

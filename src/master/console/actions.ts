@@ -166,7 +166,7 @@ const rollback: Action = {
       command: ["rollback", path],
       bound: { ifVersion: String(ifVersion) },
       run: async () => {
-        await api.setAlias({ path, target: before.path, ...commit, ifVersion, whenReady: true }, context);
+        await api.setAlias({ path, target: before.path, ...commit, ifVersion, whenReady: true, check: true }, context);
         return address("model", { path: before.path });
       },
     };

@@ -1,7 +1,7 @@
 /** RPC handlers that list, switch and remove aliases. The target of an alias must exist. */
 
 import type { Revision } from "../../base/cluster.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -10,6 +10,7 @@ import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Revisions } from "../models/revisions.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
 import { type AliasStore, absent } from "./alias-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -26,6 +27,9 @@ export type AliasServiceDependencies = {
   readonly access: Pick<Access, "policy" | "requesterOf">;
   /** The version that a policy would choose now. After a manual switch, the policy waits for a newer one. */
   readonly newestFor: (alias: Path, signal: AbortSignal) => Promise<ModelVersion | undefined>;
+  /** Why the alias's policy would refuse a version. */
+  readonly defectOf: (alias: Path, revision: Revision, signal: AbortSignal) => Promise<string | undefined>;
+  readonly files: Pick<TreeFiles, "follow">;
 };
 
 export class AliasService {
@@ -57,6 +61,7 @@ export class AliasService {
     }
     const to = await this.#version(series, request, context.signal);
     this.#requirePermission(to, context);
+    if (request.check === true) await this.#requireSound(path, to, context.signal);
     const by = this.#nameOf(context);
     const now = aliases.get(path);
     const version = request.ifVersion === undefined ? {} : { ifVersion: request.ifVersion };
@@ -94,6 +99,27 @@ export class AliasService {
     }
     if (!found.current) await this.#requireBytes(found);
     return { path, commit: found.commit };
+  }
+
+  async #requireSound(alias: Path, { path, commit }: ModelVersion, signal: AbortSignal): Promise<void> {
+    const { files, revisions, defectOf } = this.#deps;
+    const remedy = "choose another version, or skip the check with headpond rollback --force";
+    let defect: string | undefined;
+    try {
+      // The last sync may predate the damage.
+      await files.follow(path, signal, { maxAgeMs: 0 });
+      // An alias follows the current content of a version's own directory.
+      const wanted = path === splitAlias(alias).series ? (commit ?? "main") : "main";
+      defect = await defectOf(alias, await revisions.find(path, wanted, signal), signal);
+    } catch (thrown) {
+      const error = toHeadpondError(thrown);
+      if (error.code === "not-leader" || signal.aborted) throw thrown;
+      throw new HeadpondError(error.code, `${path} could not be checked: ${error.message}; ${remedy}`, {
+        cause: error,
+      });
+    }
+    if (defect !== undefined)
+      throw new HeadpondError("corrupt", `${alias} is not moved to ${path}: ${defect}; ${remedy}`);
   }
 
   /** An overwritten version exists only in worker caches. */

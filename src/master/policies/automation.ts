@@ -5,7 +5,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { JobStatus } from "../../base/cluster.ts";
+import type { JobStatus, Revision } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -36,6 +36,7 @@ import type { Publishing } from "./publishing.ts";
 import type { ReadyNotices } from "./ready-notices.ts";
 import { Retention, type RetentionDependencies } from "./retention.ts";
 import type { SelectionStore } from "./selection-store.ts";
+import type { VersionCheck } from "./version-check.ts";
 import { compareVersions } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
 
@@ -53,6 +54,7 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly versions: VersionStore;
   readonly lines: ModelLines;
   readonly publishing: Publishing;
+  readonly check: VersionCheck;
   readonly ready: ReadyNotices;
   /** The reason why a budget keeps loads of a path waiting, if one does. */
   readonly budgetWait: (path: Path) => string | undefined;
@@ -193,6 +195,14 @@ export class Automation implements PolicyDemands {
       decisions.filter((decision) => decision.series === series),
     );
     return newest === undefined ? undefined : { path: newest.path, commit: newest.commit };
+  }
+
+  /** Why the alias's policy would refuse this version; undefined if it would accept it. */
+  async defectOf(alias: Path, revision: Revision, signal: AbortSignal): Promise<string | undefined> {
+    const { series, name } = splitAlias(alias);
+    const decisions = await this.decide(this.#deps.policies.rules(), signal, { assumeSound: true });
+    const own = decisions.find((each) => each.series === series && each.governing?.rule.policy.alias === name);
+    return this.#deps.check.defectOf({ series, revision, marker: own?.governing?.rule.policy.marker }, signal);
   }
 
   /** The reasons why versions of a model have not been rolled out. */

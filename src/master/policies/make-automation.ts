@@ -12,12 +12,13 @@ import { publishingLimits as limitsDefault, Publishing, type PublishingDependenc
 import { ReadyNotices, type ReadyNoticesDependencies } from "./ready-notices.ts";
 import { RevisionTrees } from "./revision-trees.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
+import { VersionCheck } from "./version-check.ts";
 import { VersionStore } from "./version-store.ts";
 
 /** Models with their own series in the metrics of wanted and READY workers. */
 const measuredModelsMax = 200;
 
-type Made = "trees" | "versions" | "lines" | "publishing" | "policies" | "inspection" | "ready";
+type Made = "trees" | "versions" | "lines" | "publishing" | "policies" | "inspection" | "ready" | "check";
 
 export type AutomationParts = Omit<AutomationDependencies, Made> &
   FileReaderDependencies &
@@ -62,6 +63,7 @@ export function makeAutomation(parts: AutomationParts): Automation {
     policies: new PolicyStore({ documents, proposer }),
     lines: new ModelLines({ files, leadership, namespace, events, trees, versions, aliases, slices, hubRoot }),
     publishing,
+    check: new VersionCheck({ inspection, trees, versions }),
     ready,
     versions,
     aliases,

@@ -116,6 +116,29 @@ for (const mount of ["/models", "/m"]) {
       assert.deepEqual(await history(), ["v1", "v2", "v3"]);
     });
 
+    it("checks the target of a rollback as it checks a new version", async () => {
+      await begin({ marker: "done" });
+      const marked = { ...model, done: "x" };
+      for (const name of ["v1", "v2"]) await publish(name, marked);
+      const rollBackTo = (check: boolean) =>
+        test.client.call(methods.setAlias, { path: `${chat}@prod`, target: `${chat}/v1`, check });
+      const damages: readonly (readonly [() => void, RegExp])[] = [
+        [() => put("v1", { "model.safetensors": sound.subarray(0, 300) }), /model.safetensors is truncated.*--force/],
+        [() => test.memory.remove("acme/chat/v1/tokenizer.json"), /has lost tokenizer.json/],
+        [() => test.memory.remove("acme/chat/v1/done"), /done is missing/],
+      ];
+      for (const [damage, message] of damages) {
+        damage();
+        await assert.rejects(rollBackTo(true), { code: "corrupt", message });
+        put("v1", marked);
+      }
+      assert.deepEqual(await history(), ["v1", "v2"]);
+      assert.equal((await rollBackTo(true)).target.path, `${chat}/v1`);
+      await setAlias("v2");
+      put("v1", { "model.safetensors": sound.subarray(0, 300) });
+      assert.equal((await rollBackTo(false)).target.path, `${chat}/v1`);
+    });
+
     it("leaves a version that is damaged after its rollout, and returns when it is repaired", async () => {
       await begin({});
       for (const name of ["v1", "v2"]) await publish(name);

@@ -244,7 +244,14 @@ export function makeServices(context: MasterContext, parts: Components) {
     logger,
   });
   addWaitMetrics(context.metrics, waits);
-  const backups = new BackupService({ id, clusterId, leadership, disk: context.disk, clock });
+  const backups = new BackupService({
+    id,
+    clusterId,
+    leadership,
+    disk: context.disk,
+    clock,
+    usesTls: context.network.tls !== undefined,
+  });
   const health = () => mountHealth({ mounts: namespace.mounts(), registry, sync, originLimits });
   addHealthMetrics(context, { masters: () => members.statuses(), mounts: health, backups });
   const handlers = masterHandlers({
@@ -273,6 +280,8 @@ export function makeServices(context: MasterContext, parts: Components) {
       access,
       settled: () => orders.settled,
       newestFor: (alias, signal) => automation.newestFor(alias, signal),
+      defectOf: (alias, revision, signal) => automation.defectOf(alias, revision, signal),
+      files,
     }),
     policies,
     events,

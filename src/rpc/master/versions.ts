@@ -38,6 +38,8 @@ export const versionMethods = {
       ifVersion: Type.Optional(Count),
       /** Wait until the new version is READY wherever the current one is. */
       whenReady: Type.Optional(Type.Boolean()),
+      /** Fail with `corrupt` if a policy would refuse the version's files. Masters of 0.4.0 and earlier ignore it. */
+      check: Type.Optional(Type.Boolean()),
     }),
     Alias,
   ),
