@@ -62,6 +62,8 @@ const environment = {
   ...projectEnvironment(),
   // Test files share compiled code. Each run starts empty, because planted bugs leave entries that are never used again.
   NODE_COMPILE_CACHE: join(builtDirectory, "compiled"),
+  // For what the files of one run share, such as the installed package.
+  HEADPOND_TEST_DIRECTORY: builtDirectory,
 };
 const total = { passed: 0, failures: [], skipped: [], unsteady: [], slowest: [], usages: [] };
 const lines = [];

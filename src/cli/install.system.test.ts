@@ -4,11 +4,10 @@
  */
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { cp, mkdir, mkdtemp, readFile, rm, symlink, writeFile } from "node:fs/promises";
+import { cp, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { delimiter, dirname, join } from "node:path";
+import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -16,6 +15,7 @@ import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { writeModel } from "../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run } from "../testing/processes/hf-clients.ts";
+import { copySources, installedPackage, succeed, userEnvironment } from "../testing/processes/installed-package.ts";
 import { freePortBlock, type ReadyLine, ServerProcess } from "./roles/role-process.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
@@ -24,20 +24,6 @@ const timeoutMs = 280_000;
 const quiet = ["--loglevel=error"];
 const versionLine = /^headpond \d+\.\d+\.\d+ /;
 
-/** What a shell has in which a user installs packages: none of what npm tells the scripts of this checkout. */
-const environment = {
-  ...Object.fromEntries(
-    Object.entries(process.env).filter(
-      ([name]) => !/^(npm_(package|lifecycle|command|config_local)|INIT_CWD)/.test(name),
-    ),
-  ),
-  PATH: [dirname(process.execPath), process.env["PATH"]].join(delimiter),
-  NO_COLOR: "1",
-  npm_config_audit: "false",
-  npm_config_fund: "false",
-  npm_config_update_notifier: "false",
-};
-
 let directory = "";
 /** A copy of the sources, as a repository of its own. */
 let checkout = "";
@@ -45,11 +31,7 @@ let checkout = "";
 before(async () => {
   directory = await mkdtemp(join(tmpdir(), "headpond-install-"));
   checkout = join(directory, "checkout");
-  const files = await succeed(root, "git", "ls-files", "--cached", "--others", "--exclude-standard", "-z");
-  for (const file of files.split("\0")) {
-    // One that was removed and not committed yet is still listed.
-    if (file !== "") await cp(join(root, file), join(checkout, file)).catch(ignoreMissing);
-  }
+  await copySources(checkout);
   await leaveOutGates();
   await succeed(checkout, "git", "init", "--quiet");
   await succeed(checkout, "git", "add", "--all");
@@ -78,22 +60,25 @@ test("from a git URL the program runs, and its SDK compiles, in a folder outside
 test("a packed tarball holds the program and its manual, and installs for the whole machine", {
   timeout: timeoutMs,
 }, async () => {
-  await symlink(join(root, "node_modules"), join(checkout, "node_modules"));
-  const tarball = (await succeed(checkout, "npm", "pack", "--silent", "--pack-destination", directory)).trim();
+  const { tarball, command } = await installedPackage();
   const files = (await succeed(directory, "tar", "-tzf", tarball)).split("\n");
-  for (const name of ["dist/cli/main.js", "dist/cli/io-thread.js", "dist/cli/LICENSES.txt", "docs/reference/sdk.md"]) {
+  for (const name of [
+    "dist/cli/main.js",
+    "dist/cli/io-thread.js",
+    "dist/cli/self-test-thread.js",
+    "dist/io/system/self-test-thread.js",
+    "dist/cli/LICENSES.txt",
+    "docs/reference/sdk.md",
+  ]) {
     assert.ok(files.includes(`package/${name}`), name);
   }
   const allowed =
     /^package\/((package\.json|README\.md|LICENSE)$|bin\/|dist\/.*(\.js|\.js\.map|\.d\.ts|\/LICENSES\.txt)$|docs\/.*\.md$)|^$/;
-  const isDevelopmentFile = (file: string): boolean => /test|scripts/.test(file) && !file.startsWith("package/docs/");
+  const isDevelopmentFile = (file: string): boolean =>
+    /(?<!self-)test|scripts/.test(file) && !file.startsWith("package/docs/");
   const unwanted = files.filter((file) => !allowed.test(file) || isDevelopmentFile(file));
   assert.deepEqual(unwanted, []);
-
-  const prefix = join(directory, "machine");
-  await mkdir(prefix);
-  await succeed(directory, "npm", "install", ...quiet, "--global", "--prefix", prefix, join(directory, tarball));
-  assert.match(await succeed(directory, join(prefix, "bin/headpond"), "version"), versionLine);
+  assert.match(await succeed(directory, command, "version"), versionLine);
 });
 
 test("an old Node is told what helps in the place where headpond lies", async () => {
@@ -135,7 +120,7 @@ async function useCluster(project: string): Promise<void> {
   const base = await freePortBlock(40);
   const command = join(project, "node_modules/.bin/headpond");
   const args = ["up", "--dir", join(project, "data"), "--port-base", String(base), "--hub", "off", "--json"];
-  const up = new ServerProcess("up", command, args, environment);
+  const up = new ServerProcess("up", command, args, userEnvironment());
   try {
     const [line] = (await Promise.race([
       once(createInterface({ input: up.stdout }), "line"),
@@ -209,20 +194,4 @@ async function declaredCalls(file: string): Promise<string[]> {
   if (parent === undefined) return own;
   const source = new RegExp(`import {[^}]*\\b${parent}\\b[^}]*} from "(.+)\\.[jt]s"`).exec(text)?.[1];
   return [...own, ...(await declaredCalls(join(dirname(file), `${source}.d.ts`)))];
-}
-
-/** Runs a program in `cwd` and answers what it printed. */
-async function succeed(cwd: string, command: string, ...args: readonly string[]): Promise<string> {
-  const child = spawn(command, [...args], { cwd, env: environment, stdio: ["ignore", "pipe", "pipe"] });
-  let output = "";
-  let errors = "";
-  child.stdout.on("data", (chunk: Buffer) => (output += String(chunk)));
-  child.stderr.on("data", (chunk: Buffer) => (errors += String(chunk)));
-  const [code] = (await once(child, "close")) as [number | null];
-  assert.equal(code, 0, `${command} ${args.join(" ")}\n${output}${errors}`);
-  return output;
-}
-
-function ignoreMissing(error: NodeJS.ErrnoException): void {
-  if (error.code !== "ENOENT") throw error;
 }

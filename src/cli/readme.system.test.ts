@@ -1,6 +1,7 @@
 /**
- * Runs the examples of the README and the quickstart page. Each `$` line of a page's console blocks runs in order, in one
- * shell, and must exit with 0. The example model is random bytes, so a script stands in for vLLM and reads it as vLLM
+ * Runs the examples of the README and the quickstart page, from the installed package on the newest Node.
+ * Each `$` line of a page's console blocks runs in order, in one shell, and must exit with 0.
+ * The example model is random bytes, so a script stands in for vLLM and reads it as vLLM
  * does: with the Hub client, from a directory, or with the Run:ai streamer. testing/engines/ runs real engines.
  */
 
@@ -12,12 +13,15 @@ import { dirname, join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { pythonClient } from "../testing/processes/hf-clients.ts";
+import { installedPackage } from "../testing/processes/installed-package.ts";
+import { newestNode } from "../testing/processes/node-releases.ts";
 import { findS3Clients } from "../testing/processes/s3-clients.ts";
 import { freePortBlock } from "./roles/role-process.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
 const hub = "bin" in client ? client.bin : undefined;
+const [installed, node] = [await installedPackage(), await newestNode()];
 const { streamer } = await findS3Clients();
 
 const vllm = (python: string): string => `#!/bin/bash
@@ -67,11 +71,7 @@ async function runExamples(page: string, t: TestContext): Promise<string> {
     command
       .replace("bin/headpond up", `bin/headpond up --port-base ${portBase}`)
       .replace(/127\.0\.0\.1:70(\d\d)/g, (_, digits: string) => `127.0.0.1:${portBase + Number(digits) - 70}`);
-  const lines = [
-    "set -e",
-    `export PATH=${dirname(process.execPath)}:$PATH`,
-    `export HEADPOND_MASTERS=127.0.0.1:${portBase}`,
-  ];
+  const lines = ["set -e", `export PATH=${dirname(node)}:$PATH`, `export HEADPOND_MASTERS=127.0.0.1:${portBase}`];
   const wanted = (command: string): boolean =>
     (hub !== undefined || !/hf download|from-hub|HF_ENDPOINT/.test(command)) &&
     ("bin" in streamer || !command.startsWith("vllm serve s3:"));
@@ -86,7 +86,7 @@ async function runExamples(page: string, t: TestContext): Promise<string> {
   }
   lines.push("kill -INT $up", "wait $up");
   try {
-    await symlink(join(root, "bin"), join(directory, "bin"));
+    await symlink(join(installed.directory, "bin"), join(directory, "bin"));
     const python = "bin" in streamer ? join(streamer.bin, "python") : "false";
     await writeFile(join(directory, "vllm"), vllm(python), { mode: 0o755 });
     const child = spawn("bash", ["-c", lines.join("\n")], {

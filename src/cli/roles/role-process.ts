@@ -91,6 +91,8 @@ export type StartedRole = { readonly process: ServerProcess; readonly ready: Rea
 export type StartOptions = {
   readonly readyTimeoutMs?: number;
   readonly environment?: NodeJS.ProcessEnv;
+  /** The Node and the `headpond` to run. Default: those of this process. */
+  readonly program?: readonly [string, string];
   /** A wrapper that execs the command: `ip netns exec NAME`, `taskset -c 0`. */
   readonly prefix?: readonly string[];
   /** Receives the process before it is ready, for callers that stop it early. */
@@ -103,8 +105,8 @@ export async function startRole(
   args: readonly string[],
   options: StartOptions = {},
 ): Promise<StartedRole> {
-  const { readyTimeoutMs = readyTimeoutMsDefault, prefix = [] } = options;
-  const [command, ...words] = [...prefix, process.execPath, headpondBin, ...args, "--json"];
+  const { readyTimeoutMs = readyTimeoutMsDefault, prefix = [], program = [process.execPath, headpondBin] } = options;
+  const [command, ...words] = [...prefix, ...program, ...args, "--json"];
   // Temporary clusters do not contact the Hub unless configured to.
   const environment = { HEADPOND_HUB_ENDPOINT: "off", ...(options.environment ?? process.env) };
   const running = new ServerProcess(name, command, words, environment);

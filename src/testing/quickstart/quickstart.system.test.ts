@@ -10,16 +10,20 @@ import { fileURLToPath } from "node:url";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { writeModel } from "../processes/cluster.ts";
+import { installedPackage } from "../processes/installed-package.ts";
+import { newestNode } from "../processes/node-releases.ts";
 import { ownModel } from "./model.ts";
 
 const program = fileURLToPath(new URL("quickstart.ts", import.meta.url));
+const [installed, node] = [await installedPackage(), await newestNode()];
 
+/** `command` is the `headpond` to use; by default the sources, as in a fresh clone. */
 async function quickstart(
+  command: string | undefined,
   ...args: readonly string[]
 ): Promise<{ readonly code: number | null; readonly text: string }> {
-  // From the sources, as in a fresh clone.
-  const env = { ...process.env, HEADPOND_PROGRAM: undefined };
-  const child = spawn(process.execPath, [program, ...args], { stdio: ["ignore", "pipe", "pipe"], env });
+  const env = { ...process.env, HEADPOND_PROGRAM: command };
+  const child = spawn(node, [program, ...args], { stdio: ["ignore", "pipe", "pipe"], env });
   let text = "";
   for (const stream of [child.stdout, child.stderr]) stream.on("data", (chunk: Buffer) => (text += String(chunk)));
   return new Promise((done) => child.once("close", (code) => done({ code, text })));
@@ -36,14 +40,14 @@ test("a model out of the Hub's cache, which is nothing but links, goes all the w
     await mkdir(snapshot, { recursive: true });
     await symlink("../../blobs/a", join(snapshot, "model.safetensors"));
     await symlink("../../blobs/b", join(snapshot, "config.json"));
-    const { code, text } = await quickstart("--model", snapshot);
+    const { code, text } = await quickstart(installed.command, "--model", snapshot);
     assert.equal(code, 0, text);
     assert.match(text, /Model acme\/tiny: 2 files, 5 MiB/);
     assert.match(text, /origin \/ unique bytes +1\.00/);
     assert.match(text, /verified +2 files x 4 copies, SHA-256 equal/);
 
     await mkdir(join(directory, "empty"));
-    const nothing = await quickstart("--model", join(directory, "empty"));
+    const nothing = await quickstart(undefined, "--model", join(directory, "empty"));
     assert.equal(nothing.code, 1);
     assert.match(nothing.text, /empty has no files: name the directory of a model/);
   } finally {
