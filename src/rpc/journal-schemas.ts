@@ -76,6 +76,8 @@ export const BackupItem = Type.Object({
       ),
       /** Index of the last entry in the stream. */
       toIndex: Count,
+      /** Whether the master has TLS on. Absent in 0.4.0 and earlier. */
+      usesTls: Type.Optional(Type.Boolean()),
     }),
   ),
   state: Type.Optional(BytesSchema),

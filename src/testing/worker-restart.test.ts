@@ -27,7 +27,7 @@ let fileId: string;
 let stoppedMaster: Address;
 
 type Setup = {
-  /** `file`: from `access.tokenFile`. `implicit`: a credential that says nothing about access control, like a certificate. */
+  /** `file`: from `access.tokenFile`. `implicit`: the node token that `up` generates. */
   readonly credential?: "file" | "implicit";
   readonly isMasterDown?: boolean;
 };

@@ -93,7 +93,7 @@ export class Worker {
       ...options,
       directories: cache.directories,
       masters: options.masters.map(({ name }) => name),
-      isExpected: options.expectsAccess === true,
+      isExpected: options.expectsAccess === true || options.tls !== undefined,
       hasCredentials: options.partToken !== undefined || options.tls !== undefined,
     });
     let worker: Worker | undefined;

@@ -102,6 +102,16 @@ export function rememberTls(config: Config, role: Role): void {
   if (errors[0] !== undefined && errors.length === directories.length) throw errors[0];
 }
 
+/** Whether the master of this directory had TLS on at its last start. */
+export function hasUsedTls(directory: string): boolean {
+  return hasRecord(directory) && readRecord(join(directory, tlsRecordName)).isOn;
+}
+
+/** Makes a master refuse to start on this directory without TLS settings, or `tls.mode: off`. */
+export function requireTls(directory: string): void {
+  if (!hasUsedTls(directory)) replaceFile(join(directory, tlsRecordName), `${JSON.stringify({ isOn: true })}\n`, 0o600);
+}
+
 /** Whether the certificate came from an invitation. Release 0.1.0 left no record, but used the same paths. */
 export function isJoined(config: Config, role: Role): boolean {
   const certificate = config["tls.certificate"];

@@ -21,8 +21,9 @@ import { restoreSharedJournal, sharedSource } from "../../journal/tools/shared-r
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { ProgressBar } from "../core/progress.ts";
+import { hasUsedTls, requireTls } from "../core/stored-tls.ts";
 import { parseCount } from "../fs/list.ts";
-import { journalDirectory, lockMaster } from "../roles/master-directory.ts";
+import { isEmpty, journalDirectory, lockMaster } from "../roles/master-directory.ts";
 import { reachableAddress } from "./migrate.ts";
 import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log.ts";
 
@@ -31,6 +32,14 @@ const accessWarning =
   "access control is restored as of that entry: tokens, S3 keys and grants that were revoked later are valid again, and " +
   "it is off if it was turned on later. Before clients connect, check `headpond tokens ls` and `headpond access ls`, " +
   "and repeat the revocations in the old masters' audit logs (`headpond audit --action changeAccess --dir DIRECTORY`)";
+
+function warningsFor({ usesTls }: RestoreSource): readonly string[] {
+  if (usesTls === false) return [accessWarning];
+  const tlsWarning = usesTls
+    ? "the former cluster used TLS: a restored master starts only with tls.ca, tls.certificate and tls.key, or with tls.mode: off"
+    : "the source does not say whether the former cluster used TLS: if it did, give the restored masters their tls settings, or they serve plain text";
+  return [accessWarning, tlsWarning];
+}
 
 export function addBackup({ signal }: Commands, parent: Commands["program"]): void {
   leaf(parent, "backup", "Back up the journal of a running cluster", "headpond journal backup /backups/2026-11-24", {
@@ -114,6 +123,8 @@ async function restoreToDirectory(
   const lock = await lockMaster(disk, directory);
   try {
     const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
+    // First, so that no crash leaves a journal without it. A directory that is in use is refused below.
+    if (from.usesTls === true && (await isEmpty(disk, directory))) requireTls(directory);
     const done = await restoreJournal({
       disk,
       clock: new NodeClock(),
@@ -138,7 +149,7 @@ async function restoreToDirectory(
       },
     });
     bar.clear();
-    const result = { ...done, directory, formerClusterId: from.clusterId, forced, warnings: [accessWarning] };
+    const result = { ...done, directory, formerClusterId: from.clusterId, forced, warnings: warningsFor(from) };
     context.output.result(result, () => explain(context, result, from));
     return 0;
   } finally {
@@ -190,7 +201,7 @@ async function restoreToStore(
       directory: store.uri,
       formerClusterId: source.clusterId,
       forced,
-      warnings: [accessWarning],
+      warnings: warningsFor(source),
     };
     context.output.result(result, () => explain(context, result, source));
     return 0;
@@ -218,7 +229,7 @@ async function sourceOf(directory: string, forced: boolean): Promise<RestoreSour
       );
     }
   }
-  return survivorSource(disk, journalDirectory(directory));
+  return { ...(await survivorSource(disk, journalDirectory(directory))), usesTls: hasUsedTls(directory) };
 }
 
 function explain(
@@ -244,7 +255,7 @@ function explain(
     output.line("what may appear: entries that this one received and were not yet acknowledged.");
     output.line("never start a master of the old cluster again: clients that reach it would see a different history");
   }
-  output.line(`warning: ${accessWarning}`);
+  for (const warning of warningsFor(source)) output.line(`warning: ${warning}`);
   const next = isStore
     ? "start masters on empty directories, with this as journal.zookeeper.store and a journal.zookeeper.root of their own"
     : "start a master on the directory, and others with --join";
@@ -282,6 +293,8 @@ export async function fetchBackup(
           master,
           createdMs,
           toIndex,
+          // A master of an earlier release does not say, but it has TLS on if this command uses it.
+          usesTls: item.about.usesTls ?? (context.tls() !== undefined || undefined),
           checkpoint: checkpoint === undefined ? undefined : plain(checkpoint),
         };
         await writer.begin(about);

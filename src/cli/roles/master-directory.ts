@@ -65,7 +65,7 @@ export type NewJournal = { readonly clusterId: ClusterId } & (
   /** `founders` maps the initial members to their journal addresses. Without it, the master waits to be added. */
   | { readonly type: "raft"; readonly id: MasterId; readonly founders: Readonly<Record<string, string>> | undefined }
   /** The log is in `store`, which this cluster claims if it is unused. */
-  | { readonly type: "zookeeper"; readonly id: MasterId; readonly store: SharedStore }
+  | { readonly type: "zookeeper"; readonly id: MasterId; readonly store: SharedStore; readonly usesTls?: boolean }
 );
 
 /**
@@ -162,7 +162,7 @@ export async function formatLocked(options: FormatOptions): Promise<void> {
   const unfinished = join(directory, unfinishedName);
   await disk.removeTree(unfinished);
   if (journal.type === "zookeeper") {
-    await formatSharedJournal({ disk, clock, store: journal.store, directory: unfinished, id: journal.id, clusterId });
+    await formatSharedJournal({ disk, clock, ...journal, directory: unfinished });
   } else {
     await formatJournal({ disk, clock, directory: unfinished, clusterId, ...size, ...raft });
   }

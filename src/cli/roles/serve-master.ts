@@ -144,7 +144,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       recovery: () => readRecovery(directory),
       accessMemory: {
         record: (record?.clusterId ?? clusterId) === clusterId ? record : undefined,
-        isExpected: config["access.tokenFile"] !== undefined,
+        isExpected: config["access.tokenFile"] !== undefined || network.tls !== undefined,
         save: (policy) => writeAccessRecord(disk, directory, { clusterId, ...policy }),
       },
       configuredAccess: { initialToken, grants: config["access.grants"] },

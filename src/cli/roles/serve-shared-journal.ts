@@ -18,7 +18,7 @@ import { prepareElection } from "../../journal/election/prepare.ts";
 import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts";
 import type { StateMachine } from "../../journal/journal.ts";
 import type { InnerJournal } from "../../journal/move/moving-journal.ts";
-import { readSharedCluster } from "../../journal/shared/format.ts";
+import { readSharedCluster, sharedStoreUsesTls } from "../../journal/shared/format.ts";
 import { readSharedIdentity } from "../../journal/shared/place.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { openSharedStore } from "../../journal/stores/open-shared-store.ts";
@@ -29,6 +29,7 @@ import { featureLevelMax } from "../../namespace/feature-level.ts";
 import { DigestMd5 } from "../../zookeeper/digest-md5.ts";
 import { type Acl, creatorAcl, openAcl } from "../../zookeeper/protocol.ts";
 import { ZooKeeper } from "../../zookeeper/zookeeper.ts";
+import { tlsOf } from "../core/tls-settings.ts";
 import { version } from "../version.ts";
 import type { NewJournal } from "./master-directory.ts";
 import { MasterStatusClient } from "./master-status-client.ts";
@@ -77,7 +78,14 @@ export async function sharedJournalToFormat(
     throw new HeadpondError("invalid", `${store.uri} holds the journal of cluster ${present}, not of ${given}`);
   }
   const clusterId = present ?? given ?? (randomUUID() as string as ClusterId);
-  return { type: "zookeeper", id: config["master.id"] as MasterId, clusterId, store };
+  const usesTls = tlsOf(config) !== undefined;
+  if (!usesTls && config["tls.mode"] !== "off" && (await sharedStoreUsesTls(store))) {
+    throw new HeadpondError(
+      "invalid",
+      `the cluster in ${store.uri} has used TLS: set tls.ca, tls.certificate and tls.key. To run without TLS, set tls.mode: off`,
+    );
+  }
+  return { type: "zookeeper", id: config["master.id"] as MasterId, clusterId, store, usesTls };
 }
 
 /** Verifies the store's log and checkpoints. `scratch` is a temporary directory, removed afterwards. */

@@ -22,6 +22,7 @@ export type FormatSharedJournalOptions = {
   readonly id: string;
   /** Of a new cluster, or of the one whose journal the store holds: this master then joins it. */
   readonly clusterId: ClusterId;
+  readonly usesTls?: boolean | undefined;
 };
 
 /** The cluster whose journal is in the store, if any. Throws `corrupt`, and the store's errors. */
@@ -30,14 +31,25 @@ export async function readSharedCluster(store: SharedStore, signal?: AbortSignal
   return bytes === undefined ? undefined : decodeObject(clusterName, bytes, undefined).head.cluster;
 }
 
+/** Whether the store was formatted for, or restored from, a cluster with TLS on. */
+export async function sharedStoreUsesTls(store: SharedStore, signal?: AbortSignal): Promise<boolean> {
+  const bytes = await store.read(clusterName, signal);
+  return bytes !== undefined && decodeObject(clusterName, bytes, undefined).head["tls"] === "on";
+}
+
 /**
  * True: the store was new and now belongs to this cluster. False: it already did. Throws `already-exists` if it belongs
  * to another cluster.
  */
-export async function claimSharedStore(store: SharedStore, clusterId: ClusterId, createdMs: number): Promise<boolean> {
+export async function claimSharedStore(
+  store: SharedStore,
+  clusterId: ClusterId,
+  createdMs: number,
+  usesTls = false,
+): Promise<boolean> {
   if (Buffer.byteLength(clusterId, "utf8") === 0) throw new HeadpondError("invalid", "the cluster id is empty");
   const before = await readSharedCluster(store);
-  const head = { cluster: clusterId, name: clusterName, mark: clusterId, createdMs };
+  const head = { cluster: clusterId, name: clusterName, mark: clusterId, createdMs, ...(usesTls ? { tls: "on" } : {}) };
   const isNew =
     before === undefined && (await store.create(clusterName, encodeObject(objectKind.cluster, head))) === "created";
   const found = await readSharedCluster(store);
@@ -60,7 +72,7 @@ export async function formatSharedJournal(options: FormatSharedJournalOptions): 
       `${directory}: not empty (${names.slice(0, 3).join(", ")}${names.length > 3 ? ", ..." : ""}): a journal is made only in an empty directory`,
     );
   }
-  const isNew = await claimSharedStore(store, clusterId, clock.wallMs());
+  const isNew = await claimSharedStore(store, clusterId, clock.wallMs(), options.usesTls);
   await formatSharedDirectory({ disk, clock, directory, id, clusterId });
   return { isNew };
 }

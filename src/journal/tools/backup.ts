@@ -30,6 +30,8 @@ export type BackupAbout = {
   readonly checkpoint: Omit<SavedCheckpoint, "path" | "configuration"> | undefined;
   /** Last entry. */
   readonly toIndex: number;
+  /** Whether the master had TLS on; absent in backups of earlier releases. */
+  readonly usesTls?: boolean | undefined;
 };
 
 export type Backup = {
@@ -149,8 +151,8 @@ export async function openBackup(disk: Disk, directory: string): Promise<Backup>
     throw new HeadpondError("unsupported", `${path}: backup format ${found}, this program reads ${formatVersion}`);
   }
   const fields = value as unknown as BackupAbout & { readonly logBytes: number };
-  const { clusterId, master, createdMs, checkpoint, toIndex, logBytes } = fields;
-  const about = { clusterId, master, createdMs, checkpoint, toIndex };
+  const { clusterId, master, createdMs, checkpoint, toIndex, logBytes, usesTls } = fields;
+  const about = { clusterId, master, createdMs, checkpoint, toIndex, ...(usesTls === undefined ? {} : { usesTls }) };
   return {
     about,
     statePath: statePath(directory),

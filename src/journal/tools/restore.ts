@@ -29,15 +29,18 @@ export type RestoreSource = {
   readonly clusterId: ClusterId;
   readonly checkpoint: SourceCheckpoint | undefined;
   readonly lastIndex: number;
+  /** Whether the source's cluster had TLS on, if the source says. */
+  readonly usesTls?: boolean | undefined;
   readonly entries: () => AsyncIterable<readonly Entry[]>;
 };
 
 /** Throws `not-found`, `corrupt`. */
 export async function backupSource(disk: Disk, directory: string): Promise<RestoreSource> {
   const { about, statePath, entries } = await openBackup(disk, directory);
-  const { clusterId, checkpoint, toIndex } = about;
+  const { clusterId, checkpoint, toIndex, usesTls } = about;
   return {
     clusterId,
+    usesTls,
     checkpoint: checkpoint === undefined ? undefined : { ...checkpoint, path: statePath },
     lastIndex: toIndex,
     entries,

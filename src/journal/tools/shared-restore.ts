@@ -12,7 +12,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Entry } from "../journal.ts";
 import { oneSlotOf } from "../move/shared-target.ts";
-import { claimSharedStore, readSharedCluster } from "../shared/format.ts";
+import { claimSharedStore, readSharedCluster, sharedStoreUsesTls } from "../shared/format.ts";
 import { epochName, slotName, stateName } from "../shared/names.ts";
 import { type ObjectKind, objectKind } from "../shared/object.ts";
 import type { SharedObjects } from "../shared/objects.ts";
@@ -79,7 +79,7 @@ export async function restoreSharedJournal(options: SharedRestoreOptions): Promi
     }
   }
   await create(objectKind.seal, slotName({ epoch, slot }), { lastIndex: index });
-  await claimSharedStore(store, clusterId, clock.wallMs());
+  await claimSharedStore(store, clusterId, clock.wallMs(), source.usesTls);
   return { clusterId, index, term: epoch };
 }
 
@@ -100,6 +100,8 @@ export async function sharedSource(
   }
   return {
     clusterId: log.clusterId,
+    // TLS may also have been turned on after the store was formatted.
+    usesTls: (await sharedStoreUsesTls(store, signal)) || undefined,
     checkpoint: newest === undefined ? undefined : { ...newest, path },
     lastIndex,
     entries: () => log.entries((newest?.index ?? 0) + 1),

@@ -19,6 +19,7 @@ export type BackupServiceDependencies = {
   readonly id: MasterId;
   readonly disk: Disk;
   readonly clock: Clock;
+  readonly usesTls: boolean;
 };
 
 const chunkBytes = 256 * 1024;
@@ -51,7 +52,16 @@ export class BackupService {
     try {
       const from = (checkpoint?.index ?? 0) + 1;
       const toIndex = stateOnly ? from - 1 : Math.max(leadership.namespace.applied.index, from - 1);
-      yield { about: { clusterId, master: id, createdMs: clock.wallMs(), toIndex, ...aboutOf(checkpoint) } };
+      yield {
+        about: {
+          clusterId,
+          master: id,
+          createdMs: clock.wallMs(),
+          toIndex,
+          usesTls: this.#deps.usesTls,
+          ...aboutOf(checkpoint),
+        },
+      };
       const total = file === undefined ? 0 : (checkpoint?.bytes ?? 0);
       for (let done = 0; done < total; ) {
         const buffer = new Uint8Array(Math.min(chunkBytes, total - done));

@@ -3,8 +3,8 @@
  * every cache directory. Until a master answers, access control counts as on if
  *
  * - the stored setting is on,
- * - the worker is configured for it (`access.tokenFile`), because it may have been turned on in the meantime, or
- * - no setting is stored, and the worker has the credentials that a cluster with access control requires.
+ * - the worker has a certificate or `access.tokenFile`, because it may have been turned on in the meantime, or
+ * - no setting is stored, and the worker has the node token that `up` generates.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
@@ -26,7 +26,7 @@ export type AccessStateDependencies = {
   readonly logger: Logger;
   /** Names of the configured masters. */
   readonly masters: readonly string[];
-  /** `access.tokenFile` is set. */
+  /** The worker has a certificate, or `access.tokenFile` is set. */
   readonly isExpected: boolean;
   /** The worker has a certificate or a node secret. */
   readonly hasCredentials: boolean;
