@@ -45,6 +45,8 @@ export type ClusterOptions = {
   /** Settings of the section `master`, beside or instead of those that every test cluster has. */
   readonly master?: Readonly<Record<string, unknown>>;
   readonly worker?: (index: number, directory: string) => Readonly<Record<string, unknown>>;
+  /** The master's RPC port, for a test that puts a proxy before it. */
+  readonly masterPort?: number;
   /** Each worker also runs the S3 gateway. */
   readonly s3?: boolean;
   /** Of all roles, beside that of this process; looked at whenever one starts. */
@@ -61,7 +63,7 @@ export async function withCluster<T>(
   const directory = await mkdtemp(join(tmpdir(), "headpond-test-"));
   const launch = () => ({ environment: { ...process.env, ...options.environment }, prefix: options.prefix?.() ?? [] });
   const ports = await freePorts(2 + workerCount * 5);
-  const [rpc, http] = [ports[0], ports[1]];
+  const [rpc, http] = [options.masterPort ?? ports[0], ports[1]];
   const masterAddress = `127.0.0.1:${rpc}`;
   const startMaster = (): Promise<StartedRole> =>
     startConfiguredRole(

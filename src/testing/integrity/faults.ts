@@ -1,0 +1,218 @@
+/**
+ * The faults of the integrity checker. Each one ends by itself, and counts only if it took effect. The first worker is
+ * never killed, so that its leaks add up. Only the last loses files of worker storage, so that one copy always survives.
+ */
+
+import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Random } from "../../base/random.ts";
+import { KiB } from "../../base/units.ts";
+import { type CheckedFile, hasDigest, workerStorageMount } from "./catalog.ts";
+import { recordAt, recordBytes } from "./contents.ts";
+import { type DiskDamage, damageCache, emptyCache, fillDisk } from "./disk-faults.ts";
+import type { Damage } from "./oracle.ts";
+import type { RunLog } from "./run-log.ts";
+import type { Stage, StageWorker } from "./stage.ts";
+
+export type FaultContext = {
+  readonly stage: Stage;
+  readonly log: RunLog;
+  readonly random: Random;
+  readonly isStrict: boolean;
+};
+
+export type Fault = {
+  readonly name: string;
+  /** One fault of each group is active at a time. */
+  readonly group: "process" | "network" | "transfer" | "disk";
+  /** Whether it needs caches on file systems of their own. */
+  readonly needsMounts?: true;
+  /** Returns whether the fault took effect. */
+  readonly inject: (context: FaultContext) => Promise<boolean>;
+};
+
+/** How long a fault waits for a transfer to harm. */
+const armedMs = 1500;
+/** Longer than the masters wait for a digest. */
+const slowHeadMs = 3500;
+
+export const faults: readonly Fault[] = [
+  { name: "worker killed", group: "process", inject: killWorker },
+  { name: "master killed", group: "process", inject: killMaster },
+  { name: "worker paused", group: "process", inject: (context) => pause(context, pickWorker(context).role()) },
+  { name: "master paused", group: "process", inject: (context) => pause(context, context.stage.cluster.master) },
+  { name: "cut off from the master", group: "network", inject: (context) => partition(context, "masterLink") },
+  { name: "cut off from peers", group: "network", inject: (context) => partition(context, "dataLink") },
+  { name: "origin flips a bit", group: "transfer", inject: flipFromOrigin },
+  { name: "origin cuts a response", group: "transfer", inject: cutFromOrigin },
+  { name: "origin fails", group: "transfer", inject: failOrigin },
+  { name: "origin delays a HEAD", group: "transfer", inject: delayHead },
+  { name: "peer flips a bit", group: "transfer", inject: flipFromPeer },
+  { name: "disk flips a bit", group: "disk", inject: (context) => damage(context, "flip") },
+  { name: "disk flips a bit silently", group: "disk", needsMounts: true, inject: (c) => damage(c, "silent flip") },
+  { name: "file truncated", group: "disk", inject: (context) => damage(context, "truncation") },
+  { name: "disk emptied", group: "disk", inject: empty },
+  { name: "disk full", group: "disk", needsMounts: true, inject: fill },
+];
+
+function pickWorker({ stage, random }: FaultContext): StageWorker {
+  return random.pick(stage.workers);
+}
+
+/** Notes the beginning and the end of a fault in the history. */
+async function during({ log }: FaultContext, what: string, act: () => Promise<unknown>): Promise<true> {
+  log.note(`FAULT: ${what}`);
+  await act();
+  log.note(`over: ${what}`);
+  return true;
+}
+
+function killWorker(context: FaultContext): Promise<boolean> {
+  const { index, id } = context.random.pick(context.stage.workers.slice(1));
+  return during(context, `${id} is killed`, () => context.stage.cluster.restartWorker(index));
+}
+
+function killMaster(context: FaultContext): Promise<boolean> {
+  return during(context, "the master is killed", () => context.stage.cluster.restartMaster());
+}
+
+/** Sometimes for longer than read leases and the worker timeout. */
+function pause(context: FaultContext, { process: paused }: Stage["cluster"]["master"]): Promise<boolean> {
+  return during(context, `${paused.name} is paused`, async () => {
+    paused.child.kill("SIGSTOP");
+    await sleep(context.random.between(200, 3000));
+    paused.child.kill("SIGCONT");
+  });
+}
+
+function partition(context: FaultContext, link: "masterLink" | "dataLink"): Promise<boolean> {
+  const worker = pickWorker(context);
+  return during(context, `the ${link} of ${worker.id} is cut`, async () => {
+    worker[link].cut();
+    await sleep(context.random.between(1000, link === "masterLink" ? 6000 : 3000));
+    worker[link].heal();
+  });
+}
+
+/** Offers transfers to a fault until it harms one, which `arm` reports by calling `hit`, or the time is over. */
+async function armed(arm: (hit: () => void) => void, disarm: () => void): Promise<boolean> {
+  const { promise, resolve } = Promise.withResolvers<boolean>();
+  const timer = setTimeout(resolve, armedMs, false);
+  arm(() => {
+    disarm();
+    resolve(true);
+  });
+  const isHit = await promise;
+  clearTimeout(timer);
+  disarm();
+  return isHit;
+}
+
+/** Returns a copy of the body to send instead, or undefined to wait for another. */
+function harmOriginBody({ stage: { origin } }: FaultContext, harm: (body: Buffer) => Buffer | undefined) {
+  return armed(
+    (hit) => {
+      origin.onBody = (body) => {
+        const harmed = harm(body);
+        if (harmed !== undefined) hit();
+        return harmed ?? body;
+      };
+    },
+    () => (origin.onBody = (body) => body),
+  );
+}
+
+function flipFromOrigin(context: FaultContext): Promise<boolean> {
+  return harmOriginBody(context, (body) => {
+    const copy = Buffer.from(body);
+    return flipRecord(context, copy, "origin-transfer") ? copy : undefined;
+  });
+}
+
+function cutFromOrigin(context: FaultContext): Promise<boolean> {
+  return harmOriginBody(context, (body) => body.subarray(0, context.random.between(0, body.length - 1)));
+}
+
+function flipFromPeer(context: FaultContext): Promise<boolean> {
+  const links = context.stage.workers.map(({ dataLink }) => dataLink);
+  return armed(
+    (hit) => {
+      for (const link of links) {
+        link.onBlockBytes = (piece) => {
+          if (piece.length > 16 * KiB && flipRecord(context, piece, "peer-transfer")) hit();
+        };
+      }
+    },
+    () => {
+      for (const link of links) link.onBlockBytes = () => {};
+    },
+  );
+}
+
+/** Flips a bit of a random record, which itself says what was damaged. */
+function flipRecord({ log, random, isStrict }: FaultContext, bytes: Buffer, kind: Damage["kind"]): boolean {
+  const from = random.between(0, Math.max(0, bytes.length - 2 * recordBytes));
+  for (let at = from; at < from + recordBytes; at++) {
+    const record = recordAt(bytes, at);
+    if (record === undefined) continue;
+    const { file, version, offset } = record;
+    if (kind === "origin-transfer") {
+      // Without a digest no option can detect it. An object that arrives damaged repeatedly counts as corrupt.
+      const isRepeated = log.damages.some((each) => each.kind === kind && each.version === version);
+      if (isRepeated || (isStrict && !hasDigest(file))) return false;
+    }
+    log.beginDamage({ kind, file, version, range: { start: offset, end: offset + 1 } }).endedMs = log.now();
+    bytes.writeUInt8(bytes.readUInt8(at) ^ 2, at);
+    return true;
+  }
+  return false;
+}
+
+async function failOrigin(context: FaultContext): Promise<boolean> {
+  const { origin } = context.stage;
+  let isHit = false;
+  await during(context, "the origin fails", async () => {
+    origin.onRequest = async () => {
+      isHit = true;
+      return 500;
+    };
+    await sleep(context.random.between(100, 800));
+    origin.onRequest = async () => undefined;
+  });
+  return isHit;
+}
+
+function delayHead({ stage: { origin }, log }: FaultContext): Promise<boolean> {
+  return armed(
+    (hit) => {
+      origin.onRequest = async (method) => {
+        if (method !== "HEAD") return undefined;
+        hit();
+        log.note("FAULT: the origin delays a HEAD");
+        return sleep(slowHeadMs, undefined, { ref: false });
+      };
+    },
+    () => (origin.onRequest = async () => undefined),
+  );
+}
+
+function damage(context: FaultContext, how: DiskDamage): Promise<boolean> {
+  const worker = pickWorker(context);
+  const isLast = worker === context.stage.workers.at(-1);
+  const mayHarm = ({ path }: CheckedFile): boolean => isLast || !path.startsWith(`${workerStorageMount}/`);
+  return damageCache(worker, how, mayHarm, context.random, context.log);
+}
+
+function empty(context: FaultContext): Promise<boolean> {
+  const worker = context.stage.workers.at(-1) ?? assert.fail();
+  return during(context, `the cache of ${worker.id} is emptied`, () => emptyCache(worker, context.log));
+}
+
+function fill(context: FaultContext): Promise<boolean> {
+  const worker = pickWorker(context);
+  return during(context, `the disk of ${worker.id} is full`, async () => {
+    const free = await fillDisk(worker);
+    await sleep(context.random.between(500, 2000));
+    await free();
+  });
+}
