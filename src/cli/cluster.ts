@@ -13,6 +13,7 @@ import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { queryClusters } from "./core/many-clusters.ts";
 import type { Column, Output } from "./core/output.ts";
+import { waitWithDeadline } from "./core/wait-deadline.ts";
 import { workerIdOf } from "./core/worker-id.ts";
 import { parseCount } from "./fs/list.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
@@ -315,17 +316,21 @@ function addForget(cluster: Command, signal: AbortSignal): void {
 async function untilDrained(context: Context, begun: DrainStatus): Promise<DrainStatus> {
   let status = begun;
   let lastNote = "";
-  while (status.state === "draining") {
-    const problems = status.problems.join("; ");
-    const text =
-      `${status.worker}: ${status.files} files (${formatBytes(status.bytes)}) are cached only on this worker` +
-      `${problems === "" ? "" : `; ${problems}`}`;
-    if (text !== lastNote) context.output.note(text);
-    lastNote = text;
-    await context.clock.sleep(drainPollMs, context.signal);
-    const drains = await context.client().drains({ signal: context.signal });
-    status = drains.find(({ worker }) => worker === status.worker) ?? { ...status, state: "live" };
-  }
+  const subject = { what: `drain of ${begun.worker}`, remedy: "it continues: run the command again, or add --cancel" };
+  await waitWithDeadline(context, subject, async (signal, onProgress) => {
+    while (status.state === "draining") {
+      onProgress(status.files, status.bytes);
+      const problems = status.problems.join("; ");
+      const text =
+        `${status.worker}: ${status.files} files (${formatBytes(status.bytes)}) are cached only on this worker` +
+        `${problems === "" ? "" : `; ${problems}`}`;
+      if (text !== lastNote) context.output.note(text);
+      lastNote = text;
+      await context.clock.sleep(drainPollMs, signal);
+      const drains = await context.client().drains({ signal });
+      status = drains.find(({ worker }) => worker === status.worker) ?? { ...status, state: "live" };
+    }
+  });
   if (status.state === "away") {
     throw new HeadpondError(
       "unavailable",

@@ -28,3 +28,7 @@ test("a watch continues at the next leader, also after a master of 0.1.0 has for
 test("a job that the next leader does not know either is not found", async () => {
   await assert.rejects(watched([["running"], "not-found"], [[], "not-found"]), { code: "not-found" });
 });
+
+test("a watch that finds no master ends with the first search, which has used the whole timeout", async () => {
+  await assert.rejects(watched([["running"], "unavailable"], [[], "unavailable"]), { code: "unavailable" });
+});

@@ -6,9 +6,6 @@ import type { JobId } from "../base/ids.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
-/** Maximum consecutive attempts to reopen a broken watch (e.g. after a leader change) without receiving a status. */
-const watchAttemptsMax = 20;
-
 /**
  * A job started by `load`. It keeps running if this program exits.
  *
@@ -57,6 +54,7 @@ export function isJobOver(status: JobStatus): boolean {
   return status.state !== "planning" && status.state !== "running";
 }
 
+/** Reopens a stream that breaks. Throws if no master responds within the client's timeout after that. */
 export async function* watchJob(
   masters: MasterCalls,
   id: JobId,
@@ -64,23 +62,23 @@ export async function* watchJob(
 ): AsyncGenerator<JobStatus> {
   const { intervalMs, signal } = options;
   const request = intervalMs === undefined ? { id } : { id, intervalMs };
-  for (let attempt = 0; attempt < watchAttemptsMax; attempt++) {
-    let hasStatus = false;
+  for (let hasStatus = true; hasStatus; ) {
+    hasStatus = false;
     try {
       for await (const status of masters.openStream(
         masterService.methods.watchJob,
         request,
         signal === undefined ? {} : { signal },
       )) {
-        attempt = 0;
         hasStatus = true;
         yield status;
         if (isJobOver(status)) return;
       }
     } catch (error) {
-      if (signal?.aborted === true || !(error instanceof HeadpondError)) throw error;
+      // Until its first item, a stream is retried for the whole timeout.
+      if (!hasStatus || signal?.aborted === true || !(error instanceof HeadpondError)) throw error;
       // A master of 0.1.0 ends the stream with `not-found` when it loses leadership. The next stream has the truth.
-      if (!error.retryable && !(hasStatus && error.code === "not-found")) throw error;
+      if (!error.retryable && error.code !== "not-found") throw error;
     }
   }
   throw new HeadpondError(

@@ -229,7 +229,7 @@ export function withCommonFlags(command: Command, options: { readonly asksMaster
     add("--cluster <name>", "Use this cluster from the clusters file");
   }
   add("--config <file>", "Configuration file (default: headpond.yaml, /etc/headpond/headpond.yaml)");
-  add("--timeout <duration>", "Timeout for requests to the cluster, e.g. 30s");
+  add("--timeout <duration>", "Timeout of each request to the cluster, and of a wait without progress, e.g. 30s");
   add("--set <key=value...>", "Override a configuration setting");
   add("-v, --verbose", "Print more detail");
   return command.addHelpOption(commonOption("-h, --help", "Show help"));

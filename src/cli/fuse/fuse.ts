@@ -18,6 +18,7 @@ import { createLogger } from "../../io/pino-logger.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { userHubToken } from "../core/hub-path.ts";
+import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { keep } from "./keep.ts";
 import { type ControlChannel, Keepers, mountAt, mountPoint, type UnkeptMount } from "./keepers.ts";
 
@@ -178,14 +179,21 @@ async function unmount(context: Context, flags: Flags, word: string): Promise<vo
 }
 
 /** The last close of a file may leave its publish to the background. */
-async function waitForPublishes({ clock, signal, output }: Context, keeper: ControlChannel): Promise<void> {
-  for (let round = 0; ; round++) {
-    const count =
-      (await keeper.call("status", null).catch(() => undefined))?.value.server?.unpublished?.closedFiles ?? 0;
-    if (count === 0) return;
-    if (round === 10) output.note(`waiting for ${count} closed files to be published`);
-    await clock.sleep(100, signal);
-  }
+function waitForPublishes(context: Context, keeper: ControlChannel): Promise<void> {
+  const subject = { what: "publishing closed files", remedy: "the mount stays: `headpond fuse status` says why" };
+  return waitWithDeadline(context, subject, async (signal, onProgress) => {
+    for (let round = 0; ; round++) {
+      const status = await untilAborted(
+        keeper.call("status", null).catch(() => undefined),
+        signal,
+      );
+      const count = status?.value.server?.unpublished?.closedFiles ?? 0;
+      if (count === 0) return;
+      onProgress(count);
+      if (round === 10) context.output.note(`waiting for ${count} closed files to be published`);
+      await context.clock.sleep(100, signal);
+    }
+  });
 }
 
 async function status(context: Context, flags: Flags, word: string | undefined): Promise<number> {

@@ -7,7 +7,7 @@
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
@@ -27,6 +27,7 @@ import {
 } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
+import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { describeUnpricedLink } from "../egress/unpriced.ts";
 import { parseCount } from "../fs/list.ts";
 
@@ -47,7 +48,7 @@ export function addLoad({ program, signal }: Commands): void {
     "headpond load hf://org/name --to all",
     {
       details:
-        "Prints the plan, then waits until every target worker has a verified copy. The job continues if you interrupt the command. Exits with code 5 if only some files were loaded.",
+        "Prints the plan, then waits until every target worker has a verified copy. The job continues if you interrupt the command, or if it makes no progress for --timeout. Exits with code 5 if only some files were loaded.",
     },
   )
     .argument("<path>", modelHelp)
@@ -172,44 +173,40 @@ async function showDirectory(context: Context, shown: ModelDirectory, durationMs
 /** Follows a job to its end, with a progress bar on terminals. With `--json` a load prints only one final document. */
 export async function follow(context: Context, job: JobStatus): Promise<JobStatus> {
   const bar = new ProgressBar(context.output, () => context.clock.monotonicMs());
-  const { signal } = context;
-  let last = job;
-  const watched = context.client().watchJob(job.id, { intervalMs: progressIntervalMs, signal });
-  for await (const status of untilInterrupted(watched, signal)) {
-    last = status;
-    bar.update({
-      label: `loading ${status.path}`,
-      bytesDone: status.bytesDone,
-      bytesTotal: status.bytesTotal,
-      rate: status.rate,
-      etaSeconds: status.etaSeconds,
-      note: status.efficiency > 0 ? `${Math.round(status.efficiency * 100)} % of bound` : undefined,
+  const commands = `\`headpond jobs watch ${job.id}\` shows it, \`headpond jobs cancel ${job.id}\` stops it`;
+  const subject = { what: `job ${job.id}`, remedy: `the job continues: ${commands}` };
+  try {
+    return await waitWithDeadline(context, subject, async (signal, onProgress) => {
+      let last = job;
+      try {
+        for await (last of context.client().watchJob(job.id, { intervalMs: progressIntervalMs, signal })) {
+          onProgress(last.bytesDone, ...last.workers.map(({ filesDone }) => filesDone));
+          showProgress(bar, last);
+        }
+        return last;
+      } catch (error) {
+        if (signal.aborted) {
+          throw new HeadpondError("cancelled", `stopped watching, but job ${job.id} continues: ${commands}`);
+        }
+        if (!isHeadpondError(error) || !error.retryable) throw error;
+        const message = `job ${job.id} continues, but the masters stopped answering (${error.message}): ${commands}`;
+        throw new HeadpondError("unavailable", message, { cause: error });
+      }
     });
+  } finally {
+    bar.clear();
   }
-  bar.clear();
-  const isRunning = last.state === "planning" || last.state === "running";
-  if (isRunning && signal.aborted) {
-    throw new HeadpondError(
-      "cancelled",
-      `stopped watching, but job ${last.id} continues: \`headpond jobs watch ${last.id}\` shows it, \`headpond jobs cancel ${last.id}\` stops it`,
-    );
-  }
-  if (isRunning) {
-    throw new HeadpondError(
-      "unavailable",
-      `job ${last.id} continues, but the master stopped answering: headpond jobs watch ${last.id}`,
-    );
-  }
-  return last;
 }
 
-/** Yields items until the signal fires, without treating the interruption as an error. */
-async function* untilInterrupted<T>(items: AsyncIterable<T>, signal: AbortSignal): AsyncGenerator<T> {
-  try {
-    yield* items;
-  } catch (error) {
-    if (!signal.aborted) throw error;
-  }
+function showProgress(bar: ProgressBar, status: JobStatus): void {
+  bar.update({
+    label: `loading ${status.path}`,
+    bytesDone: status.bytesDone,
+    bytesTotal: status.bytesTotal,
+    rate: status.rate,
+    etaSeconds: status.etaSeconds,
+    note: status.efficiency > 0 ? `${Math.round(status.efficiency * 100)} % of bound` : undefined,
+  });
 }
 
 export function showPlan(context: Context, plan: LoadPlan): void {

@@ -58,7 +58,7 @@ test("a pause that one store was asked for holds for all of its place, and for n
   await clock.advance(900);
   assert.deepEqual([requests[0]?.begun(), requests[1]?.begun()], [0, 8]);
   await clock.advance(5000);
-  assert.equal(requests[0]?.begun(), 4, "half as many as before");
+  assert.equal(requests[0]?.begun(), 3, "half as many as before, less the slot that is reserved for the other store");
   for (const { end } of requests) await end();
   await throttled;
 });

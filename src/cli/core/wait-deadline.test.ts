@@ -1,0 +1,30 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { waitWithDeadline } from "./wait-deadline.ts";
+
+/** Polls work that makes progress for 10 s, and then none until it ends after 100 s. Resolves with the time of the end. */
+async function waited(flags: { readonly timeout?: string }): Promise<readonly [outcome: string, atMs: number]> {
+  const clock = new ManualClock();
+  const beganMs = clock.monotonicMs();
+  const context = { clock, signal: new AbortController().signal, flags, timeoutMs: 3000 };
+  const outcome = waitWithDeadline(context, { what: "job 1", remedy: "it continues" }, async (signal, onProgress) => {
+    for (let second = 0; second < 100; second++) {
+      onProgress(Math.min(second, 10));
+      await clock.sleep(1000, signal);
+    }
+    return "done";
+  })
+    .catch((error: Error) => error.message)
+    .then((text) => [text, clock.monotonicMs() - beganMs] as const);
+  await clock.advance(100_000);
+  return outcome;
+}
+
+test("with --timeout a wait goes on while there is progress, and ends that long after the last", async () => {
+  assert.deepEqual(await waited({ timeout: "3s" }), ["job 1: no progress for 3.0 s (--timeout): it continues", 13_000]);
+});
+
+test("without --timeout a wait lasts as long as the work", async () => {
+  assert.deepEqual(await waited({}), ["done", 100_000]);
+});
