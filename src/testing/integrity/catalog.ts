@@ -8,7 +8,7 @@ export type CheckedFile = {
   /** Its index in `catalog`, and the file number in its content. */
   readonly id: number;
   readonly path: string;
-  /** `origin`: replaced in its bucket, behind Headpond's back. The others are Headpond's two write paths. */
+  /** `origin`: replaced in its bucket or on the Hub, behind Headpond's back. The others are Headpond's two write paths. */
   readonly writtenBy: "origin" | "staged" | "direct";
   /** The model that it is part of, unless that is too large to load. */
   readonly model?: string;
@@ -18,6 +18,7 @@ export type CheckedFile = {
 };
 
 export const cacheBytes = 24 * MiB;
+export const hubRepository = "hub/e";
 export const workerStorageMount = "/runs";
 
 /** Packed with others, one block, and two blocks. */
@@ -27,7 +28,7 @@ const [tiny, small, large] = [
   { bytesMin: 4 * MiB + 1, bytesMax: 5 * MiB },
 ];
 
-const models = ["signed/a", "signed/b", "signed/c", "signed/e", `${bucketWithoutDigests}/d`].map(
+const models = ["signed/a", "signed/b", "signed/c", hubRepository, `${bucketWithoutDigests}/d`].map(
   (name) => `/models/${name}`,
 );
 

@@ -46,7 +46,7 @@ const roundMsMax = 180_000;
 const recoveryMsMax = 90_000;
 const operationMsMax = 20_000;
 /** Reads per worker between two measurements of memory and descriptors, and the most measurements. */
-const calmReads = 25;
+const calmReads = 15;
 const calmSamplesMax = 9;
 const logLinesShown = 25;
 
@@ -95,8 +95,8 @@ class Run {
   }
 
   async run(): Promise<void> {
-    this.#workload.populate(this.#random);
     try {
+      await this.#workload.populate(this.#random);
       for (let round = 1; round <= this.#options.rounds && !this.#isOver(); round++) {
         await this.#runUnderFaults();
         await this.#readEverything();
@@ -198,7 +198,7 @@ class Run {
       return among.length === 0 ? [] : [{ pauseReads, step }];
     };
     const injector = (among: readonly Fault[]): Client => ({
-      pauseReads: among[0]?.group === "process" || among[0]?.group === "network" ? 30 : 12,
+      pauseReads: among[0]?.group === "process" || among[0]?.group === "network" ? 20 : 8,
       step: async (random, signal) => {
         const known = log.damages.length;
         const { name, inject } = pickNeglected(random, among, (fault) => done(`fault: ${fault.name}`));
@@ -300,5 +300,5 @@ function kindOf({ isCommand, needsFuse }: Surface): "command" | "fuse" | "other"
 function pickNeglected<T>(random: Random, items: readonly T[], countOf: (item: T) => number): T {
   const [any, least] = [random.pick(items), Math.min(...items.map(countOf))];
   const neglected = random.pick(items.filter((item) => countOf(item) === least));
-  return random.chance(0.3) ? any : neglected;
+  return random.chance(0.2) ? any : neglected;
 }

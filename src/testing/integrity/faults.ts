@@ -6,10 +6,10 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Random } from "../../base/random.ts";
-import { KiB } from "../../base/units.ts";
 import { type CheckedFile, hasDigest, workerStorageMount } from "./catalog.ts";
 import { recordAt, recordBytes } from "./contents.ts";
 import { type DiskDamage, damageCache, emptyCache, fillDisk } from "./disk-faults.ts";
+import type { LinkProxy } from "./link-proxy.ts";
 import type { Damage } from "./oracle.ts";
 import type { RunLog } from "./run-log.ts";
 import type { Stage, StageWorker } from "./stage.ts";
@@ -47,11 +47,13 @@ export const faults: readonly Fault[] = [
   { name: "origin cuts a response", group: "transfer", inject: cutFromOrigin },
   { name: "origin fails", group: "transfer", inject: failOrigin },
   { name: "origin delays a HEAD", group: "transfer", inject: delayHead },
+  { name: "Hub flips a bit", group: "transfer", inject: flipFromHub },
   { name: "peer flips a bit", group: "transfer", inject: flipFromPeer },
   { name: "disk flips a bit", group: "disk", inject: (context) => damage(context, "flip") },
   { name: "disk flips a bit silently", group: "disk", needsMounts: true, inject: (c) => damage(c, "silent flip") },
   { name: "file truncated", group: "disk", inject: (context) => damage(context, "truncation") },
-  { name: "disk emptied", group: "disk", inject: empty },
+  // Not while its worker starts.
+  { name: "disk emptied", group: "process", inject: empty },
   { name: "disk full", group: "disk", needsMounts: true, inject: fill },
 ];
 
@@ -69,7 +71,15 @@ async function during({ log }: FaultContext, what: string, act: () => Promise<un
 
 function killWorker(context: FaultContext): Promise<boolean> {
   const { index, id } = context.random.pick(context.stage.workers.slice(1));
-  return during(context, `${id} is killed`, () => context.stage.cluster.restartWorker(index));
+  return during(context, `${id} is killed`, async () => {
+    // A worker refuses to start on a full disk, and its supervisor would try again.
+    for (let isUp = false; !isUp; ) {
+      isUp = await context.stage.cluster.restartWorker(index).then(
+        () => true,
+        (error: unknown) => (String(error).includes("no-space") ? false : Promise.reject(error)),
+      );
+    }
+  });
 }
 
 function killMaster(context: FaultContext): Promise<boolean> {
@@ -133,18 +143,29 @@ function cutFromOrigin(context: FaultContext): Promise<boolean> {
   return harmOriginBody(context, (body) => body.subarray(0, context.random.between(0, body.length - 1)));
 }
 
+function flipFromHub(context: FaultContext): Promise<boolean> {
+  return flipOnLinks(context, [context.stage.cdnLink], "origin-transfer");
+}
+
 function flipFromPeer(context: FaultContext): Promise<boolean> {
-  const links = context.stage.workers.map(({ dataLink }) => dataLink);
+  return flipOnLinks(
+    context,
+    context.stage.workers.map(({ dataLink }) => dataLink),
+    "peer-transfer",
+  );
+}
+
+function flipOnLinks(context: FaultContext, links: readonly LinkProxy[], kind: Damage["kind"]): Promise<boolean> {
   return armed(
     (hit) => {
       for (const link of links) {
-        link.onBlockBytes = (piece) => {
-          if (piece.length > 16 * KiB && flipRecord(context, piece, "peer-transfer")) hit();
+        link.onResponse = (piece) => {
+          if (flipRecord(context, piece, kind)) hit();
         };
       }
     },
     () => {
-      for (const link of links) link.onBlockBytes = () => {};
+      for (const link of links) link.onResponse = () => {};
     },
   );
 }

@@ -1,33 +1,33 @@
-/** A TCP proxy on loopback that can be partitioned silently, and can alter the blocks that peers fetch through it. */
+/** A TCP proxy on loopback that can be partitioned silently, and can alter some responses. */
 
 import { once } from "node:events";
 import net from "node:net";
 import type { Address } from "../../base/address.ts";
 
 export class LinkProxy implements AsyncDisposable {
-  /** Sees each piece of a response to a peer's block request, and may alter it in place. */
-  onBlockBytes: (piece: Buffer) => void = () => {};
+  /** Sees each piece of a response to a request that begins with `inspected`, and may alter it in place. */
+  onResponse: (piece: Buffer) => void = () => {};
   readonly #server: net.Server;
   readonly #sockets = new Set<net.Socket>();
   /** Connections that have lost bytes. They break when the partition heals, as real ones would. */
   readonly #broken = new Set<net.Socket>();
   #isCut = false;
 
-  private constructor(target: Address) {
+  private constructor(target: Address, inspected: string | undefined) {
     this.#server = net.createServer({ noDelay: true, allowHalfOpen: true }, (client) => {
       const server = net.connect({ ...target, noDelay: true, allowHalfOpen: true });
-      let isBlock = false;
+      let isInspected = false;
       this.#forward(client, server, (piece) => {
-        isBlock = piece.toString("latin1", 0, 15) === "GET /v1/blocks/";
+        isInspected = piece.toString("latin1", 0, inspected?.length ?? 0) === inspected;
       });
       this.#forward(server, client, (piece) => {
-        if (isBlock) this.onBlockBytes(piece);
+        if (isInspected) this.onResponse(piece);
       });
     });
   }
 
-  static async start(port: number, target: Address): Promise<LinkProxy> {
-    const proxy = new LinkProxy(target);
+  static async start(port: number, target: Address, inspected?: string): Promise<LinkProxy> {
+    const proxy = new LinkProxy(target, inspected);
     await once(proxy.#server.listen(port, "127.0.0.1"), "listening");
     return proxy;
   }

@@ -12,13 +12,14 @@ import { freePorts, headpondBin, type StartedRole } from "../../cli/roles/role-p
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { MountNamespace, whyNoFuse } from "../fuse/mount-namespace.ts";
 import { until } from "../fuse/mount-stage.ts";
+import { type FakeHub, startFakeHub } from "../hub/fake-hub.ts";
 import { type TestCluster, withCluster } from "../processes/cluster.ts";
 import { memoryProbeEnvironment } from "../processes/memory-probe.ts";
 import { withSmallDisk } from "../processes/small-disk.ts";
 import type { Edit } from "../simulators/planted-copy.ts";
 import { plantedEnvironment } from "../simulators/planted-process.ts";
 import { BucketOrigin, bucketWithoutDigests } from "./bucket-origin.ts";
-import { cacheBytes, workerStorageMount } from "./catalog.ts";
+import { cacheBytes, hubRepository, workerStorageMount } from "./catalog.ts";
 import { LinkProxy } from "./link-proxy.ts";
 
 export type StageOptions = {
@@ -46,6 +47,9 @@ export type StageWorker = {
 export type Stage = {
   readonly cluster: TestCluster;
   readonly origin: BucketOrigin;
+  readonly hub: FakeHub;
+  /** Carries the contents of the Hub's files. */
+  readonly cdnLink: LinkProxy;
   readonly workers: readonly StageWorker[];
   /** A mount of `/`, served by the last worker. `prefix` runs a command where it is visible. */
   readonly fuse: { readonly directory: string; readonly prefix: readonly string[] } | undefined;
@@ -61,15 +65,19 @@ const hiddenHost = "127.0.0.2";
 export async function withStage(options: StageOptions, use: (stage: Stage) => Promise<void>): Promise<void> {
   const ports = await freePorts(2 * options.workers);
   const portsOf = (index: number) => ({ master: ports[2 * index] ?? 0, data: ports[2 * index + 1] ?? 0 });
-  const [masterPort = 0] = await freePorts(1);
+  const [masterPort = 0, cdnPort = 0] = await freePorts(2);
   await using stack = new AsyncDisposableStack();
   const origin = stack.use(await BucketOrigin.start());
+  const hub = stack.adopt(await startFakeHub(), (started) => started.close());
+  const cdnLink = stack.use(await LinkProxy.start(cdnPort, parseAddress(new URL(hub.cdnOrigin).host), "GET "));
+  // The Hub sends its readers to the proxy.
+  Object.defineProperty(hub, "cdnOrigin", { value: `http://127.0.0.1:${cdnPort}` });
   const links: Pick<StageWorker, "masterLink" | "dataLink">[] = [];
   for (let index = 0; index < options.workers; index++) {
     const { master, data } = portsOf(index);
     links.push({
       masterLink: stack.use(await LinkProxy.start(master, parseAddress(`127.0.0.1:${masterPort}`))),
-      dataLink: stack.use(await LinkProxy.start(data, parseAddress(`${hiddenHost}:${data}`))),
+      dataLink: stack.use(await LinkProxy.start(data, parseAddress(`${hiddenHost}:${data}`), "GET /v1/blocks/")),
     });
   }
   await withDisks(whyNoMounts === false ? options.workers : 0, (disks) => {
@@ -84,11 +92,11 @@ export async function withStage(options: StageOptions, use: (stage: Stage) => Pr
         return { index, id: `w${index}`, role, client, disk, cache: join(disk, "cache"), ...link };
       });
       const last = workers.at(-1) ?? assert.fail();
-      await mountStores(last.client, origin, cluster.directory, options);
+      await mountStores(last.client, { origin, hub }, cluster.directory, options);
       await until("the workers are live", async () => (await last.client.workers()).workers.length === workers.length);
       const namespace = options.hasFuse ? running.use(await MountNamespace.open()) : undefined;
       const fuse = namespace && (await mountFuse(namespace, cluster, last));
-      await use({ cluster, origin, workers, fuse });
+      await use({ cluster, origin, hub, cdnLink, workers, fuse });
     };
     return withCluster(options.workers, run, {
       s3: true,
@@ -117,7 +125,7 @@ function environmentOf({ edits }: StageOptions): Record<string, string> {
 
 async function mountStores(
   client: HeadpondClient,
-  origin: BucketOrigin,
+  { origin, hub }: Pick<Stage, "origin" | "hub">,
   directory: string,
   { isStrict }: StageOptions,
 ): Promise<void> {
@@ -126,6 +134,10 @@ async function mountStores(
   await mkdir(join(directory, "store"));
   await client.mount("/models/signed", "s3://signed", { readOnly: true, options });
   await client.mount(`/models/${bucketWithoutDigests}`, `s3://${bucketWithoutDigests}`, { readOnly: true, options });
+  hub.addCommit(hubRepository, { "README.md": "The checker adds the other files." });
+  await client.mount(`/models/${hubRepository}`, `hf://${hubRepository}`, {
+    options: { endpoint: hub.endpoint, ...verify },
+  });
   await client.mount("/direct", "s3://direct", { options });
   await client.mount("/disk", `file://${join(directory, "store")}`, { options: verify });
   await client.mount(workerStorageMount, "workers://");

@@ -1,12 +1,13 @@
 /** The operations of the integrity checker's clients: reads, writes, replacements in the origin, loads and frees. */
 
 import assert from "node:assert/strict";
+import { basename, dirname, relative } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { signHead } from "../signed-s3-requests.ts";
-import { type CheckedFile, catalog, pickFile, pickSize } from "./catalog.ts";
+import { type CheckedFile, catalog, hubRepository, pickFile, pickSize } from "./catalog.ts";
 import { type ByteRange, contentOf, observe, rangeBytesMin } from "./contents.ts";
 import type { Change, Damage } from "./oracle.ts";
 import type { Surface } from "./read-surfaces.ts";
@@ -29,7 +30,7 @@ export class Workload {
   }
 
   /** Gives each file its first version. A file that Headpond writes starts as deleted. */
-  populate(random: Random): void {
+  async populate(random: Random): Promise<void> {
     for (const file of this.files) {
       const isStored = file.writtenBy === "origin";
       this.#log.endChange(
@@ -37,6 +38,7 @@ export class Workload {
         "done",
       );
     }
+    for await (const _ of this.#stage.workers[0]?.client.sync(`/models/${hubRepository}`) ?? []);
   }
 
   /** Reads a random file on a surface. */
@@ -113,7 +115,7 @@ export class Workload {
   }
 
   /**
-   * Replaces an object in its bucket. The old version may be served until a sync has succeeded, and readers get some
+   * Replaces an object in its bucket, or by a commit on the Hub. The old version may be served until a sync has succeeded, and readers get some
    * time to meet the new one before that.
    */
   async replace(random: Random, signal: AbortSignal): Promise<void> {
@@ -150,7 +152,10 @@ export class Workload {
   #put(random: Random, file: CheckedFile): Change {
     const end = pickSize(random, file);
     const change = this.#log.beginChange(file.id, end, "the origin");
-    this.#stage.origin.put(file.path.slice("/models/".length), contentOf(change, { start: 0, end }));
+    const content = contentOf(change, { start: 0, end });
+    const name = relative("/models", file.path);
+    if (dirname(name) === hubRepository) this.#stage.hub.addCommit(hubRepository, { [basename(name)]: content });
+    else this.#stage.origin.put(name, content);
     return change;
   }
 
