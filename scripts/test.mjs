@@ -7,13 +7,15 @@
  *   npm run test:system              slow suites: a real Kubernetes cluster, faults, third-party clients, the browser,
  *                                    and benchmarks at smoke size
  *   npm test -- --static             static checks only
+ *   npm test -- --background         the gates of `npm test` that no clock affects, at the lowest CPU priority
+ *   npm test -- --foreground         its other gates
  *   npm test -- --only unit,types    chosen gates, of any tier
  *   npm test -- --only unit src/io   tests below some paths
  *   npm test -- --only soak          fault runs of several minutes each, which no tier includes
  */
 
 import { existsSync, mkdtempSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
-import { availableParallelism, tmpdir } from "node:os";
+import { availableParallelism, constants, setPriority, tmpdir } from "node:os";
 import { join } from "node:path";
 import { auditPackages } from "./audit.mjs";
 import { buildProgram } from "./build.mjs";
@@ -54,7 +56,11 @@ const tiers = {
   system: ["system", "browser", "bench", "kubernetes"],
 };
 
-const { wanted, paths } = parseArguments(process.argv.slice(2));
+/** Gates that give the same result however slowly they run: simulations use virtual time. */
+const backgroundGates = [...staticNames, "simulation"];
+
+const { wanted, paths, isBackground } = parseArguments(process.argv.slice(2));
+if (isBackground) setPriority(constants.priority.PRIORITY_LOW);
 const node = setup();
 const builtDirectory = mkdtempSync(join(tmpdir(), "headpond-built-"));
 process.on("exit", () => rmSync(builtDirectory, { recursive: true, force: true }));
@@ -69,7 +75,7 @@ const total = { passed: 0, failures: [], skipped: [], unsteady: [], slowest: [],
 const lines = [];
 
 // Installs while the static gates run, which need none of these programs.
-const programs = installPrograms(wanted);
+const programs = timed("debian", () => installPrograms(wanted));
 
 for (const { name, command, args } of staticGates) {
   await gate(name, [name], () => runProgram({ command, args, cwd: root, env: environment }));
@@ -82,16 +88,19 @@ const endOfBenches = await startBenches();
 const installs = startInstalls();
 await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 // All kinds share one run, so that CPU-bound files overlap with idle ones.
-await testGate("tests", kindsAtOnce, {
-  atOnceMin: Math.min(4, 2 * availableParallelism()),
-  atOnceMax: Math.min(16, 4 * availableParallelism()),
-  timeoutMs: 600_000,
-});
+const cpuCount = availableParallelism();
+await testGate(
+  "tests",
+  kindsAtOnce,
+  isBackground
+    ? { atOnceMin: cpuCount, atOnceMax: cpuCount, timeoutMs: 3_600_000 }
+    : { atOnceMin: Math.min(4, 2 * cpuCount), atOnceMax: Math.min(16, 4 * cpuCount), timeoutMs: 600_000 },
+);
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
 await installs;
 
-console.log(`\n${lines.join("\n")}\n`);
+console.log(`\nstages:\n${lines.join("\n")}\n`);
 // Repeated here, because CI shows only the end of a long log.
 if (total.failures.length > 0) {
   console.log("failed:");
@@ -105,7 +114,7 @@ if (total.skipped.length > 0) {
   console.log("");
 }
 if (total.unsteady.length > 0) {
-  console.log("unsteady (failed beside others, passed alone; to be fixed):");
+  console.log("flaky (failed beside others, passed alone; to be fixed):");
   for (const { name, file } of total.unsteady) console.log(`  ${name} (${file})`);
   console.log("");
 }
@@ -164,7 +173,7 @@ async function startBenches() {
   await prepare();
   if (!kindsAtOnce.some((kind) => wanted.includes(kind))) return () => runProgram(program);
   const path = join(builtDirectory, "bench.log");
-  const running = runProgram({ ...program, output: openSync(path, "w") });
+  const running = timed("smoke runs", () => runProgram({ ...program, output: openSync(path, "w") }));
   return async () => {
     const result = await running;
     // Without the figures, which mean nothing at this size and would fill the end of the log that CI shows.
@@ -176,7 +185,20 @@ async function startBenches() {
 async function startInstalls() {
   if (!wanted.includes("kubernetes") || !wanted.includes("system") || paths.length > 0) return;
   await programs;
-  await runProgram({ command: node, args: ["src/testing/processes/install-tools.ts"], cwd: root, env: environment });
+  const program = { command: node, args: ["src/testing/processes/install-tools.ts"], cwd: root, env: environment };
+  await timed("installs", () => runProgram(program));
+}
+
+/** Adds work that runs beside the gates to the table of stages. */
+async function timed(name, run) {
+  const startMs = performance.now();
+  const result = await run();
+  lines.push(`${name.padEnd(12)} ${secondsSince(startMs)}  beside the gates`);
+  return result;
+}
+
+function secondsSince(startMs) {
+  return `${((performance.now() - startMs) / 1000).toFixed(1)} s`.padStart(8);
 }
 
 /** Runs the files one at a time on one cluster, with one image. The cluster ends with this process at the latest. */
@@ -222,7 +244,7 @@ async function gate(name, parts, run) {
   const startMs = performance.now();
   console.log(`\n== ${name}`);
   const result = await run();
-  const seconds = `${((performance.now() - startMs) / 1000).toFixed(1)} s`.padStart(8);
+  const seconds = secondsSince(startMs);
   if (result === undefined) {
     console.log("none yet");
     lines.push(`${name.padEnd(12)} ${seconds}  none yet`);
@@ -269,18 +291,20 @@ function parseArguments(args) {
     if (args[i] === "--static") wanted = staticNames;
     else if (args[i] === "--quick") wanted = tiers.quick;
     else if (args[i] === "--system") wanted = tiers.system;
+    else if (args[i] === "--background") wanted = backgroundGates;
+    else if (args[i] === "--foreground") wanted = tiers.main.filter((name) => !backgroundGates.includes(name));
     else if (args[i] === "--only") wanted = (args[++i] ?? "").split(",");
     else if (args[i].startsWith("-")) usage(`unknown option ${args[i]}`);
     else paths.push(args[i]);
   }
   const unknown = wanted.filter((name) => !gateNames.includes(name));
   if (unknown.length > 0) usage(`unknown gate ${unknown.join(", ")}`);
-  return { wanted, paths };
+  return { wanted, paths, isBackground: wanted === backgroundGates };
 }
 
 function usage(problem) {
   console.error(
-    `${problem}\nusage: node scripts/test.mjs [--static | --quick | --system | --only ${gateNames.join(",")}] [PATH...]`,
+    `${problem}\nusage: node scripts/test.mjs [--static | --quick | --system | --background | --foreground | --only ${gateNames.join(",")}] [PATH...]`,
   );
   process.exit(2);
 }

@@ -10,24 +10,33 @@ import { findAzurite } from "./azure-server.ts";
 import { findFsx, findPjdfstest } from "./cargo-program.ts";
 import { findGoogleServer } from "./google-server.ts";
 import { findHfClient, hfVersions } from "./hf-clients.ts";
+import { installedPackage } from "./installed-package.ts";
+import { installNode, supportedNodeVersions } from "./node-releases.ts";
 import { findS3Clients, findS3TorchConnector } from "./s3-clients.ts";
 import { findS3Server, findS3Suite } from "./s3-server.ts";
 
-const installs: readonly (() => Promise<unknown>)[] = [
+const installs: Readonly<Record<string, () => Promise<unknown>>> = {
   // The cluster cannot start without these, so they get the CPUs and micromamba's package cache first.
-  async () => whyNoCluster() ?? installTools(),
-  findS3Server,
-  findS3Clients,
-  // Includes vLLM and the model.
-  findLlamaCpp,
-  findS3TorchConnector,
-  findFsx,
-  findPjdfstest,
-  findS3Suite,
-  () => findS3Server("minio"),
-  findGoogleServer,
-  findAzurite,
-  ...hfVersions.map((version) => () => findHfClient(version)),
-];
+  Kubernetes: async () => whyNoCluster() ?? installTools(),
+  "the S3 server": findS3Server,
+  "S3 clients": findS3Clients,
+  "llama.cpp, vLLM and the model": findLlamaCpp,
+  s3torchconnector: findS3TorchConnector,
+  fsx: findFsx,
+  pjdfstest: findPjdfstest,
+  "the S3 conformance suite": findS3Suite,
+  MinIO: () => findS3Server("minio"),
+  "the Google Cloud Storage server": findGoogleServer,
+  Azurite: findAzurite,
+  ...Object.fromEntries(hfVersions.map((version) => [`huggingface_hub ${version}`, () => findHfClient(version)])),
+  "the package": installedPackage,
+  "Node releases": async () => {
+    for (const version of await supportedNodeVersions()) await installNode(version);
+  },
+};
 
-for (const install of installs) await install().catch(console.error);
+for (const [name, install] of Object.entries(installs)) {
+  const startMs = performance.now();
+  await install().catch(console.error);
+  console.log(`installing ${name} took ${((performance.now() - startMs) / 1000).toFixed(0)} s`);
+}
