@@ -46,7 +46,7 @@ const roundMsMax = 180_000;
 const recoveryMsMax = 90_000;
 const operationMsMax = 20_000;
 /** Reads per worker between two measurements of memory and descriptors, and the most measurements. */
-const calmReads = 15;
+const calmReads = 24;
 const calmSamplesMax = 9;
 const logLinesShown = 25;
 
@@ -55,14 +55,17 @@ export async function checkIntegrity(options: CheckOptions): Promise<CheckResult
   const paths = catalog.map(({ path }) => path);
   const log = new RunLog({ isStrict, hasDigest }, paths);
   const usable = surfaces.filter(
-    ({ name, needsFuse }) => focus?.surfaces?.test(name) !== false && !(needsFuse && whyNoMounts),
+    ({ name, access }) => focus?.surfaces?.test(name) !== false && !(access === "mounted" && whyNoMounts),
   );
   let logs = "";
-  await withStage({ workers, isStrict, edits, hasFuse: usable.some(({ needsFuse }) => needsFuse) }, async (stage) => {
-    const run = new Run(stage, log, usable, options);
-    await run.run();
-    logs = run.logs();
-  });
+  await withStage(
+    { workers, isStrict, edits, hasFuse: usable.some(({ access }) => access === "mounted") },
+    async (stage) => {
+      const run = new Run(stage, log, usable, options);
+      await run.run();
+      logs = run.logs();
+    },
+  );
   const counts = Object.fromEntries([...log.counts].sort(([a], [b]) => a.localeCompare(b)));
   return { violation: log.violation && `${log.violation}\n${logs}`, counts };
 }
@@ -256,7 +259,6 @@ class Run {
         while (!this.#isOver() && !(await this.#workload.read(surface, worker, file, undefined, signal))) {
           const what = `${file.path}: ${surface.name} on ${worker.id} cannot read it after the faults have stopped`;
           if (signal.aborted) this.#log.violate(what, file.id);
-          await sleep(250);
         }
       }
     };
@@ -266,7 +268,7 @@ class Run {
   /** Repeats the same amount of reading until no process needs more than before. */
   async #awaitLevelUse(): Promise<void> {
     const series = new Map(this.#running().map((each) => [each, this.#processes.get(each)?.slice(-1) ?? []]));
-    const among = this.#surfaces.filter((surface) => kindOf(surface) === "other" && !surface.isDirect);
+    const among = this.#surfaces.filter((surface) => kindOf(surface) === "other" && surface.access !== "direct");
     for (let count = 2; !this.#isOver(); count++) {
       const reading = this.#stage.workers.map(async (worker) => {
         const random = new Random(this.#random.uint32());
@@ -291,9 +293,9 @@ type Client = {
   readonly step: (random: Random, signal: AbortSignal) => Promise<void>;
 };
 
-function kindOf({ isCommand, needsFuse }: Surface): "command" | "fuse" | "other" {
+function kindOf({ isCommand, access }: Surface): "command" | "fuse" | "other" {
   if (isCommand) return "command";
-  return needsFuse ? "fuse" : "other";
+  return access === "mounted" ? "fuse" : "other";
 }
 
 /** Mostly one of the items with the lowest count. */

@@ -72,6 +72,8 @@ async function during({ log }: FaultContext, what: string, act: () => Promise<un
 function killWorker(context: FaultContext): Promise<boolean> {
   const { index, id } = context.random.pick(context.stage.workers.slice(1));
   return during(context, `${id} is killed`, async () => {
+    const restart = { ...context.log.begin(), worker: index };
+    context.log.restarts.push(restart);
     // A worker refuses to start on a full disk, and its supervisor would try again.
     for (let isUp = false; !isUp; ) {
       isUp = await context.stage.cluster.restartWorker(index).then(
@@ -79,6 +81,7 @@ function killWorker(context: FaultContext): Promise<boolean> {
         (error: unknown) => (String(error).includes("no-space") ? false : Promise.reject(error)),
       );
     }
+    restart.endedMs = context.log.now();
   });
 }
 

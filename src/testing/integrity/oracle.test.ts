@@ -25,6 +25,7 @@ function change(version: number, beganMs: number, endedMs: number, more: Partial
 function damage(kind: Damage["kind"], more: Partial<Damage> = {}): Damage {
   return {
     kind,
+    worker: 0,
     file: 7,
     version: 1,
     range: { start: flippedAt, end: flippedAt + 1 },
@@ -36,17 +37,18 @@ function damage(kind: Damage["kind"], more: Partial<Damage> = {}): Damage {
 
 type Case = Partial<History> & {
   readonly range?: ByteRange;
-  readonly isDirect?: boolean;
+  readonly access?: Read["access"];
+  readonly leasedMs?: number;
   readonly isStrict?: boolean;
   readonly hasDigest?: boolean;
 };
 
 /** Judges a read from 10 to 20 ms. Unless `changes` is given, version 1 is the only one. */
 function verdictOf(bytes: Buffer | "absent", given: Case = {}): string {
-  const { range, isDirect = false, isStrict = false, hasDigest = true } = given;
+  const { range, access = "served", leasedMs, isStrict = false, hasDigest = true } = given;
   const result = bytes === "absent" ? bytes : observe(bytes, range?.start ?? 0);
-  const read: Read = { file: 7, surface: "test", worker: 0, beganMs: 10, endedMs: 20, range, isDirect, result };
-  const history = { changes: [change(1, 0, 1)], damages: [], wipes: [], ...given };
+  const read: Read = { file: 7, surface: "test", worker: 0, beganMs: 10, endedMs: 20, range, access, leasedMs, result };
+  const history = { changes: [change(1, 0, 1)], damages: [], wipes: [], restarts: [], ...given };
   const verdict = judge(read, history, { isStrict, hasDigest: () => hasDigest });
   return verdict.kind === "excused" ? verdict.excuse : verdict.kind;
 }
@@ -135,20 +137,31 @@ test("an excuse covers only the damaged bytes of the damaged version, from the t
 });
 
 test("damage on a disk before a read is excused only if it is silent and the options are the defaults", () => {
-  for (const isDirect of [false, true]) {
-    assert.equal(verdictOf(flipped(1), { isDirect, damages: [damage("disk")] }), "violation");
-    assert.equal(verdictOf(flipped(1), { isDirect, damages: [damage("silent")], isStrict: true }), "violation");
+  for (const access of ["served", "mounted", "direct"] as const) {
+    assert.equal(verdictOf(flipped(1), { access, damages: [damage("disk")] }), "violation");
+    assert.equal(verdictOf(flipped(1), { access, damages: [damage("silent")], isStrict: true }), "violation");
   }
-  assert.equal(verdictOf("absent", { isDirect: true, wipes: [{ worker: 0, beganMs: 5, endedMs: 6 }] }), "violation");
+  assert.equal(verdictOf("absent", { access: "direct", wipes: [{ worker: 0, beganMs: 5, endedMs: 6 }] }), "violation");
+});
+
+test("a restarted worker has no excuse for earlier silent damage", () => {
+  const damages = [damage("silent")];
+  const verdictAfter = (worker: number, beganMs: number): string =>
+    verdictOf(flipped(1), { damages, restarts: [{ worker, beganMs, endedMs: beganMs + 1 }] });
+  assert.equal(verdictAfter(0, 7), "violation");
+  assert.equal(verdictAfter(0, 2), "silent damage to a verified block");
+  assert.equal(verdictAfter(1, 7), "silent damage to a verified block");
 });
 
 test("in strict mode, damage during a read excuses only a program that reads the file directly", () => {
   const during = { beganMs: 12, endedMs: 13 };
   const damages = [damage("disk", during)];
-  const direct = { isStrict: true, isDirect: true };
+  const direct = { isStrict: true, access: "direct" } as const;
   assert.equal(verdictOf(flipped(1), { damages }), "damage while the block was sent");
   assert.equal(verdictOf(flipped(1), { damages, isStrict: true }), "violation");
   assert.equal(verdictOf(flipped(1), { damages, ...direct }), "damage under a direct reader");
+  assert.equal(verdictOf(flipped(1), { damages, ...direct, leasedMs: 15 }), "violation", "damaged before the lease");
+  assert.equal(verdictOf(flipped(1), { damages, isStrict: true, access: "mounted" }), "violation");
   const truncation = [damage("disk", { ...during, range: { start: 0, end: Number.POSITIVE_INFINITY } })];
   assert.equal(verdictOf(Buffer.alloc(0), { damages: truncation, ...direct }), "damage under a direct reader");
   assert.equal(verdictOf("absent", { wipes: [{ worker: 0, ...during }], ...direct }), "damage under a direct reader");

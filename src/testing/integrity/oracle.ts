@@ -29,8 +29,10 @@ export type Read = Interval & {
   readonly worker: number;
   /** Undefined: the whole file. */
   readonly range: ByteRange | undefined;
-  /** Whether the program read the cache's own file, with no Headpond process in the data path. */
-  readonly isDirect: boolean;
+  /** `direct`: the program read the cache's own file. `mounted`: through FUSE, which may pass that file through. */
+  readonly access: "served" | "mounted" | "direct";
+  /** When a direct reader asked for its lease, if that is known. */
+  readonly leasedMs?: number | undefined;
   readonly result: Observation | "absent";
 };
 
@@ -43,11 +45,15 @@ export type Damage = Interval &
     readonly worker?: number;
   };
 
+export type WorkerEvent = Interval & { readonly worker: number };
+
 export type History = {
   readonly changes: readonly Change[];
   readonly damages: readonly Damage[];
   /** The times at which cache directories were emptied. */
-  readonly wipes: readonly (Interval & { readonly worker: number })[];
+  readonly wipes: readonly WorkerEvent[];
+  /** Each lasts from the kill until the new process is ready. */
+  readonly restarts: readonly WorkerEvent[];
 };
 
 export type Rules = {
@@ -99,7 +105,7 @@ function whyNotCurrent(change: Change, read: Read, changes: readonly Change[]): 
 function judgeAbsence(read: Read, changes: readonly Change[], { wipes }: History): Verdict {
   const deletes = changes.filter(({ sizeBytes }) => sizeBytes === undefined);
   if (deletes.some((change) => whyNotCurrent(change, read, changes) === undefined)) return { kind: "right" };
-  if (read.isDirect && wipes.some((wipe) => wipe.worker === read.worker && overlap(wipe, read))) {
+  if (read.access === "direct" && wipes.some((wipe) => wipe.worker === read.worker && overlap(wipe, leased(read)))) {
     return { kind: "excused", excuse: "damage under a direct reader" };
   }
   return violation("no such file, although it existed throughout the read");
@@ -119,7 +125,9 @@ function judgeBytes(read: Read, seen: Observation, change: Change, history: Hist
   let verdict: Verdict = { kind: "right" };
   for (const wrong of missing.start < missing.end ? [...seen.wrong, missing] : seen.wrong) {
     const causes = damages.filter(({ range }) => range.start <= wrong.start && wrong.end <= range.end);
-    const excuse = causes.map((damage) => excuseFor(damage, read, expectedBytes < sizeBytes, rules)).find(Boolean);
+    const excuse = causes
+      .map((damage) => excuseFor(damage, read, expectedBytes < sizeBytes, history, rules))
+      .find(Boolean);
     if (excuse === undefined) {
       const what = wrong === missing ? length : `version ${version} with wrong bytes at ${wrong.start}-${wrong.end}`;
       return violation(`${what} (${causes.map(({ kind }) => `${kind} damage`).join(", ") || "no fault touched them"})`);
@@ -129,10 +137,10 @@ function judgeBytes(read: Read, seen: Observation, change: Change, history: Hist
   return verdict;
 }
 
-function excuseFor(damage: Damage, read: Read, isPartial: boolean, rules: Rules): Excuse | undefined {
-  const isOnDisk = damage.kind === "disk" || damage.kind === "silent";
+function excuseFor(damage: Damage, read: Read, isPartial: boolean, history: History, rules: Rules): Excuse | undefined {
+  const isDirect = read.access === "direct" || (read.access === "mounted" && !rules.isStrict);
   // No option can protect a program that has already been given the file.
-  if (isOnDisk && read.isDirect && overlap(damage, read)) return "damage under a direct reader";
+  if (isDirect && damage.worker === read.worker && overlap(damage, leased(read))) return "damage under a direct reader";
   if (rules.isStrict) return undefined;
   switch (damage.kind) {
     case "origin-transfer":
@@ -140,12 +148,22 @@ function excuseFor(damage: Damage, read: Read, isPartial: boolean, rules: Rules)
       return isPartial ? "part of a cold file" : undefined;
     case "peer-transfer":
       return undefined;
-    case "silent":
-      return "silent damage to a verified block";
+    case "silent": {
+      // A new process has verified nothing, but the kernel keeps what it has read from a mount.
+      const isForgotten = history.restarts.some(
+        ({ worker, endedMs, beganMs }) =>
+          worker === damage.worker && damage.endedMs < beganMs && endedMs < read.beganMs,
+      );
+      return isForgotten && read.access !== "mounted" ? undefined : "silent damage to a verified block";
+    }
     case "disk":
       // `sendfile` passes the file's pages to the socket after the check.
       return overlap(damage, read) ? "damage while the block was sent" : undefined;
   }
+}
+
+function leased({ beganMs, leasedMs = beganMs, endedMs }: Read): Interval {
+  return { beganMs: leasedMs, endedMs };
 }
 
 function overlap(a: Interval, b: Interval): boolean {

@@ -2,6 +2,7 @@
 
 import { execFile } from "node:child_process";
 import { readFile } from "node:fs/promises";
+import http from "node:http";
 import { join, relative } from "node:path";
 import { buffer } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -13,6 +14,7 @@ import { headpondBin } from "../../cli/roles/role-process.ts";
 import { signHead } from "../signed-s3-requests.ts";
 import type { CheckedFile } from "./catalog.ts";
 import type { ByteRange } from "./contents.ts";
+import type { Read } from "./oracle.ts";
 import type { Stage, StageWorker } from "./stage.ts";
 
 export type ReadRequest = {
@@ -21,6 +23,8 @@ export type ReadRequest = {
   readonly file: CheckedFile;
   readonly range: ByteRange | undefined;
   readonly signal: AbortSignal;
+  /** Called before a lease is requested. */
+  readonly onLease: () => void;
 };
 
 export type Surface = {
@@ -28,11 +32,11 @@ export type Surface = {
   readonly read: (request: ReadRequest) => Promise<Buffer | "absent">;
   /** Whether it reads a part of the file. */
   readonly isRanged?: true;
-  /** Whether the program may read the cache's own file. */
-  readonly isDirect?: true;
+  /** Default: `served`. */
+  readonly access?: Read["access"];
   /** Whether each read starts a Headpond process, which costs as much as a hundred other reads. */
   readonly isCommand?: true;
-  readonly needsFuse?: true;
+
   /** Default: all files. */
   readonly serves?: (file: CheckedFile) => boolean;
 };
@@ -42,6 +46,7 @@ const leaseMs = 8000;
 /** About a second. The model may have been evicted or replaced meanwhile. */
 const exportPollsMax = 10;
 const run = promisify(execFile);
+let downloads = 0;
 
 const isInRepository = ({ path }: CheckedFile): boolean => path.startsWith("/models/");
 const isInModel = ({ model }: CheckedFile): boolean => model !== undefined;
@@ -59,33 +64,46 @@ export const surfaces: readonly Surface[] = [
   { name: "SDK", read: readWithSdk },
   { name: "SDK range", read: readWithSdk, isRanged: true },
   { name: "fs cat", read: readWithCommand, isCommand: true },
-  { name: "FUSE", read: readMounted, needsFuse: true, isDirect: true },
-  { name: "FUSE range", read: readMounted, needsFuse: true, isDirect: true, isRanged: true },
-  { name: "lease", read: readLeased, isDirect: true, serves: isInModel },
-  { name: "load --path", read: readLoadedPath, isDirect: true, serves: isInModel, isCommand: true },
+  { name: "FUSE", read: readMounted, access: "mounted" },
+  { name: "FUSE range", read: readMounted, access: "mounted", isRanged: true },
+  { name: "lease", read: readLeased, access: "direct", serves: isInModel },
+  { name: "load --path", read: readLoadedPath, access: "direct", serves: isInModel, isCommand: true },
 ];
 
 type Gateway = "files" | "s3" | "hf";
 type Part = { readonly bytes: Buffer; readonly etag: string; readonly sizeBytes: number };
 
 /** Undefined: the gateway says that there is no such file. */
-async function get(gateway: Gateway, { worker, file, range, signal }: ReadRequest): Promise<Part | undefined> {
+async function get(
+  gateway: Gateway,
+  { worker, file, range, signal }: ReadRequest,
+  agent = http.globalAgent,
+): Promise<Part | undefined> {
   const endpoint = worker.role().ready.endpoints[gateway] ?? "";
   const target = gateway === "hf" ? file.path.replace(/^\/models(\/[^/]+\/[^/]+)/, "$1/resolve/main") : file.path;
   const plain = range === undefined ? {} : { range: `bytes=${range.start}-${range.end - 1}` };
   const headers = gateway === "s3" ? signHead("GET", endpoint, target, { headers: plain }).headers : plain;
-  const response = await fetch(`${endpoint}${target}`, { headers, signal });
-  const bytes = Buffer.from(await response.arrayBuffer());
-  // The Hub gateway may redirect to a commit that is gone by the time of the second request.
-  if (response.status === 404 && response.headers.get("x-error-code") !== "RevisionNotFound") return undefined;
-  if (!response.ok) throw new Error(`${response.status} ${bytes.toString()}`);
-  const sizeBytes = Number(response.headers.get("content-range")?.split("/")[1] ?? bytes.length);
-  return { bytes, etag: response.headers.get("etag") ?? "", sizeBytes };
+  const send = async (url: URL): Promise<Part | undefined> => {
+    const response = await new Promise<http.IncomingMessage>((resolve, reject) => {
+      http.get(url, { headers, agent, signal }, resolve).on("error", reject);
+    });
+    const bytes = Buffer.concat(await response.toArray());
+    const { statusCode, headers: head } = response;
+    if (head.location !== undefined) return send(new URL(head.location, url));
+    // The Hub gateway may redirect to a commit that is gone by the time of the second request.
+    if (statusCode === 404 && head["x-error-code"] !== "RevisionNotFound") return undefined;
+    if (statusCode !== 200 && statusCode !== 206) throw new Error(`${statusCode} ${bytes.toString()}`);
+    return { bytes, etag: head.etag ?? "", sizeBytes: Number(head["content-range"]?.split("/")[1] ?? bytes.length) };
+  };
+  return send(new URL(target, endpoint));
 }
 
 /** Downloads a whole file in ranges, as boto3 does, and gives up if the ETag changes. */
 async function getInParts(gateway: Gateway, request: ReadRequest): Promise<Buffer | "absent"> {
-  const getPart = (start: number) => get(gateway, { ...request, range: { start, end: start + partBytes } });
+  // A worker tells such downloads apart by their hosts, so each has a loopback address of its own.
+  const host = ++downloads % 60_000;
+  const agent = new http.Agent({ localAddress: `127.1.${Math.floor(host / 250)}.${1 + (host % 250)}` });
+  const getPart = (start: number) => get(gateway, { ...request, range: { start, end: start + partBytes } }, agent);
   const first = await getPart(0);
   if (first === undefined) return "absent";
   const parts = [first.bytes];
@@ -133,7 +151,7 @@ function readMounted(request: ReadRequest): Promise<Buffer | "absent"> {
   });
 }
 
-async function readLeased({ worker, file, signal }: ReadRequest): Promise<Buffer | "absent"> {
+async function readLeased({ worker, file, signal, onLease }: ReadRequest): Promise<Buffer | "absent"> {
   const { client } = worker;
   const path = file.model ?? "";
   const { state, failed } = await (await client.load(path, { to: `worker=${worker.id}`, signal })).done({ signal });
@@ -146,6 +164,7 @@ async function readLeased({ worker, file, signal }: ReadRequest): Promise<Buffer
     directory = model?.places.find((place) => place.worker === worker.id)?.directory;
   }
   const leasedMs = performance.now();
+  onLease();
   const wanted = { worker: worker.id as WorkerId, path, directory, holder: "checker", signal };
   const lease = await client.leases.acquire({ ...wanted, kind: "timed", durationMs: leaseMs });
   try {

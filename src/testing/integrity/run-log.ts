@@ -1,6 +1,6 @@
 /** Records everything that happens in one run of the checker, judges each read as it ends, and explains violations. */
 
-import type { Change, Damage, History, Interval, Read, Rules } from "./oracle.ts";
+import type { Change, Damage, History, Interval, Read, Rules, WorkerEvent } from "./oracle.ts";
 import { judge } from "./oracle.ts";
 
 type Line = { readonly atMs: number; readonly text: string; readonly file?: number | undefined };
@@ -8,7 +8,8 @@ type Line = { readonly atMs: number; readonly text: string; readonly file?: numb
 export class RunLog implements History {
   readonly changes: Change[] = [];
   readonly damages: Damage[] = [];
-  readonly wipes: (Interval & { readonly worker: number })[] = [];
+  readonly wipes: WorkerEvent[] = [];
+  readonly restarts: WorkerEvent[] = [];
   /** Of successful reads by surface, acknowledged writes by path, faults that took effect, excuses and failures. */
   readonly counts = new Map<string, number>();
   /** The first one, with the history that explains it. */

@@ -16,6 +16,7 @@ import type { Stage, StageWorker } from "./stage.ts";
 
 const blockBytes = 4 * MiB;
 const readsAfterDamage = 3;
+const pauseAfterFailureMs = 250;
 
 export class Workload {
   readonly #stage: Stage;
@@ -60,8 +61,8 @@ export class Workload {
     }
   }
 
-  canRead({ serves, needsFuse }: Surface, worker: StageWorker, file: CheckedFile): boolean {
-    return serves?.(file) !== false && (needsFuse !== true || worker === this.#stage.workers.at(-1));
+  canRead({ serves, access }: Surface, worker: StageWorker, file: CheckedFile): boolean {
+    return serves?.(file) !== false && (access !== "mounted" || worker === this.#stage.workers.at(-1));
   }
 
   /** Returns whether the read succeeded. The log judges its result. */
@@ -74,22 +75,27 @@ export class Workload {
   ): Promise<boolean> {
     const log = this.#log;
     const beganMs = log.now();
-    const bytes = await surface.read({ stage: this.#stage, worker, file, range, signal }).catch((error: unknown) => {
-      log.count("failed: reads");
-      log.note(`read by ${surface.name} on ${worker.id} of ${file.path} failed: ${brief(error)}`, file.id);
-    });
-    if (bytes === undefined) return false;
+    let leasedMs: number | undefined;
+    const onLease = (): void => void (leasedMs = log.now());
+    const bytes = await surface
+      .read({ stage: this.#stage, worker, file, range, signal, onLease })
+      .catch((error: unknown) => {
+        log.count("failed: reads");
+        log.note(`read by ${surface.name} on ${worker.id} of ${file.path} failed: ${brief(error)}`, file.id);
+      });
+    if (bytes === undefined) return sleep(pauseAfterFailureMs, false);
     const endedMs = log.now();
     const result = bytes === "absent" ? bytes : observe(bytes, range?.start ?? 0);
-    const isDirect = surface.isDirect === true;
+    const { name, access = "served" } = surface;
     log.addRead({
       beganMs,
       endedMs,
       file: file.id,
-      surface: surface.name,
+      surface: name,
       worker: worker.index,
       range,
-      isDirect,
+      access,
+      leasedMs,
       result,
     });
     return true;
