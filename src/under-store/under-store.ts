@@ -16,6 +16,7 @@ import { checkName, pathBytesMax } from "../base/path.ts";
 import type { Priority } from "../base/slots.ts";
 import type { HttpClientResponse } from "../io/http/client-response.ts";
 import type { FileRange } from "../io/ring/receive-file.ts";
+import type { RemoveOptions, RenameOptions } from "./conditions.ts";
 import type { ObjectStaging } from "./staging.ts";
 
 export type ObjectInfo = {
@@ -218,13 +219,13 @@ export interface UnderStore {
   makeDirectory(key: string, options?: CallOptions): Promise<void>;
 
   /** Removes a file. Succeeds if it is absent, because removals are repeated after a crash. */
-  remove(key: string, options?: CallOptions): Promise<void>;
+  remove(key: string, options?: RemoveOptions): Promise<void>;
 
   /** Removes an empty directory; succeeds if it is absent. Throws `not-empty`. */
   removeDirectory(key: string, options?: CallOptions): Promise<void>;
 
   /** Renames a file (replacing one at `to`) or a directory. Throws `not-found`. See `traits.rename`. */
-  rename(from: string, to: string, options?: CallOptions): Promise<void>;
+  rename(from: string, to: string, options?: RenameOptions): Promise<void>;
 
   /**
    * Checks a caller's own permissions at the store for `key`. Throws the store's verdict: `unauthenticated`, `denied`

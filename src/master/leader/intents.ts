@@ -30,6 +30,14 @@ import type { Proposer } from "../state/proposer.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { MetadataSync } from "../sync/sync.ts";
 import { DirectoryMarkers } from "./directory-markers.ts";
+import {
+  type KnownFile,
+  removeFile,
+  removeTree,
+  renameDirectory,
+  renameFile,
+  type StoreChange,
+} from "./store-changes.ts";
 
 export type IntentLimits = {
   /** Intents driven at one time; others wait. */
@@ -239,9 +247,12 @@ export class Intents {
   async #attempt(intent: Intent, isFresh: boolean, signal: AbortSignal): Promise<Ending | undefined> {
     try {
       const store = await this.#storeOf(intent);
-      // A leader that was paused may have a successor, which has ended this intent and accepted newer writes.
-      if (!this.#deps.journal.mayRead) await this.#deps.journal.readBarrier();
-      if (this.#deps.namespace.intent(intent.id) === undefined) return undefined;
+      if (!(await this.#isOpen(intent))) return undefined;
+      const fence = async (): Promise<void> => {
+        if (await this.#isOpen(intent)) return;
+        throw new HeadpondError("unknown-outcome", `the ${intent.kind} of ${intent.path} was ended elsewhere`);
+      };
+      const change = { store, signal, fence, isFresh };
       switch (intent.kind) {
         case "create":
           return undefined;
@@ -254,12 +265,12 @@ export class Intents {
           return { outcome: "done", stored: storedOf(await writeIfAbsent(store, intent.key, signal)) };
         case "remove":
           await this.#markers.beforeRemoval(store, intent, signal);
-          if (!intent.isDirectory) await store.remove(intent.key, { signal });
-          else if (intent.recursive === true) await this.#removeTree(store, intent.key, signal);
+          if (!intent.isDirectory) await removeFile(change, intent.key, this.#fileOf(intent));
+          else if (intent.recursive === true) await removeTree(change, intent.key, this.#limits.removalsAtOnce);
           else await store.removeDirectory(intent.key, { signal });
           break;
         case "rename":
-          await this.#rename(store, intent, isFresh, signal);
+          await this.#rename(change, intent);
           return { outcome: "done", isCopied: store.traits.rename === "copy" };
         default:
           intent.kind satisfies never;
@@ -316,7 +327,8 @@ export class Intents {
     }
   }
 
-  async #rename(store: UnderStore, intent: Intent, isFresh: boolean, signal: AbortSignal): Promise<void> {
+  async #rename(change: StoreChange, intent: Intent): Promise<void> {
+    const { store, signal, isFresh } = change;
     const { namespace } = this.#deps;
     const { key, toKey = "" } = intent;
     if (isFresh && intent.replace === false && (await store.head(toKey, { signal })) !== undefined) {
@@ -328,43 +340,21 @@ export class Intents {
         await store.staging?.discard(write.key, write.handle, { signal });
       }
     }
-    try {
-      await store.rename(key, toKey, { signal });
-    } catch (error) {
-      // An earlier attempt may have succeeded.
-      if (isFresh || !isHeadpondError(error, "not-found")) throw error;
-      const target = await store.head(toKey, { signal });
-      const sizeBytes = intent.inodeId === undefined ? undefined : namespace.get(intent.inodeId)?.sizeBytes;
-      const isSame =
-        target?.kind === "file"
-          ? !intent.isDirectory && (sizeBytes === undefined || target.info.sizeBytes === sizeBytes)
-          : target !== undefined && intent.isDirectory;
-      if (!isSame) throw error;
-    }
+    if (intent.isDirectory) await renameDirectory(change, key, toKey);
+    else await renameFile(change, key, toKey, this.#fileOf(intent));
   }
 
-  /** Pages are removed and listed again from the start, until the directory is empty: nothing depends on continuations. */
-  async #removeTree(store: UnderStore, key: string, signal: AbortSignal): Promise<void> {
-    for (;;) {
-      const page = await listIfThere(store, key, signal);
-      if (page === undefined) return;
-      if (page.entries.length === 0 && page.next === undefined) break;
-      let continuation = page.next;
-      let { entries } = page;
-      while (entries.length === 0 && continuation !== undefined) {
-        const more = await store.list(key, { continuation, signal });
-        ({ entries } = more);
-        continuation = more.next;
-      }
-      if (entries.length === 0) break;
-      const files = entries.filter((entry) => entry.kind === "file");
-      for (let at = 0; at < files.length; at += this.#limits.removalsAtOnce) {
-        const batch = files.slice(at, at + this.#limits.removalsAtOnce);
-        await Promise.all(batch.map(({ info }) => store.remove(info.key, { signal })));
-      }
-      for (const entry of entries) if (entry.kind === "directory") await this.#removeTree(store, entry.key, signal);
-    }
-    await store.removeDirectory(key, { signal });
+  /** A leader that was paused may have a successor, which has ended this intent and accepted newer writes. */
+  async #isOpen({ id }: Intent): Promise<boolean> {
+    const { journal, namespace } = this.#deps;
+    if (!journal.mayRead) await journal.readBarrier();
+    return namespace.intent(id) !== undefined;
+  }
+
+  /** Undefined once the intent has ended, because the inode may then have a newer content. */
+  #fileOf({ id, inodeId }: Intent): KnownFile | undefined {
+    const { namespace } = this.#deps;
+    return inodeId === undefined || namespace.intent(id) === undefined ? undefined : namespace.get(inodeId);
   }
 
   /** Undefined: the end could not be journaled, so the caller tries again. Rejects after a leader change. */
@@ -426,19 +416,6 @@ async function writeIfAbsent(store: UnderStore, key: string, signal: AbortSignal
 }
 
 async function* emptyBody(): AsyncGenerator<Uint8Array> {}
-
-async function listIfThere(
-  store: UnderStore,
-  key: string,
-  signal: AbortSignal,
-): Promise<Awaited<ReturnType<UnderStore["list"]>> | undefined> {
-  try {
-    return await store.list(key, { signal });
-  } catch (error) {
-    if (isHeadpondError(error, "not-found")) return undefined;
-    throw error;
-  }
-}
 
 function unknownOutcome(intent: Intent | undefined, cause: unknown): HeadpondError {
   const what = intent === undefined ? "the change" : `${intent.kind} of ${intent.path}`;

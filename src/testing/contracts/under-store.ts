@@ -353,6 +353,20 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     await rejectsWith("not-found", store.rename("from.bin", "anywhere"));
   });
 
+  holds("a removal or rename of one version leaves a newer one alone", async ({ store }) => {
+    const old = await store.write("file", { body: bodyOf("old") });
+    const newer = await store.write("file", { body: bodyOf("newer") });
+    await rejectsWith("version-mismatch", store.remove("file", { ifEtag: old.etag }));
+    await rejectsWith("version-mismatch", store.rename("file", "moved", { ifEtag: old.etag }));
+    assert.equal((await fileAt(store, "file")).etag, newer.etag);
+    assert.equal(await store.head("moved"), undefined);
+    await store.rename("file", "moved", { ifEtag: newer.etag });
+    await rejectsWith("not-found", store.rename("file", "moved", { ifEtag: newer.etag }));
+    const { etag: ifEtag } = await fileAt(store, "moved");
+    for (let repeat = 0; repeat < 2; repeat++) await store.remove("moved", { ifEtag });
+    assert.deepEqual([await store.head("file"), await store.head("moved")], [undefined, undefined]);
+  });
+
   holds("a directory is renamed with all that is in it", async ({ store }) => {
     for (const key of ["old/1", "old/sub/2", "old/sub/deep/3"]) await store.write(key, { body: bodyOf(key) });
     await store.makeDirectory("old/empty");

@@ -6,6 +6,7 @@
 import { cancellation, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { RemoveOptions, RenameOptions } from "../../under-store/conditions.ts";
 import {
   type CallOptions,
   type ListEntry,
@@ -235,7 +236,7 @@ export class FaultyUnderStore implements UnderStore {
     this.#leave(fault);
   }
 
-  async remove(key: string, options: CallOptions = {}): Promise<void> {
+  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
     const fault = await this.#enter("remove", key, options.signal);
     await this.#inner.remove(key, options);
     this.#leave(fault);
@@ -247,7 +248,7 @@ export class FaultyUnderStore implements UnderStore {
     this.#leave(fault);
   }
 
-  async rename(from: string, to: string, options: CallOptions = {}): Promise<void> {
+  async rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
     const fault = await this.#enter("rename", from, options.signal);
     await this.#inner.rename(from, to, options);
     this.#leave(fault);

@@ -6,6 +6,7 @@
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { type RemoveOptions, type RenameOptions, requireEtag } from "../../under-store/conditions.ts";
 import { checkNotReserved, type ObjectStaging, stagedObjectGone } from "../../under-store/staging.ts";
 import {
   type CallOptions,
@@ -194,8 +195,9 @@ export class MemoryUnderStore implements UnderStore {
     this.#makeParents(`${key}/_`);
   }
 
-  async remove(key: string): Promise<void> {
+  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
     checkFileKey(key);
+    if (this.#objects.has(key)) requireEtag(key, this.#objects.get(key)?.info.etag, options);
     if (this.#directories.has(key)) throw new HeadpondError("is-a-directory", `${key} is a directory in ${this.uri}`);
     if (this.#objects.delete(key)) this.#childrenOf(parentKey(key))?.delete(lastName(key));
     this.#sorted = undefined;
@@ -212,7 +214,7 @@ export class MemoryUnderStore implements UnderStore {
     this.#sorted = undefined;
   }
 
-  async rename(from: string, to: string): Promise<void> {
+  async rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
     checkFileKey(from);
     checkFileKey(to);
     checkNotReserved(to);
@@ -222,6 +224,7 @@ export class MemoryUnderStore implements UnderStore {
     }
     const object = this.#objects.get(from);
     if (object !== undefined) {
+      requireEtag(from, object.info.etag, options);
       this.put(to, object.bytes);
       await this.remove(from);
       return;

@@ -162,8 +162,14 @@ export class AzureBlobs implements ObjectProtocol {
     return { ...staging, begin };
   }
 
-  remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
-    return this.#delete(objectKey, { "x-ms-delete-snapshots": "include" }, signal);
+  async remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {
+    const condition = etag === undefined ? {} : { "if-match": etag };
+    try {
+      await this.#delete(objectKey, { "x-ms-delete-snapshots": "include", ...condition }, signal);
+    } catch (error) {
+      // A lease on the blob is refused with the same status.
+      if (azureCodeOf(error) !== "ConditionNotMet") throw error;
+    }
   }
 
   /** Writes the marker that Hadoop and Azure's tools use. In a hierarchical namespace it creates a real directory. */

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { inspect } from "node:util";
+import type { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -292,13 +293,27 @@ asks("names that XML cannot hold, and those that look like it, are listed", asyn
 asks("a copy that takes its time is waited for, and one that fails removes nothing", async (server, store) => {
   const pending = { "x-ms-copy-status": "pending" };
   const found = stored({ "content-length": 5 });
-  server.answer(found, { status: 202, headers: pending }, stored(pending), stored({ "x-ms-copy-status": "success" }), {
-    status: 202,
-  });
+  server.answer(
+    found,
+    { status: 202, headers: pending },
+    stored(pending),
+    stored({ "x-ms-copy-status": "success" }),
+    found,
+    {
+      status: 202,
+    },
+  );
   await store.rename("from", "to");
   assert.deepEqual(
     server.asked.map(({ method, url }) => `${method} ${url}`),
-    ["HEAD /models/from", "PUT /models/to", "HEAD /models/to", "HEAD /models/to", "DELETE /models/from"],
+    [
+      "HEAD /models/from",
+      "PUT /models/to",
+      "HEAD /models/to",
+      "HEAD /models/to",
+      "HEAD /models/from",
+      "DELETE /models/from",
+    ],
   );
   server.answer(found, { status: 202, headers: pending }, stored({ "x-ms-copy-status": "failed" }));
   await rejectsWith("under-store", store.rename("from", "to"));
@@ -347,3 +362,17 @@ for (const exists of [false, true]) {
     },
   );
 }
+
+asks("every attempt of a delete names its version, and a lease is still a refusal", async (server, store) => {
+  const refused = (code: string): ScriptedAnswer => ({ status: 412, headers: { "x-ms-error-code": code } });
+  server.answer(stored(), "cut", refused("ConditionNotMet"));
+  await store.remove("file", { ifEtag: '"0x8D"' });
+  assert.deepEqual(
+    server.asked.slice(1).map(({ method, headers }) => `${method} ${headers["if-match"]}`),
+    ['DELETE "0x8D"', 'DELETE "0x8D"'],
+  );
+  server.answer(stored(), refused("LeaseIdMissing"));
+  await assert.rejects(store.remove("file", { ifEtag: '"0x8D"' }), (error: HeadpondError) => {
+    return error.code !== "version-mismatch";
+  });
+});

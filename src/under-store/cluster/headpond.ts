@@ -16,6 +16,7 @@ import type { Place } from "../../base/place.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
+import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import {
@@ -203,24 +204,24 @@ export class HeadpondUnderStore implements UnderStore {
     await this.#call("make-directory", signal, (options) => this.#makeDirectory(this.#pathOf(key), options));
   }
 
-  async remove(key: string, { signal }: CallOptions = {}): Promise<void> {
+  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
     checkFileKey(key);
-    await this.#remove(key, "file", signal);
+    await this.#remove(key, "file", options);
   }
 
   async removeDirectory(key: string, { signal }: CallOptions = {}): Promise<void> {
     checkFileKey(key);
-    await this.#remove(key, "directory", signal);
+    await this.#remove(key, "directory", { signal });
   }
 
-  async rename(from: string, to: string, { signal }: CallOptions = {}): Promise<void> {
+  async rename(from: string, to: string, condition: RenameOptions = {}): Promise<void> {
     checkFileKey(from);
     checkFileKey(to);
     if (to.startsWith(`${from}/`)) throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}`);
-    await this.#call("rename", signal, async (options) => {
-      if ((await this.#find(from, options)) === undefined) {
-        throw new HeadpondError("not-found", `${from} does not exist`);
-      }
+    await this.#call("rename", condition.signal, async (options) => {
+      const status = await this.#find(from, options);
+      if (status === undefined) throw new HeadpondError("not-found", `${from} does not exist`);
+      requireVersion(from, status, condition);
       if (from === to) return;
       const target = this.#pathOf(to);
       await this.#makeDirectory(parentPath(target) ?? rootPath, options);
@@ -281,8 +282,8 @@ export class HeadpondUnderStore implements UnderStore {
     }
   }
 
-  async #remove(key: string, kind: FileStatus["kind"], signal: AbortSignal | undefined): Promise<void> {
-    await this.#call("remove", signal, async (options) => {
+  async #remove(key: string, kind: FileStatus["kind"], condition: RemoveOptions): Promise<void> {
+    await this.#call("remove", condition.signal, async (options) => {
       const status = await this.#find(key, options);
       if (status === undefined) return;
       if (status.kind !== kind) {
@@ -290,7 +291,9 @@ export class HeadpondUnderStore implements UnderStore {
           ? new HeadpondError("is-a-directory", `${key} is a directory`)
           : new HeadpondError("not-a-directory", `${key} is a file`);
       }
-      await this.#client.remove(status.path, options).catch((error: unknown) => {
+      requireVersion(key, status, condition);
+      const ifEtag = condition.ifEtag !== undefined && status.etag ? { ifEtag: status.etag } : {};
+      await this.#client.remove(status.path, { ...options, ...ifEtag }).catch((error: unknown) => {
         if (!isHeadpondError(error, "not-found")) throw error;
       });
     });
@@ -375,6 +378,11 @@ function entryOf(status: FileStatus, key: string): ListEntry | undefined {
   const { inodeId, contentVersion, sizeBytes, etag, modifiedMs, digest } = status;
   const id = fileVersionId(inodeId, contentVersion);
   return { kind: "file", info: infoOf({ id, sizeBytes, etag: etag ?? "", modifiedMs, digest }, key) };
+}
+
+function requireVersion(key: string, status: FileStatus, condition: RemoveOptions): void {
+  const entry = entryOf(status, key);
+  requireEtag(key, entry?.kind === "file" ? entry.info.etag : undefined, condition);
 }
 
 type Content = Pick<FileDescriptor, "id" | "sizeBytes" | "etag" | "modifiedMs"> & {

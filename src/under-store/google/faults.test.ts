@@ -298,3 +298,16 @@ writes("a store that gives no generation cannot be used", async (server, store) 
   const error = await rejectsWith("under-store", fileAt(store, "x"));
   assert.equal(error.retryable, false);
 });
+
+test("gs client: every attempt of a delete names its generation", async (context) => {
+  const server = await startAnsweringServer();
+  const { store } = openStore(server.origin);
+  context.after(() => Promise.all([store.close(), server.close()]));
+  server.answer({ status: 200, body: JSON.stringify({ name: "model.bin", generation: "7" }) }, "cut", { status: 412 });
+  await store.remove("model.bin", { ifEtag: "7" });
+  const request = `DELETE ${objectPath}?ifGenerationMatch=7`;
+  assert.deepEqual(
+    server.asked.slice(1).map(({ method, url }) => `${method} ${url}`),
+    [request, request],
+  );
+});

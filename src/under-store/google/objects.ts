@@ -140,12 +140,13 @@ export class GoogleObjects implements ObjectProtocol {
     return copyStaging(this, rootKey);
   }
 
-  async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
-    const request = { method: "DELETE", url: this.#urlOf(objectKey) };
+  async remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {
+    const condition = etag === undefined ? "" : `?ifGenerationMatch=${encodeURIComponent(etag)}`;
+    const request = { method: "DELETE", url: `${this.#urlOf(objectKey)}${condition}` };
     try {
       await this.#requests.call("delete", objectKey, () => request, signal, [200, 204]);
     } catch (error) {
-      if (!isAbsence(error)) throw error;
+      if (!isAbsence(error) && (etag === undefined || !isHeadpondError(error, "version-mismatch"))) throw error;
     }
   }
 

@@ -14,6 +14,7 @@ import type { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, type FileStat, type SmallRead, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
+import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
 import {
   checkNotReserved,
   checkStagedName,
@@ -317,15 +318,16 @@ export class LocalUnderStore implements UnderStore {
     }
   }
 
-  async remove(key: string, options: CallOptions = {}): Promise<void> {
+  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
     checkFileKey(key);
     throwIfCancelled(options.signal);
     try {
       const directory = await this.#resolveParent(key, false);
       const path = `${directory}/${lastName(key)}`;
-      if ((await this.#kindOf(path)) === "directory") {
-        throw new HeadpondError("is-a-directory", `${key} is a directory`);
-      }
+      const stat = await this.#disk.stat(path).catch(ignoreAbsence);
+      if (stat?.kind === "directory") throw new HeadpondError("is-a-directory", `${key} is a directory`);
+      // File systems have no conditional unlink or rename, so the check comes directly before the call.
+      if (stat !== undefined) requireEtag(key, etagOf(stat), options);
       await this.#disk.unlink(path);
       await this.#disk.syncDirectory(directory);
     } catch (error) {
@@ -356,7 +358,7 @@ export class LocalUnderStore implements UnderStore {
     }
   }
 
-  async rename(from: string, to: string, options: CallOptions = {}): Promise<void> {
+  async rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
     checkFileKey(from);
     checkFileKey(to);
     checkNotReserved(to, isTemporaryName);
@@ -368,6 +370,7 @@ export class LocalUnderStore implements UnderStore {
       const source = `${fromDirectory}/${lastName(from)}`;
       if ((await this.#kindOf(source)) === "absent") throw new HeadpondError("not-found", `${from} does not exist`);
       const toDirectory = await this.#resolveParent(to, true);
+      if (options.ifEtag !== undefined) requireEtag(from, etagOf(await this.#disk.stat(source)), options);
       await this.#disk.rename(source, `${toDirectory}/${lastName(to)}`);
       await this.#disk.syncDirectory(toDirectory);
       if (toDirectory !== fromDirectory) await this.#disk.syncDirectory(fromDirectory);

@@ -6,10 +6,11 @@
  * A directory is renamed object by object; after a crash, the retry moves the remainder.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Logger } from "../../io/logger.ts";
+import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { type HttpHeaders, readRange } from "../requests/range-reader.ts";
@@ -96,8 +97,8 @@ export interface ObjectProtocol {
   copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined, condition?: CopyCondition): Promise<void>;
   /** `rootKey` turns a name at the root of the mount into an object key. */
   staging(rootKey: (name: string) => string): ProtocolStaging;
-  /** Succeeds if the object is absent. */
-  remove(objectKey: string, signal: AbortSignal | undefined): Promise<void>;
+  /** Succeeds if the object is absent. With `etag` it also succeeds, and removes nothing, if it has another version. */
+  remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void>;
   makeDirectory(directory: string, signal: AbortSignal | undefined): Promise<void>;
   /** Removes the marker, if any. Returns false if the store refuses because the directory is not empty. */
   removeDirectory(directory: string, signal: AbortSignal | undefined): Promise<boolean>;
@@ -201,9 +202,12 @@ export class ObjectUnderStore implements UnderStore {
     await this.#protocol.makeDirectory(this.#directory(key), signal);
   }
 
-  async remove(key: string, { signal }: CallOptions = {}): Promise<void> {
+  async remove(key: string, options: RemoveOptions = {}): Promise<void> {
     checkFileKey(key);
-    await this.#protocol.remove(this.#objectKey(key), signal);
+    const objectKey = this.#objectKey(key);
+    if (options.ifEtag === undefined) return this.#protocol.remove(objectKey, options.signal);
+    const found = await this.#removeVersion(objectKey, options.ifEtag, options.signal);
+    if (found !== undefined) requireEtag(key, found.etag, options);
   }
 
   async removeDirectory(key: string, { signal }: CallOptions = {}): Promise<void> {
@@ -214,7 +218,8 @@ export class ObjectUnderStore implements UnderStore {
     throw new HeadpondError("not-empty", `${key} is not empty in ${this.uri}`);
   }
 
-  async rename(from: string, to: string, { signal }: CallOptions = {}): Promise<void> {
+  async rename(from: string, to: string, options: RenameOptions = {}): Promise<void> {
+    const { signal } = options;
     checkFileKey(from);
     checkFileKey(to);
     checkNotReserved(to);
@@ -222,8 +227,11 @@ export class ObjectUnderStore implements UnderStore {
       throw new HeadpondError("invalid", `${from} cannot be renamed to ${to}, below itself`);
     const source = await this.#protocol.head(this.#objectKey(from), signal);
     if (source === undefined || source === "directory") {
-      await this.#renameDirectory(from, to, source === "directory", signal);
-    } else if (from !== to) await this.#move(source, this.#objectKey(to), signal);
+      if (options.ifEtag !== undefined) throw new HeadpondError("not-found", `${from} is not a file in ${this.uri}`);
+      return this.#renameDirectory(from, to, source === "directory", options);
+    }
+    requireEtag(from, source.etag, options);
+    if (from !== to) await this.#move(source, this.#objectKey(to), signal);
   }
 
   async close(): Promise<void> {
@@ -290,7 +298,12 @@ export class ObjectUnderStore implements UnderStore {
     }
   }
 
-  async #renameDirectory(from: string, to: string, hasMarker: boolean, signal: AbortSignal | undefined): Promise<void> {
+  async #renameDirectory(
+    from: string,
+    to: string,
+    hasMarker: boolean,
+    { signal, fence }: RenameOptions,
+  ): Promise<void> {
     const [source, target] = [this.#directory(from), this.#directory(to)];
     const targetOf = (key: string): string => target + key.slice(source.length);
     if (hasMarker && from !== to) await this.#protocol.makeDirectory(target, signal);
@@ -300,6 +313,7 @@ export class ObjectUnderStore implements UnderStore {
       const { files, directories, next } = await this.#protocol.list(source, { limit, isDeep: true, from: at, signal });
       wasThere ||= files.length + directories.length > 0;
       if (wasThere && from === to) return;
+      await fence?.();
       for (let first = 0; first < files.length; first += movesActiveMax) {
         const batch = files.slice(first, first + movesActiveMax);
         await Promise.all(batch.map((file) => this.#move(file, targetOf(file.objectKey), signal)));
@@ -320,7 +334,25 @@ export class ObjectUnderStore implements UnderStore {
 
   async #move(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
     await this.#protocol.copy(source, targetKey, signal);
-    await this.#protocol.remove(source.objectKey, signal);
+    if (source.etag === undefined) await this.#protocol.remove(source.objectKey, signal);
+    else await this.#removeVersion(source.objectKey, source.etag, signal);
+  }
+
+  /** Resolves with the object if it has another version. It looks first, because some stores ignore the condition. */
+  async #removeVersion(
+    objectKey: string,
+    etag: string,
+    signal: AbortSignal | undefined,
+  ): Promise<StoredObject | undefined> {
+    const found = await this.#protocol.head(objectKey, signal).catch((error: unknown) => {
+      // Credentials that may delete an object need not be able to read it, for example without its encryption key.
+      if (!isHeadpondError(error, "denied", "under-store") || error.retryable) throw error;
+      return "unreadable" as const;
+    });
+    if (found === undefined || found === "directory") return undefined;
+    if (found !== "unreadable" && found.etag !== etag) return found;
+    await this.#protocol.remove(objectKey, signal, etag);
+    return undefined;
   }
 
   #objectKey(key: string): string {

@@ -71,6 +71,8 @@ class S3Objects implements ObjectProtocol {
   readonly #upload: S3Upload;
   readonly #bucket: string;
   readonly #requestTimeoutMs: number;
+  readonly #logger: Logger;
+  #rejectsDeleteConditions = false;
 
   constructor({
     settings,
@@ -88,6 +90,7 @@ class S3Objects implements ObjectProtocol {
     this.#gate = gate;
     this.#http = http;
     this.#clock = clock;
+    this.#logger = logger;
     this.#upload = new S3Upload({
       connection,
       gate,
@@ -217,8 +220,27 @@ class S3Objects implements ObjectProtocol {
     return this.#upload.copy(objectKey, source, targetKey, signal);
   }
 
-  async remove(objectKey: string, signal: AbortSignal | undefined): Promise<void> {
-    const command = new DeleteObjectCommand({ Bucket: this.#bucket, Key: objectKey });
+  async remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {
+    if (etag === undefined || !isOfS3(etag) || this.#rejectsDeleteConditions) return this.#delete(objectKey, signal);
+    try {
+      await this.#delete(objectKey, signal, etag);
+    } catch (error) {
+      if (!isHeadpondError(error) || error.retryable || signal?.aborted) throw error;
+      // Compatible stores reject the header with 400, 412 or 501, and Amazon with 403 if the key may not be read.
+      if (error.code !== "denied" && (await this.head(objectKey, signal))?.etag !== etag) return;
+      await this.#delete(objectKey, signal);
+      if (error.code === "denied" || error.code === "version-mismatch" || this.#rejectsDeleteConditions) return;
+      this.#rejectsDeleteConditions = true;
+      this.#logger.warn("the store rejects conditional deletes: a delayed delete can remove a newer object", {
+        bucket: this.#bucket,
+        error,
+      });
+    }
+  }
+
+  async #delete(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {
+    const condition = etag === undefined ? {} : { IfMatch: etag };
+    const command = new DeleteObjectCommand({ Bucket: this.#bucket, Key: objectKey, ...condition });
     try {
       await this.#call("delete", objectKey, signal, (sending) => this.#connection.client.send(command, sending));
     } catch (error) {

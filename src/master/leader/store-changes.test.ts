@@ -1,0 +1,41 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { NodeClock } from "../../io/node-clock.ts";
+import { MemoryUnderStore } from "../../testing/under-stores/memory.ts";
+import { removeFile, removeTree, renameFile } from "./store-changes.ts";
+
+/** The namespace knows the first version of `d/file`, and the store has a second. */
+function replaced(attempt: { readonly isFresh: boolean; readonly isDeposed?: boolean }) {
+  const store = new MemoryUnderStore({ clock: new NodeClock() });
+  const known = store.put("d/file", Buffer.from("old"));
+  store.put("d/file", Buffer.from("newer"));
+  const fence = async (): Promise<void> => {
+    if (attempt.isDeposed === true) throw new Error("deposed");
+  };
+  return { store, known, change: { store, fence, isFresh: attempt.isFresh, signal: new AbortController().signal } };
+}
+
+test("a first attempt acts on the version that another program has written since the last sync", async () => {
+  const removal = replaced({ isFresh: true });
+  await removeFile(removal.change, "d/file", removal.known);
+  assert.equal(removal.store.peek("d/file"), undefined);
+  const rename = replaced({ isFresh: true });
+  assert.equal(await renameFile(rename.change, "d/file", "moved", rename.known), false);
+  assert.equal(rename.store.peek("moved")?.length, 5);
+});
+
+test("a later attempt leaves a file that may have been written after the first one", async () => {
+  const { store, change, known } = replaced({ isFresh: false });
+  store.put("moved", Buffer.from("old"));
+  await removeFile(change, "d/file", known);
+  await renameFile(change, "d/file", "moved", known);
+  assert.deepEqual([store.peek("d/file")?.length, store.peek("moved")?.length], [5, 3]);
+});
+
+test("a deposed leader does not touch a version that it finds in the store", async () => {
+  const { store, change, known } = replaced({ isFresh: true, isDeposed: true });
+  await assert.rejects(removeFile(change, "d/file", known), /deposed/);
+  await assert.rejects(renameFile(change, "d/file", "moved", known), /deposed/);
+  await assert.rejects(removeTree(change, "d", 4), /deposed/);
+  assert.equal(store.peek("d/file")?.length, 5);
+});

@@ -1,0 +1,114 @@
+/**
+ * Removes and renames files in an under store for one attempt at an intent. Each request names the version that it acts
+ * on, so one that arrives after a retry or an election cannot harm a newer file.
+ *
+ * A version is safe to name if it was seen while the intent was open, because no write through Headpond can reach the
+ * path then. That holds for the namespace's etag, and for one from the store if `fence` passes after it was read.
+ */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
+
+export type StoreChange = {
+  readonly store: UnderStore;
+  readonly signal: AbortSignal;
+  /** Throws unless this master still leads and the intent is still open. */
+  readonly fence: () => Promise<void>;
+  /** No earlier attempt can have reached the store. */
+  readonly isFresh: boolean;
+};
+
+/** A file as the namespace or a listing has it. */
+export type KnownFile = { readonly etag?: string | undefined; readonly sizeBytes: number };
+
+export async function removeFile(change: StoreChange, key: string, known: KnownFile | undefined): Promise<void> {
+  const { store, signal, isFresh } = change;
+  const remove = (ifEtag: string | undefined): Promise<void> => store.remove(key, { ifEtag, signal });
+  if (known?.etag) {
+    const isOther = await findsOtherVersion(remove(known.etag));
+    // After an earlier attempt, another version may be what another program has written since the removal.
+    if (!isOther || !isFresh) return;
+  }
+  const found = await lookUp(change, key);
+  // If it changes once more, that write came after the removal.
+  if (found !== undefined) await findsOtherVersion(remove(found.etag));
+}
+
+/** Pages are removed and listed again from the start, until the directory is empty: nothing depends on continuations. */
+export async function removeTree(change: StoreChange, key: string, removalsAtOnce: number): Promise<void> {
+  const { store, signal, fence } = change;
+  for (;;) {
+    const page = await store.list(key, { signal }).catch(undefinedIfAbsent);
+    if (page === undefined) return;
+    let { entries, next: continuation } = page;
+    while (entries.length === 0 && continuation !== undefined) {
+      ({ entries, next: continuation } = await store.list(key, { continuation, signal }));
+    }
+    await fence();
+    if (entries.length === 0) break;
+    const files = entries.filter((entry) => entry.kind === "file");
+    for (let at = 0; at < files.length; at += removalsAtOnce) {
+      const batch = files.slice(at, at + removalsAtOnce);
+      await Promise.all(batch.map(({ info }) => removeFile({ ...change, isFresh: true }, info.key, info)));
+    }
+    for (const entry of entries) if (entry.kind === "directory") await removeTree(change, entry.key, removalsAtOnce);
+  }
+  await store.removeDirectory(key, { signal });
+}
+
+/** Resolves with whether this attempt has moved the known version. */
+export async function renameFile(
+  change: StoreChange,
+  key: string,
+  toKey: string,
+  known: KnownFile | undefined,
+): Promise<boolean> {
+  const { store, signal, isFresh } = change;
+  const rename = (ifEtag: string | undefined): Promise<void> => store.rename(key, toKey, { ifEtag, signal });
+  try {
+    await rename(known?.etag || (await lookUp(change, key))?.etag);
+    return true;
+  } catch (error) {
+    if (!isHeadpondError(error, "not-found", "version-mismatch")) throw error;
+    // An earlier attempt may have succeeded.
+    const target = isFresh ? undefined : await store.head(toKey, { signal });
+    if (target?.kind === "file" && target.info.sizeBytes === (known ?? target.info).sizeBytes) return false;
+    const found = error.code === "not-found" ? undefined : await lookUp(change, key);
+    if (found === undefined) throw error;
+    await rename(found.etag);
+    return false;
+  }
+}
+
+export async function renameDirectory(change: StoreChange, key: string, toKey: string): Promise<void> {
+  const { store, signal, fence, isFresh } = change;
+  try {
+    await store.rename(key, toKey, { signal, fence });
+  } catch (error) {
+    // An earlier attempt may have succeeded.
+    if (isFresh || !isHeadpondError(error, "not-found")) throw error;
+    if ((await store.head(toKey, { signal }))?.kind !== "directory") throw error;
+  }
+}
+
+/** The store's own version of a file, which another program may have replaced since the last sync. */
+async function lookUp({ store, signal, fence }: StoreChange, key: string): Promise<ObjectInfo | undefined> {
+  const entry = await store.head(key, { signal });
+  await fence();
+  return entry?.kind === "file" ? entry.info : undefined;
+}
+
+async function findsOtherVersion(request: Promise<void>): Promise<boolean> {
+  try {
+    await request;
+    return false;
+  } catch (error) {
+    if (isHeadpondError(error, "version-mismatch")) return true;
+    throw error;
+  }
+}
+
+function undefinedIfAbsent(error: unknown): undefined {
+  if (!isHeadpondError(error, "not-found")) throw error;
+  return undefined;
+}

@@ -1,0 +1,94 @@
+/** Conditional deletes against stores that honour, ignore or reject the condition. */
+
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { Random } from "../../base/random.ts";
+import { HttpClient } from "../../io/http/client.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { Metrics } from "../../io/metrics.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import { rejectsWith } from "../../testing/contracts/under-store.ts";
+import { type ScriptedAnswer, startAnsweringServer } from "../../testing/processes/scripted-answers.ts";
+import { underStoreMetrics } from "../metrics.ts";
+import { RequestGate } from "../requests/gate.ts";
+import { S3UnderStore } from "./s3.ts";
+
+const ifEtag = '"old"';
+const has = (etag: string): ScriptedAnswer => ({ status: 200, headers: { etag, "content-length": 3 } });
+const refuses = (status: number, code: string): ScriptedAnswer => ({
+  status,
+  body: `<Error><Code>${code}</Code></Error>`,
+});
+const deleted: ScriptedAnswer = { status: 204 };
+
+async function open(context: TestContext) {
+  const server = await startAnsweringServer();
+  const clock = new NodeClock();
+  const metrics = underStoreMetrics(new Metrics());
+  const limits = { backoffMinMs: 1, backoffMaxMs: 5 };
+  const store = new S3UnderStore({
+    settings: {
+      bucket: "b",
+      prefix: "",
+      region: "us-east-1",
+      endpoint: server.origin,
+      pathStyle: true,
+      credentials: { accessKeyId: "key", secretAccessKey: "hidden" },
+      anonymous: false,
+      checksums: true,
+      requestTimeoutMs: 30_000,
+      requestsMax: 1,
+    },
+    gate: new RequestGate({ clock, random: new Random(1), metrics, store: "s3://b", limits }),
+    http: new HttpClient({ clock }),
+    clock,
+    logger: silentLogger,
+    metrics,
+  });
+  context.after(() => Promise.all([store.close(), server.close()]));
+  const deletes = () =>
+    server.asked.filter(({ method }) => method === "DELETE").map(({ headers }) => headers["if-match"]);
+  return { server, store, deletes };
+}
+
+test("a repeated delete names the same version, and leaves what was written meanwhile", async (context) => {
+  const { server, store, deletes } = await open(context);
+  server.answer(has(ifEtag), refuses(500, "InternalError"), refuses(412, "PreconditionFailed"), has('"new"'));
+  await store.remove("file", { ifEtag });
+  assert.deepEqual(deletes(), [ifEtag, ifEtag]);
+});
+
+test("a rename does not delete a source that was replaced during the copy", async (context) => {
+  const { server, store, deletes } = await open(context);
+  const copied = { status: 200, body: '<CopyObjectResult><ETag>"old"</ETag></CopyObjectResult>' };
+  server.answer(has(ifEtag), copied, has('"new"'));
+  await store.rename("from", "to", { ifEtag });
+  assert.equal(server.asked[1]?.headers["x-amz-copy-source-if-match"], ifEtag);
+  assert.deepEqual(deletes(), []);
+  server.answer(has(ifEtag), copied, has(ifEtag), deleted);
+  await store.rename("from", "to", { ifEtag });
+  assert.deepEqual(deletes(), [ifEtag]);
+});
+
+for (const [status, code] of [
+  [501, "NotImplemented"],
+  [400, "InvalidArgument"],
+] as const) {
+  test(`a store that rejects the condition with ${status} still deletes, and is not sent it again`, async (context) => {
+    const { server, store, deletes } = await open(context);
+    server.answer(has(ifEtag), refuses(status, code), has(ifEtag), deleted, has(ifEtag), deleted, has('"new"'));
+    await store.remove("file", { ifEtag });
+    await store.remove("other", { ifEtag });
+    await rejectsWith("version-mismatch", store.remove("third", { ifEtag }));
+    assert.deepEqual(deletes(), [ifEtag, undefined, undefined]);
+  });
+}
+
+test("credentials that may delete but not read still delete, and a refusal is reported", async (context) => {
+  const { server, store, deletes } = await open(context);
+  const denied = refuses(403, "AccessDenied");
+  server.answer({ status: 403 }, denied, deleted, has(ifEtag), denied, denied);
+  await store.remove("file", { ifEtag });
+  await rejectsWith("denied", store.remove("file", { ifEtag }));
+  assert.deepEqual(deletes(), [ifEtag, undefined, ifEtag, undefined]);
+});
