@@ -6,13 +6,14 @@
 
 import { isSealed } from "../base/auth/sealed.ts";
 import { HeadpondError } from "../base/errors.ts";
+import { newestFeatureLevel } from "../base/feature-level-max.ts";
 import { isWorkerStorage } from "../base/worker-storage.ts";
 import type { Command, CommandKind } from "./command.ts";
 
 /** The level of a new state. */
 export const featureLevelMin = 1;
 /** Highest level that this software understands. */
-export const featureLevelMax = 8;
+export const featureLevelMax: number = newestFeatureLevel;
 /** Beyond, it is a mistake and no level. */
 export const featureLevelLimit = 65_535;
 
@@ -39,6 +40,9 @@ const ownersLevel = 7;
 
 /** From this level on, the namespace has symbolic links. */
 export const symlinksLevel = 8;
+
+/** From this level on, `file://` etags include the change time, and a rename may give a content a new etag. */
+export const changeTimesLevel = 9;
 
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {

@@ -112,7 +112,7 @@ const httpScheme: Scheme = {
 const schemes: Readonly<Record<string, Scheme>> = {
   // The result is parsed again, so a percent sign in a name must be escaped.
   file: {
-    options: { links: "text" },
+    options: { links: "text", changeTimeSince: "text" },
     normalise: (uri) => `file://${parseFileUri(uri).replaceAll("%", "%25")}`,
     open: openLocal,
   },
@@ -199,9 +199,14 @@ async function openWorkers({ options, dependencies }: Opening): Promise<UnderSto
 async function openLocal({ uri, options, random, dependencies }: Opening): Promise<UnderStore> {
   const { disk, logger } = dependencies;
   const links = options.oneOf("links", ["inside", "all"], "inside");
+  const since = options.text("changeTimeSince") ?? "never";
+  if (!/^(?:never|\d{1,15})$/.test(since)) {
+    throw new HeadpondError("invalid", `option changeTimeSince is ${since}: write never, or milliseconds since 1970`);
+  }
+  const changeTimeSinceMs = since === "never" ? undefined : Number(since);
   const root = parseFileUri(uri);
   refuseOwnMount(root, "a file:// store");
-  return LocalUnderStore.open({ root, links, disk: foreignDisk(disk, root), random, logger });
+  return LocalUnderStore.open({ root, links, changeTimeSinceMs, disk: foreignDisk(disk, root), random, logger });
 }
 
 async function openS3(opening: Opening): Promise<UnderStore> {

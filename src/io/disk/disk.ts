@@ -31,6 +31,8 @@ export type FileStat = {
   readonly modifiedMs: number;
   /** ctime, which a program cannot set. Absent if the disk does not report it. */
   readonly changedMs?: number;
+  /** The file is still open, but has no name any more. */
+  readonly isUnlinked?: true;
   readonly inode: number;
 };
 

@@ -12,7 +12,7 @@ import { toFileStat } from "./file-stat.ts";
 
 type ReadsRequest = { readonly paths: readonly string[]; readonly bytesMax: number };
 
-/** `numbers` has `numbersPerFile` per file: its end offset in `bytes`, then size, mtime and inode before and after. */
+/** `numbers` has `numbersPerFile` per file: its end offset in `bytes`, then size, mtime, inode and ctime before and after. */
 type ReadsReply = {
   readonly bytes: Uint8Array;
   readonly numbers: Float64Array;
@@ -24,7 +24,7 @@ type ReadsReply = {
   }[];
   readonly failed: readonly { readonly at: number; readonly message: string; readonly code: string | undefined }[];
 };
-const numbersPerFile = 7;
+const numbersPerFile = 9;
 
 export class FileReads {
   #thread: IoThread | undefined;
@@ -96,8 +96,8 @@ function open(path: string, directories: Map<string, string>): readonly [realPat
   }
 }
 
-function numbersOf({ sizeBytes, modifiedMs, inode }: ReturnType<typeof toFileStat>): readonly [number, number, number] {
-  return [sizeBytes, modifiedMs, inode];
+function numbersOf({ sizeBytes, modifiedMs, inode, changedMs = 0 }: FileStat): readonly number[] {
+  return [sizeBytes, modifiedMs, inode, changedMs];
 }
 
 function grown(bytes: number): Uint8Array<ArrayBuffer> {
@@ -118,7 +118,7 @@ function readsOf(
       realPath,
       before: statOf(numbers, at + 1),
       bytes: bytes.subarray(from, to),
-      after: statOf(numbers, at + 4),
+      after: statOf(numbers, at + 5),
     };
     from = to;
     return read;
@@ -136,6 +136,7 @@ function statOf(numbers: Float64Array, at: number): FileStat {
     kind: "file",
     sizeBytes: numbers[at] as number,
     modifiedMs: numbers[at + 1] as number,
+    changedMs: numbers[at + 3] as number,
     inode: numbers[at + 2] as number,
   };
 }

@@ -6,7 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { FileStat } from "../disk/disk.ts";
+import { type FileVersion, hasVersion } from "../disk/file-stat.ts";
 import { ForeignCalls } from "../disk/foreign-calls.ts";
 import { type FileRef, fileAt } from "../disk/node-disk.ts";
 import type { Operation } from "../io-threads.ts";
@@ -19,8 +19,8 @@ export type FileRange = {
   readonly name: string;
   readonly position: number;
   readonly lengthBytes: number;
-  /** The version to read. A block counts only if the file still has this size and time after it was read. */
-  readonly version: Pick<FileStat, "sizeBytes" | "modifiedMs">;
+  /** The version to read. A block counts only if the file still has it after it was read. */
+  readonly version: FileVersion;
 };
 
 type FileOrder = {
@@ -71,7 +71,7 @@ class FileSource implements RunSource {
       if (count === 0) throw new HeadpondError("version-mismatch", `${name} became shorter while it was read`);
       if (filled + count === wanted) {
         const now = await this.#call(() => file.stat());
-        if (now.sizeBytes !== version.sizeBytes || now.modifiedMs !== version.modifiedMs) {
+        if (!hasVersion(now, version)) {
           throw new HeadpondError("version-mismatch", `${name} changed while it was read`);
         }
       }

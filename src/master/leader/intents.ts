@@ -23,6 +23,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Journal } from "../../journal/journal.ts";
 import type { CommandResults, StoredContent } from "../../namespace/command.ts";
+import { changeTimesLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Intent } from "../../namespace/registry.ts";
 import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
@@ -36,6 +37,7 @@ import {
   removeTree,
   renameDirectory,
   renameFile,
+  retagged,
   type StoreChange,
 } from "./store-changes.ts";
 
@@ -68,6 +70,7 @@ export type IntentsDependencies = {
   readonly namespace: Pick<
     Namespace,
     | "intent"
+    | "featureLevel"
     | "configuredAbove"
     | "intentAbove"
     | "openIntents"
@@ -270,8 +273,7 @@ export class Intents {
           else await store.removeDirectory(intent.key, { signal });
           break;
         case "rename":
-          await this.#rename(change, intent);
-          return { outcome: "done", isCopied: store.traits.rename === "copy" };
+          return await this.#rename(change, intent);
         default:
           intent.kind satisfies never;
       }
@@ -327,7 +329,7 @@ export class Intents {
     }
   }
 
-  async #rename(change: StoreChange, intent: Intent): Promise<void> {
+  async #rename(change: StoreChange, intent: Intent): Promise<Ending> {
     const { store, signal, isFresh } = change;
     const { namespace } = this.#deps;
     const { key, toKey = "" } = intent;
@@ -340,8 +342,14 @@ export class Intents {
         await store.staging?.discard(write.key, write.handle, { signal });
       }
     }
-    if (intent.isDirectory) await renameDirectory(change, key, toKey);
-    else await renameFile(change, key, toKey, this.#fileOf(intent));
+    const done = { outcome: "done", isCopied: store.traits.rename === "copy" } as const;
+    if (intent.isDirectory) return renameDirectory(change, key, toKey).then(() => done);
+    const known = this.#fileOf(intent);
+    const isKnownMoved = await renameFile(change, key, toKey, known);
+    if (!isKnownMoved || done.isCopied || namespace.featureLevel < changeTimesLevel) return done;
+    // Without the new etag, the next sync would take the file for a new content and drop its cached data and digest.
+    const info = await retagged(change, toKey, known);
+    return info === undefined ? done : { ...done, stored: storedOf(info) };
   }
 
   /** A leader that was paused may have a successor, which has ended this intent and accepted newer writes. */

@@ -7,6 +7,7 @@
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
+import { isSameFile } from "../../base/file-system-etag.ts";
 import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
 
 export type StoreChange = {
@@ -78,6 +79,18 @@ export async function renameFile(
     await rename(found.etag);
     return false;
   }
+}
+
+/** The known file under its new key, if the rename has changed nothing but the change time in its etag. */
+export async function retagged(
+  { store, signal }: StoreChange,
+  toKey: string,
+  known: KnownFile | undefined,
+): Promise<ObjectInfo | undefined> {
+  // The rename has succeeded, whatever this finds.
+  const entry = await store.head(toKey, { signal }).catch(() => undefined);
+  if (entry?.kind !== "file" || known?.etag === undefined || entry.info.etag === known.etag) return undefined;
+  return isSameFile(entry.info.etag, known.etag) ? entry.info : undefined;
 }
 
 export async function renameDirectory(change: StoreChange, key: string, toKey: string): Promise<void> {

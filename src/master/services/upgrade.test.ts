@@ -17,7 +17,7 @@ function service(masters: object[], workers: object[], missing: string[] = []) {
   const journal = { cluster: { members: () => [{ id: "m1", ...upgraded }, ...masters] } };
   const upgrade = new UpgradeService({
     id: "m1",
-    leadership: { namespace, proposer, journal, leads: true },
+    leadership: { namespace, proposer, journal, leads: true, mounts: () => [], clock: { wallMs: () => 1 } },
     registry: { all: () => workers, get: () => undefined },
     known: { missing: () => missing },
     logger: silentLogger,

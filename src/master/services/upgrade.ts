@@ -3,11 +3,12 @@
 import type { ClusterStatus, FeatureLevelChange } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Logger } from "../../io/logger.ts";
-import { featureLevelMax } from "../../namespace/feature-level.ts";
+import { changeTimesLevel, featureLevelMax } from "../../namespace/feature-level.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { changeTimesStart } from "../state/change-times.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
 
@@ -30,6 +31,11 @@ export const featureLevels: readonly { readonly level: number; readonly release:
         "file selections in loads and policies, policies with owners or worker labels, serving Hub models through outages and deletions, changing hub.* settings, read leases",
     },
     { level: 8, release: "0.4.0", enables: "symbolic links" },
+    {
+      level: 9,
+      release: "0.5.0",
+      enables: "detecting files on file:// mounts that are replaced with the same size and time",
+    },
   ];
 
 /** Maximum nodes named in one message. */
@@ -37,7 +43,7 @@ const blockersNamedMax = 20;
 
 export type UpgradeServiceDependencies = {
   readonly id: string;
-  readonly leadership: Pick<Leadership, "namespace" | "journal" | "proposer" | "leads">;
+  readonly leadership: Pick<Leadership, "namespace" | "journal" | "proposer" | "leads" | "clock" | "mounts">;
   readonly registry: Pick<WorkerRegistry, "all" | "get">;
   readonly known: Pick<KnownWorkers, "missing">;
   readonly logger: Logger;
@@ -82,6 +88,10 @@ export class UpgradeService {
       // Exclusive, because a concurrent request may raise it further, and the level never goes down.
       await proposer.alone(async (propose) => {
         if (namespace.featureLevel >= level) return;
+        if (namespace.featureLevel < changeTimesLevel && level >= changeTimesLevel) {
+          const start = changeTimesStart(leadership.mounts(), leadership.clock.wallMs());
+          if (start !== undefined) await propose({ ...start, timeMs: proposer.nowMs() });
+        }
         await propose({ kind: "set-feature-level", level, timeMs: proposer.nowMs() });
         const by = { client: peer.name, remote, neededBy: request.neededBy };
         logger.warn("feature level raised: older releases cannot run this cluster", { from, to: level, ...by });
@@ -113,7 +123,8 @@ export class UpgradeService {
 }
 
 /** The highest level that a worker's release supports. */
-function levelOfWorker({ version, keeps }: RegisteredWorker): number {
+function levelOfWorker({ version, keeps, featureLevel }: RegisteredWorker): number {
+  if (featureLevel !== undefined) return featureLevel;
   // Two builds report 0.1.0, and only the later one can store `workers://` files.
   if (version === "0.1.0") return keeps ? 5 : 1;
   const unsupported = featureLevels.find(({ release }) => version.localeCompare(release, "en", { numeric: true }) < 0);

@@ -3,6 +3,7 @@
 import { parseAddress } from "../../base/address.ts";
 import { SecretKeys } from "../../io/crypto/seal.ts";
 import { type MasterContext } from "../options.ts";
+import { changeTimeOptions } from "./change-times.ts";
 import { EventLog } from "./events.ts";
 import { FeatureLevels } from "./feature-levels.ts";
 import { LeaderClock } from "./leader-clock.ts";
@@ -44,7 +45,13 @@ export function makeState(context: MasterContext) {
   });
   const proposer: Proposer = new Proposer({ journal, clock: leaderClock, features, leases: readLeases });
   const slices = new TimeSlices({ clock });
-  const stores = new UnderStores({ open: openUnderStore, secrets, clock, logger });
+  const stores = new UnderStores({
+    open: openUnderStore,
+    secrets,
+    defaultsOf: (mount) => changeTimeOptions(namespace, mount),
+    clock,
+    logger,
+  });
   const notices = new NewestNotices({ logger });
   return { secretKeys, secrets, events, clocks, leaderClock, features, proposer, readLeases, slices, stores, notices };
 }

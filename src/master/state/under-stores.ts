@@ -37,6 +37,8 @@ type Opened = { readonly fingerprint: string; readonly store: Promise<UnderStore
 type UnderStoresDependencies = {
   readonly open: OpenUnderStore;
   readonly secrets: Pick<MountSecrets, "open">;
+  /** Options that a mount gets unless it sets them. */
+  readonly defaultsOf?: (mount: MountedSource) => StoreSource["options"];
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -53,7 +55,7 @@ export class UnderStores {
   /** The store of a mount. If opening fails, it throws, and the next call tries again. */
   async of(mount: MountedSource): Promise<UnderStore> {
     if (this.#closed) throw new HeadpondError("unavailable", "this master is closing");
-    const options = this.#deps.secrets.open(mount);
+    const options = this.#optionsOf(mount);
     const fingerprint = fingerprintOf({ uri: mount.uri, options });
     const known = this.#opened.get(mount.id);
     if (known?.fingerprint === fingerprint) return known.store;
@@ -72,7 +74,7 @@ export class UnderStores {
     const wanted = new Map<MountId, string>();
     for (const mount of mounts) {
       // If the secrets cannot be decrypted, any open store is out of date.
-      const options = attempt(() => this.#deps.secrets.open(mount));
+      const options = attempt(() => this.#optionsOf(mount));
       if (options !== undefined) wanted.set(mount.id, fingerprintOf({ uri: mount.uri, options }));
     }
     for (const [id, opened] of [...this.#opened]) {
@@ -126,6 +128,10 @@ export class UnderStores {
     const opened = [...this.#opened.values()];
     this.#opened.clear();
     await Promise.allSettled(opened.map(async ({ store }) => (await store).close()));
+  }
+
+  #optionsOf(mount: MountedSource): StoreSource["options"] {
+    return { ...this.#deps.defaultsOf?.(mount), ...this.#deps.secrets.open(mount) };
   }
 
   #closeStore(id: MountId, { store }: Opened): void {

@@ -69,6 +69,7 @@ export type Attach = {
   readonly version: string;
   readonly takesChanges?: boolean;
   readonly keeps?: boolean;
+  readonly featureLevel?: number;
   readonly takesZones?: boolean;
   readonly labels?: Labels;
 };
@@ -120,6 +121,8 @@ export type RegisteredWorker = {
   takesChanges: boolean;
   /** It can store `workers://` files. */
   keeps: boolean;
+  /** The highest feature level that it supports, if it reports one. */
+  featureLevel: number | undefined;
   /** It understands `zoned` in the worker list. */
   takesZones: boolean;
   /** A worker reattaches when they change, so `onLive` follows each change. */
@@ -310,6 +313,7 @@ export class WorkerRegistry {
       known.version = attach.version;
       known.takesChanges = attach.takesChanges === true;
       known.keeps = attach.keeps === true;
+      known.featureLevel = attach.featureLevel;
       known.takesZones = attach.takesZones === true;
       const isRelabelled = JSON.stringify(known.labels) !== JSON.stringify(labels);
       known.labels = labels;
@@ -352,6 +356,7 @@ export class WorkerRegistry {
       version: attach.version,
       takesChanges: attach.takesChanges === true,
       keeps: attach.keeps === true,
+      featureLevel: attach.featureLevel,
       takesZones: attach.takesZones === true,
       labels,
       seenMonotonicMs: this.#clock.monotonicMs(),

@@ -3,6 +3,7 @@
 import type { ErrorDocument } from "../../base/errors.ts";
 import type { CommandOf, CommandResult, Failed, ResultOf } from "../command.ts";
 import { fail, isFailed, quote } from "../failure.ts";
+import { changeTimesLevel } from "../feature-level.ts";
 import type { Inode } from "../inode.ts";
 import { type Intent, undoneError } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";
@@ -61,7 +62,7 @@ function finishDone(
     case "remove":
       return finishRemove(tree, intent);
     default:
-      return finishRename(tree, intent);
+      return finishRename(tree, intent, stored?.etag);
   }
 }
 
@@ -96,7 +97,8 @@ function finishRemove(tree: Tree, intent: Intent): ResultOf<"remove"> {
   return done;
 }
 
-function finishRename(tree: Tree, intent: Intent): ResultOf<"rename"> {
+/** `etag` is the store's new name for the unchanged content. */
+function finishRename(tree: Tree, intent: Intent, etag: string | undefined): ResultOf<"rename"> {
   const to = intent.toPath ?? intent.path;
   const inode = stillThere(tree, intent);
   if (inode === undefined) return goneMeanwhile(intent);
@@ -106,6 +108,10 @@ function finishRename(tree: Tree, intent: Intent): ResultOf<"rename"> {
   const target = tree.state.inodes.child(parent, name);
   if (target !== undefined) tree.detach(target, false);
   tree.move(inode, parent, name);
+  if (etag !== undefined && tree.state.header.featureLevel >= changeTimesLevel) {
+    tree.state.inodes.touch(inode);
+    inode.etag = etag;
+  }
   return renamed(inode, tree.state.header.version, target);
 }
 

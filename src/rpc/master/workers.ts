@@ -44,6 +44,8 @@ export const workerMethods = {
       /** The worker understands `zoned` in the worker list. */
       takesZones: Type.Optional(Type.Boolean()),
       labels: WorkerStatus.properties.labels,
+      /** The highest feature level that it supports. Absent before 0.5.0, when its version tells. */
+      featureLevel: Type.Optional(Count),
     }),
     WorkerOrder,
   ),

@@ -167,8 +167,11 @@ export class AzureBlobs implements ObjectProtocol {
     try {
       await this.#delete(objectKey, { "x-ms-delete-snapshots": "include", ...condition }, signal);
     } catch (error) {
+      if (!isHeadpondError(error, "version-mismatch")) throw error;
+      const code = azureCodeOf(error);
       // A lease on the blob is refused with the same status.
-      if (azureCodeOf(error) !== "ConditionNotMet") throw error;
+      if (code !== "ConditionNotMet")
+        throw new HeadpondError("denied", `${objectKey} may not be deleted: ${String(code)}`, { cause: error });
     }
   }
 

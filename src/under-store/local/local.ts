@@ -2,17 +2,20 @@
  * A directory as an under store: a local disk or any mounted file system (NFS, Lustre, ...) that masters and workers
  * see under the same path.
  *
- * The etag is inode, size and mtime in microseconds. It is checked before each range read and after each block, which detects
- * concurrent changes, except two of equal size within one tick of the file system's clock. Writes go to a temporary
- * file, are flushed, and get their name atomically. Symbolic links are followed only inside the mount unless
- * `links=all` is set. That check prevents mistakes; it does not stop a user with write access to the directory who
- * races with it.
+ * The etag is made of the file's attributes (base/file-system-etag.ts). It is checked before each range read and after
+ * each block, which detects concurrent changes, except two of equal size within one tick of the file system's clock.
+ * Writes go to a temporary file, are flushed, and get their name atomically.
+ *
+ * Symbolic links are followed only inside the mount unless `links=all` is set. That check prevents mistakes; it does
+ * not stop a user with write access to the directory who races with it.
  */
 
 import { errnoOf, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { fileSystemEtag, hasChangeTime, isSameFile } from "../../base/file-system-etag.ts";
 import type { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, type FileStat, type SmallRead, unlinkIfThere } from "../../io/disk/disk.ts";
+import { type FileVersion, hasVersion } from "../../io/disk/file-stat.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
 import {
@@ -51,11 +54,14 @@ export type LocalUnderStoreDependencies = {
   /** Absolute path of the directory. */
   readonly root: string;
   readonly links?: "inside" | "all";
+  /** Files that have changed after this wall time have their change time in their etag. Default: none. */
+  readonly changeTimeSinceMs?: number | undefined;
   readonly disk: Disk;
   readonly random: Random;
   readonly logger: Logger;
 };
 
+const never = Number.POSITIVE_INFINITY;
 const readChunkBytes = MiB;
 /** A read from offset 0 of at most this length is usually a whole small file. */
 const smallReadBytes = 64 * KiB;
@@ -101,6 +107,7 @@ export class LocalUnderStore implements UnderStore {
   readonly #random: Random;
   readonly #logger: Logger;
   readonly #links: "inside" | "all";
+  readonly #changeTimeSinceMs: number;
   /** With all symbolic links resolved. */
   readonly #root: string;
   /** Detects an unmounted file system, which must not be mistaken for the deletion of its files. */
@@ -116,6 +123,7 @@ export class LocalUnderStore implements UnderStore {
     this.#random = dependencies.random;
     this.#logger = dependencies.logger;
     this.#links = dependencies.links ?? "inside";
+    this.#changeTimeSinceMs = dependencies.changeTimeSinceMs ?? never;
     this.#root = root;
     this.#rootInode = rootInode;
     this.#listings = new LocalListings(dependencies.disk);
@@ -170,7 +178,7 @@ export class LocalUnderStore implements UnderStore {
       if (key === "") await this.#checkRoot();
       const stat = await this.#disk.stat(await this.#resolve(key));
       if (stat.kind === "other" || isTemporaryName(lastName(key))) return undefined;
-      return stat.kind === "directory" ? { kind: "directory", key } : { kind: "file", info: infoOf(key, stat) };
+      return stat.kind === "directory" ? { kind: "directory", key } : { kind: "file", info: this.#infoOf(key, stat) };
     } catch (error) {
       if (key !== "" && isAbsence(error)) return undefined;
       throw this.#failure(error, key);
@@ -191,7 +199,7 @@ export class LocalUnderStore implements UnderStore {
       // Opening a FIFO would block until it has a writer.
       checkKind(key, await this.#disk.stat(path));
       file = await this.#disk.open(path, "read");
-      const version = await checkUnchanged(file, key, etag);
+      const version = checkEtag(await file.stat(), key, etag);
       const { sizeBytes } = version;
       if (position < 0 || length < 0 || position + length > sizeBytes) {
         throw new HeadpondError("invalid", `${key} has ${sizeBytes} bytes, not ${position} + ${length}`);
@@ -212,7 +220,8 @@ export class LocalUnderStore implements UnderStore {
         await handOver(onChunk, wanted.subarray(0, count));
         throwIfCancelled(signal);
       }
-      await checkUnchanged(file, key, etag);
+      if (!hasVersion(await file.stat(), version))
+        throw new HeadpondError("version-mismatch", `${key} changed while it was read`);
     } catch (error) {
       throw this.#failure(error, key);
     } finally {
@@ -301,7 +310,7 @@ export class LocalUnderStore implements UnderStore {
       }
       if (ifAbsent) await this.#disk.unlink(temporary.path);
       await this.#disk.syncDirectory(directory);
-      return infoOf(key, stat);
+      return await this.#named(path, this.#infoOf(key, stat));
     } catch (error) {
       throw this.#failure(error, key);
     }
@@ -327,7 +336,7 @@ export class LocalUnderStore implements UnderStore {
       const stat = await this.#disk.stat(path).catch(ignoreAbsence);
       if (stat?.kind === "directory") throw new HeadpondError("is-a-directory", `${key} is a directory`);
       // File systems have no conditional unlink or rename, so the check comes directly before the call.
-      if (stat !== undefined) requireEtag(key, etagOf(stat), options);
+      if (stat !== undefined) requireEtag(key, fileSystemEtag(stat, this.#changeTimeSinceMs), options);
       await this.#disk.unlink(path);
       await this.#disk.syncDirectory(directory);
     } catch (error) {
@@ -370,7 +379,8 @@ export class LocalUnderStore implements UnderStore {
       const source = `${fromDirectory}/${lastName(from)}`;
       if ((await this.#kindOf(source)) === "absent") throw new HeadpondError("not-found", `${from} does not exist`);
       const toDirectory = await this.#resolveParent(to, true);
-      if (options.ifEtag !== undefined) requireEtag(from, etagOf(await this.#disk.stat(source)), options);
+      if (options.ifEtag !== undefined)
+        requireEtag(from, this.#infoOf(from, await this.#disk.stat(source)).etag, options);
       await this.#disk.rename(source, `${toDirectory}/${lastName(to)}`);
       await this.#disk.syncDirectory(toDirectory);
       if (toDirectory !== fromDirectory) await this.#disk.syncDirectory(fromDirectory);
@@ -405,33 +415,33 @@ export class LocalUnderStore implements UnderStore {
       const stat = await fill(file, key, options);
       await this.#disk.syncDirectory(file.path.slice(0, -name.length - 1) || "/").catch(ignoreAbsence);
       throwIfCancelled(options.signal);
-      return { sizeBytes: stat.sizeBytes, receipt: etagOf(stat) };
+      return { sizeBytes: stat.sizeBytes, receipt: fileSystemEtag(stat, never) };
     } catch (error) {
       await this.staging.discard(key, name).catch(() => {});
       throw error;
     }
   }
 
-  /** A rename or link keeps the etag, so the receipt identifies the file under either name. */
+  /** A rename or link changes only the change time, which a receipt lacks. So the receipt identifies the file under either name. */
   async #publish(key: string, name: string, { receipt, ifAbsent, ifEtag }: PublishOptions): Promise<ObjectInfo> {
     const staged = await this.#findStaged(key, name);
     const current = await this.head(key);
     const etag = current?.kind === "file" ? current.info.etag : undefined;
     const stat = staged === undefined ? undefined : await this.#disk.stat(staged);
-    const info = current?.kind === "file" && etag === receipt ? current.info : stat && infoOf(key, stat);
-    if (info?.etag !== receipt) throw stagedObjectGone(key);
-    if (etag !== receipt && ifEtag !== undefined && etag !== ifEtag) {
+    const isPublished = current?.kind === "file" && isSameFile(current.info.etag, receipt);
+    const info = isPublished ? current.info : stat && this.#infoOf(key, stat);
+    if (info === undefined || !isSameFile(info.etag, receipt)) throw stagedObjectGone(key);
+    if (!isPublished && ifEtag !== undefined && etag !== ifEtag) {
       throw new HeadpondError("version-mismatch", `${key} is ${etag ?? "absent"} in ${this.uri}, not ${ifEtag}`);
     }
     const directory = await this.#resolveParent(key, true);
     const path = `${directory}/${lastName(key)}`;
     try {
-      if (staged !== undefined && etag !== receipt)
-        await this.#disk[ifAbsent === true ? "link" : "rename"](staged, path);
+      if (staged !== undefined && !isPublished) await this.#disk[ifAbsent === true ? "link" : "rename"](staged, path);
     } catch (error) {
       // A network file system can report an error for a repeated request that succeeded the first time.
       const now = await this.head(key).catch((thrown: unknown) => Promise.reject(maybePublished(key, thrown)));
-      if (now?.kind !== "file" || now.info.etag !== receipt) throw error;
+      if (now?.kind !== "file" || !isSameFile(now.info.etag, receipt)) throw error;
     }
     try {
       if (staged !== undefined) await unlinkIfThere(this.#disk, staged);
@@ -439,7 +449,21 @@ export class LocalUnderStore implements UnderStore {
     } catch (error) {
       throw maybePublished(key, error);
     }
-    return info;
+    return this.#named(path, info);
+  }
+
+  /** The version of a file that has just got its name, and with it a new change time. */
+  async #named(path: string, written: ObjectInfo): Promise<ObjectInfo> {
+    if (this.#changeTimeSinceMs === never) return written;
+    const stat = await this.#disk.stat(path).catch(() => undefined);
+    const info = stat && this.#infoOf(written.key, stat);
+    // If another program has replaced it already, the next sync finds that.
+    return info !== undefined && isSameFile(info.etag, written.etag) ? info : written;
+  }
+
+  #infoOf(key: string, stat: FileStat): ObjectInfo {
+    const etag = fileSystemEtag(stat, this.#changeTimeSinceMs);
+    return { key, sizeBytes: stat.sizeBytes, etag, modifiedMs: Math.max(0, Math.floor(stat.modifiedMs)) };
   }
 
   async #findStaged(key: string, name: string): Promise<string | undefined> {
@@ -490,7 +514,7 @@ export class LocalUnderStore implements UnderStore {
         this.#logger.warn("under store: skipped a name", { uri: this.uri, objectKey: key, why });
         return "skipped";
       }
-      return stat.kind === "directory" ? { kind: "directory", key } : { kind: "file", info: infoOf(key, stat) };
+      return stat.kind === "directory" ? { kind: "directory", key } : { kind: "file", info: this.#infoOf(key, stat) };
     } catch (error) {
       if (!isAbsence(error) && errnoOf(error) !== "ELOOP") throw error;
       // The name was removed since the listing, is a dangling link, or is not valid UTF-8.
@@ -594,28 +618,17 @@ function ignoreAbsence(error: unknown): undefined {
   return undefined;
 }
 
-async function checkUnchanged(file: DiskFile, key: string, etag: string): Promise<FileStat> {
-  const stat = await file.stat();
-  checkEtag(stat, key, etag);
-  return stat;
-}
-
-function checkEtag(stat: FileStat, key: string, etag: string): void {
-  const found = etagOf(stat);
+/** A read checks the change time if its etag has one, because workers do not know from when on the masters use it. */
+function checkEtag(stat: FileStat, key: string, etag: string): FileVersion {
+  const isStrict = hasChangeTime(etag);
+  const found = fileSystemEtag(stat, isStrict ? Number.NEGATIVE_INFINITY : never);
   if (found !== etag) throw new HeadpondError("version-mismatch", `${key} is ${found}, not ${etag}`);
+  return isStrict ? stat : { sizeBytes: stat.sizeBytes, modifiedMs: stat.modifiedMs };
 }
 
 function checkKind(key: string, { kind }: FileStat): void {
   if (kind === "file") return;
   throw new HeadpondError(kind === "directory" ? "is-a-directory" : "unsupported", `${key} is not a file`);
-}
-
-function infoOf(key: string, stat: FileStat): ObjectInfo {
-  return { key, sizeBytes: stat.sizeBytes, etag: etagOf(stat), modifiedMs: Math.max(0, Math.floor(stat.modifiedMs)) };
-}
-
-function etagOf({ inode, sizeBytes, modifiedMs }: FileStat): string {
-  return `${inode.toString(36)}-${sizeBytes.toString(36)}-${Math.round(modifiedMs * KiB).toString(36)}`;
 }
 
 function isInside(path: string, root: string): boolean {

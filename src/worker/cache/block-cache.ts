@@ -7,6 +7,7 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
@@ -415,7 +416,7 @@ export class BlockCache {
     if (
       held.sizeBytes !== descriptor.sizeBytes ||
       held.blockSizeBytes !== descriptor.blockSizeBytes ||
-      (held.etag !== descriptor.etag && !isSameDigest(held, descriptor))
+      (!isSameFile(held.etag, descriptor.etag) && !isSameDigest(held, descriptor))
     ) {
       throw new HeadpondError(
         "version-mismatch",

@@ -8,6 +8,7 @@ import { backoffMs } from "../../base/backoff.ts";
 import type { Holding, WorkerAddress, WorkerOrder } from "../../base/cluster.ts";
 import type { PriceTable } from "../../base/egress/prices.ts";
 import { toHeadpondError } from "../../base/errors.ts";
+import { newestFeatureLevel } from "../../base/feature-level-max.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { Random } from "../../base/random.ts";
@@ -265,6 +266,7 @@ export class MasterLink {
       version: worker.software,
       takesChanges: true,
       keeps: true,
+      featureLevel: newestFeatureLevel,
       takesZones: true,
       labels: { ...worker.labels },
     };
