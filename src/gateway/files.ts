@@ -14,6 +14,7 @@ import { baseName, type Path, pathNames } from "../base/path.ts";
 import type { CallOptions, WrittenFile } from "../client/connect.ts";
 import type { HeadpondFile } from "../client/file.ts";
 import { followLinks, mayNeedFollowing } from "../client/links.ts";
+import { readCurrent } from "../client/read-current.ts";
 import type { Clock } from "../io/clock.ts";
 import { httpDate, judge, quoteEtag } from "../io/http/conditions.ts";
 import { refuseCrossSiteRequest } from "../io/http/foreign-pages.ts";
@@ -108,13 +109,8 @@ export class FilesGateway {
     if (path === "/") return this.#list(client, path, request, response);
     const call = { timeoutMs: this.#limits.metadataTimeoutMs, signal: request.connectionSignal };
     try {
-      try {
-        await this.#send(await client.open(path, call), path, request, response);
-      } catch (error) {
-        // The file changed in its under store, and the masters have synced it by now.
-        if (response.headSent || !isHeadpondError(error, "compacted")) throw error;
-        await this.#send(await client.open(path, call), path, request, response);
-      }
+      const send = async (): Promise<void> => this.#send(await client.open(path, call), path, request, response);
+      await readCurrent(send, { clock: this.#clock, hasSent: () => response.headSent });
     } catch (error) {
       if (isHeadpondError(error, "is-a-directory")) return this.#list(client, path, request, response);
       if (response.headSent || !mayNeedFollowing(error)) throw error;

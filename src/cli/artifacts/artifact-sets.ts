@@ -122,9 +122,13 @@ export class ArtifactSets {
   async find(owner: ArtifactOwner, key: ArtifactKey): Promise<ArtifactManifest | undefined> {
     const path = joinPath(this.pathOf(owner, key), manifestName);
     try {
-      await using file = await this.#client.open(path, { signal: this.#signal });
-      if (file.sizeBytes > manifestBytesMax) throw new HeadpondError("corrupt", `${path} is too large for a manifest`);
-      const bytes = await file.read({ position: 0, length: file.sizeBytes, signal: this.#signal });
+      const signal = this.#signal;
+      const read = (file: HeadpondFile): Promise<Uint8Array> => {
+        if (file.sizeBytes > manifestBytesMax)
+          throw new HeadpondError("corrupt", `${path} is too large for a manifest`);
+        return file.read({ position: 0, length: file.sizeBytes, signal });
+      };
+      const bytes = await this.#client.withFile(path, read, { signal });
       const manifest = parseManifest(bytes, path);
       const isIts = manifest.key === directoryName(key) && manifest.commit === owner.commit;
       if (isIts) return manifest;

@@ -2,6 +2,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
+import { readCurrent } from "../../client/read-current.ts";
 import type { Leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelPath } from "../core/hub-path.ts";
@@ -89,7 +90,10 @@ export async function restoreSet(
   if (manifest === undefined) throw missingSet(owner, key, await sets.list(owner.model));
   const { signal } = context;
   const content = () => sets.open(owner, key, manifest);
-  const state = await install({ manifest, content, directories, replace, signal });
+  const state = await readCurrent(() => install({ manifest, content, directories, replace, signal }), {
+    clock: context.clock,
+    signal,
+  });
   const durationMs = Math.round(context.clock.monotonicMs() - startMs);
   return { state, files: filesOf(manifest).length, sizeBytes: manifest.sizeBytes, durationMs };
 }

@@ -3,7 +3,6 @@
  * to a temporary name and renamed when complete.
  */
 
-import { once } from "node:events";
 import { createReadStream, existsSync } from "node:fs";
 import { lstat, mkdir, open, rename, stat, unlink } from "node:fs/promises";
 import { homedir } from "node:os";
@@ -13,13 +12,13 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
-import type { HeadpondClient } from "../../client/connect.ts";
+import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
 import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { localTree } from "../core/local-tree.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 import { ProgressBar } from "../core/progress.ts";
-import { createLink, createLocalLink, openFollowing } from "./links.ts";
+import { createLink, createLocalLink, printFile } from "./links.ts";
 
 export function addFsCopy({ fs, signal }: Commands): void {
   leaf(fs, "cp", "Copy files to, from or within Headpond", "headpond fs cp -r ./model /models/org/name", {
@@ -170,8 +169,11 @@ class Copy {
     }
   }
 
-  async #downloadFile(from: Path, to: string): Promise<void> {
-    const file = await this.#client.open(from, { signal: this.#context.signal });
+  #downloadFile(from: Path, to: string): Promise<void> {
+    return this.#client.withFile(from, (file) => this.#saveFile(file, to), { signal: this.#context.signal });
+  }
+
+  async #saveFile(file: HeadpondFile, to: string): Promise<void> {
     await mkdir(dirname(to), { recursive: true });
     if (this.#options.exclusive && existsSync(to)) throw new HeadpondError("already-exists", `${to} exists`);
     const temporary = `${to}.headpond-${process.pid}.tmp`;
@@ -186,19 +188,15 @@ class Copy {
       await handle.close().catch(() => {});
       await unlink(temporary).catch(() => {});
       throw explainSystemError(error, to) ?? error;
-    } finally {
-      await file.close();
     }
     this.#files++;
   }
 
   async #toStandardOutput(from: Path): Promise<void> {
-    const file = await openFollowing(this.#context, from);
-    this.#bytesTotal = file.descriptor.sizeBytes;
-    for await (const chunk of this.#counted(file.stream({ signal: this.#context.signal }))) {
-      if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
-    }
-    await file.close();
+    await printFile(this.#context, from, (file) => {
+      this.#bytesTotal = file.sizeBytes;
+      return this.#counted(file.stream({ signal: this.#context.signal }));
+    });
     this.#files++;
   }
 
@@ -262,13 +260,14 @@ class Copy {
   }
 
   async #copyFile(from: Path, to: Path): Promise<void> {
-    const file = await this.#client.open(from, { signal: this.#context.signal });
-    const { sizeBytes } = file.descriptor;
-    const body = this.#counted(file.stream({ signal: this.#context.signal }));
-    await this.#client.write(to, body, { ...this.#writeOptions(), sizeBytes }).catch((error: unknown) => {
-      throw localHint(to, error);
-    });
-    await file.close();
+    const { signal } = this.#context;
+    const copy = async (file: HeadpondFile): Promise<void> => {
+      const options = { ...this.#writeOptions(), sizeBytes: file.sizeBytes };
+      await this.#client.write(to, this.#counted(file.stream({ signal })), options).catch((error: unknown) => {
+        throw localHint(to, error);
+      });
+    };
+    await this.#client.withFile(from, copy, { signal });
     this.#files++;
   }
 

@@ -1,6 +1,7 @@
 /** `fs ln`, and the handling of symbolic links that the other `fs` commands share. */
 
 import { randomUUID } from "node:crypto";
+import { once } from "node:events";
 import { mkdir, realpath, rename, rm, symlink } from "node:fs/promises";
 import { dirname, posix, relative } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
@@ -8,6 +9,7 @@ import { joinPath, type Path, parentPath, parsePath, rootPath } from "../../base
 import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondFile } from "../../client/connect.ts";
 import { mayNeedFollowing } from "../../client/links.ts";
+import { readCurrent } from "../../client/read-current.ts";
 import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 
@@ -61,8 +63,38 @@ export async function createLink(
   });
 }
 
-/** Opens the file that `path` leads to. */
-export async function openFollowing(context: Context, path: Path): Promise<HeadpondFile> {
+/** Like `client.withFile`, for the file that `path` leads to. */
+export function withFollowedFile<T>(
+  context: Context,
+  path: Path,
+  use: (file: HeadpondFile) => Promise<T>,
+  hasSent = (): boolean => false,
+): Promise<T> {
+  const read = async (): Promise<T> => {
+    await using file = await openFollowing(context, path);
+    return await use(file);
+  };
+  return readCurrent(read, { clock: context.clock, signal: context.signal, hasSent });
+}
+
+/** Writes the chunks that `read` picks from the file to standard output, with backpressure. Resolves with its size. */
+export function printFile(
+  context: Context,
+  path: Path,
+  read: (file: HeadpondFile) => AsyncIterable<Uint8Array>,
+): Promise<number> {
+  let hasSent = false;
+  const print = async (file: HeadpondFile): Promise<number> => {
+    for await (const chunk of read(file)) {
+      hasSent = true;
+      if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
+    }
+    return file.sizeBytes;
+  };
+  return withFollowedFile(context, path, print, () => hasSent);
+}
+
+async function openFollowing(context: Context, path: Path): Promise<HeadpondFile> {
   const { signal } = context;
   const client = context.client();
   try {

@@ -1,12 +1,11 @@
 /** `fs cat|head|tail|checksum`: commands that read file contents. */
 
-import { once } from "node:events";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes, parseSizeBytes } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedPaths } from "../core/path-arguments.ts";
-import { openFollowing } from "./links.ts";
+import { printFile, withFollowedFile } from "./links.ts";
 
 export function addFsRead({ fs, signal }: Commands): void {
   leaf(fs, "cat", "Write files to standard output", "headpond fs cat /models/org/name/config.json")
@@ -40,13 +39,13 @@ export function addFsRead({ fs, signal }: Commands): void {
     .argument("<path>", "File to read")
     .run(signal, async (context, _flags, word: string) => {
       const path = parsePath(word);
-      const file = await openFollowing(context, path);
       // Imported lazily, because it compiles WebAssembly and would slow down the other commands.
       const { Digest } = await import("../../io/hash/hash.ts");
-      const hash = new Digest("sha256");
-      for await (const chunk of file.stream({ signal })) hash.update(chunk);
-      await file.close();
-      const document = { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.descriptor.sizeBytes };
+      const document = await withFollowedFile(context, path, async (file) => {
+        const hash = new Digest("sha256");
+        for await (const chunk of file.stream({ signal })) hash.update(chunk);
+        return { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.sizeBytes };
+      });
       context.output.message(document, `${document.value}  ${path}`);
     });
 }
@@ -57,11 +56,9 @@ async function print(
   word: string,
   choose: (sizeBytes: number) => { position?: number; length?: number },
 ): Promise<number> {
-  const file = await openFollowing(context, parsePath(word));
-  for await (const chunk of file.stream({ ...choose(file.descriptor.sizeBytes), signal: context.signal })) {
-    if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
-  }
-  await file.close();
-  if (context.flags.verbose === true) context.output.note(`${formatBytes(file.descriptor.sizeBytes)} in the file`);
+  const sizeBytes = await printFile(context, parsePath(word), (file) =>
+    file.stream({ ...choose(file.sizeBytes), signal: context.signal }),
+  );
+  if (context.flags.verbose === true) context.output.note(`${formatBytes(sizeBytes)} in the file`);
   return 0;
 }

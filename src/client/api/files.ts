@@ -8,6 +8,7 @@ import { masterService } from "../../rpc/master-service.ts";
 import { HeadpondFile } from "../file.ts";
 import { type FileLocations, FileSource } from "../file-source.ts";
 import type { CallOptions } from "../master-calls.ts";
+import { probe, type ReadCurrentOptions, readCurrent } from "../read-current.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
 import { chooseWorkers } from "../worker-choice.ts";
 import { WorkerHealth } from "../worker-health.ts";
@@ -18,6 +19,16 @@ import { NamespaceApi } from "./namespace.ts";
 import { defined } from "./request-fields.ts";
 
 const methods = masterService.methods;
+
+/** Options of `open`. */
+type OpenOptions = ReadOptions & {
+  /**
+   * For a caller that cannot open the path again later: fetch the first byte of an uncached file, and open the new
+   * version if this one has been replaced.
+   * @internal
+   */
+  readonly probe?: boolean;
+};
 
 /** The last worker list received from a master, with that master's tag for it. */
 type KnownWorkers = { readonly list: WorkerList; readonly tag?: string | undefined };
@@ -46,20 +57,60 @@ export abstract class FilesApi extends NamespaceApi {
    * await using file = await client.open("/models/acme/tiny/model.safetensors");
    * for await (const chunk of file.stream()) use(chunk);
    */
-  async open(path: string, options: ReadOptions = {}): Promise<HeadpondFile> {
+  async open(path: string, options: OpenOptions = {}): Promise<HeadpondFile> {
+    if (options.probe !== true) return (await this.#openCurrent(path, options)).file;
+    const { clock } = this.#core.parts;
+    const read = async (): Promise<HeadpondFile> => {
+      const { file, isSettled } = await this.#openCurrent(path, options);
+      if (!isSettled) await probe(file, clock, options.signal);
+      return file;
+    };
+    return readCurrent(read, { clock, signal: options.signal });
+  }
+
+  /** `isSettled`: its first read will not find the version replaced, because it is cached or cannot change. */
+  async #openCurrent(path: string, options: ReadOptions): Promise<{ file: HeadpondFile; isSettled: boolean }> {
     const leased = options.consistency === undefined ? this.#core.leased : undefined;
-    const { file, holders, workers, ticket, metadata } =
-      leased?.get(path) ??
-      (await this.#core.lastKnown<Opened>({
-        key: `open ${path}`,
-        subject: path,
-        ask: () =>
-          leased === undefined
-            ? this.#open(path, options, undefined).then(({ value }) => value)
-            : leased.fill(path, (holder) => this.#open(path, options, holder)),
-        isLasting: isMarkedImmutable,
-      }));
-    return this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
+    const {
+      file,
+      holders,
+      workers,
+      ticket,
+      metadata,
+      isImmutable = false,
+    } = leased?.get(path) ??
+    (await this.#core.lastKnown<Opened>({
+      key: `open ${path}`,
+      subject: path,
+      ask: () =>
+        leased === undefined
+          ? this.#open(path, options, undefined).then(({ value }) => value)
+          : leased.fill(path, (holder) => this.#open(path, options, holder)),
+      isLasting: isMarkedImmutable,
+    }));
+    const opened = this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
+    return { file: opened, isSettled: isImmutable || holders.length > 0 };
+  }
+
+  /**
+   * Opens a file, passes it to `use` and closes it. If its version is replaced and no longer available, `use` is called
+   * again with the new one, unless `hasSent` returns true.
+   *
+   * @example
+   * const config = await client.withFile("/models/acme/tiny/config.json", (file) =>
+   *   file.read({ position: 0, length: file.sizeBytes }),
+   * );
+   */
+  withFile<T>(
+    path: string,
+    use: (file: HeadpondFile) => Promise<T>,
+    options: ReadOptions & Pick<ReadCurrentOptions, "hasSent"> = {},
+  ): Promise<T> {
+    const read = async (): Promise<T> => {
+      await using file = await this.open(path, options);
+      return await use(file);
+    };
+    return readCurrent(read, { ...options, clock: this.#core.parts.clock });
   }
 
   async #open(path: string, options: ReadOptions, leaseHolder: string | undefined) {

@@ -42,7 +42,8 @@ export class NamespaceTree implements Tree {
 
   async open(path: Path, signal: AbortSignal): Promise<Opened> {
     const { client } = await this.#access.caller();
-    await using file = await client.open(below(this.#root, path), { signal, timeoutMs });
+    // The kernel repeats an open that finds the file replaced, but never a read.
+    await using file = await client.open(below(this.#root, path), { signal, timeoutMs, probe: true });
     return { file: file.descriptor };
   }
 

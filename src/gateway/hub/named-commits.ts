@@ -13,7 +13,7 @@ import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { baseName, type Path, parsePath, relativePath } from "../../base/path.ts";
-import type { HeadpondClient } from "../../client/connect.ts";
+import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
 import { Digest } from "../../io/hash/hash.ts";
 
 export type NamedCommit = { readonly commit: string; readonly files: Revision["files"] };
@@ -109,11 +109,16 @@ export class NamedCommits {
   }
 
   async #text(path: string): Promise<string | undefined> {
-    const file = await absentAsUndefined(this.#client.open(path, this.#call()));
-    if (file === undefined || file.sizeBytes > textBytesMax) return undefined;
-    await using open = file;
-    const bytes = await open.read({ position: 0, length: textBytesMax, signal: AbortSignal.timeout(this.#timeoutMs) });
-    return Buffer.from(bytes).toString("utf8");
+    const read = async (file: HeadpondFile): Promise<string | undefined> => {
+      if (file.sizeBytes > textBytesMax) return undefined;
+      const bytes = await file.read({
+        position: 0,
+        length: textBytesMax,
+        signal: AbortSignal.timeout(this.#timeoutMs),
+      });
+      return Buffer.from(bytes).toString("utf8");
+    };
+    return absentAsUndefined(this.#client.withFile(path, read, this.#call()));
   }
 
   #call(): { readonly timeoutMs: number } {

@@ -7,6 +7,7 @@
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { percentEncode } from "../../base/uri-encoding.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
+import { readCurrent } from "../../client/read-current.ts";
 import type { Clock } from "../../io/clock.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -43,19 +44,18 @@ export async function resolveFile(
   request: HttpRequest,
   response: HttpResponse,
 ): Promise<void> {
-  try {
+  if (commitPattern.test(route.revision)) return serveFile(parts, route, request, response);
+  const isReplaced = (error: unknown): boolean => error instanceof HubError && error.isReplaced;
+  const send = async (isRepeat: boolean): Promise<void> => {
+    // The other files of the repository have probably changed too.
+    if (isRepeat) await parts.repositories.resync(route.repository);
     await serveFile(parts, route, request, response);
+  };
+  try {
+    await readCurrent(send, { clock: parts.clock, isReplaced, hasSent: () => response.headSent });
   } catch (error) {
-    const isReplaced = error instanceof HubError && error.isReplaced;
-    if (!isReplaced || response.headSent || commitPattern.test(route.revision)) throw error;
-    // A request for `main` should get the current file, not an error about the previous one.
-    await parts.repositories.resync(route.repository);
-    try {
-      await serveFile(parts, route, request, response);
-    } catch (again) {
-      if (!(again instanceof HubError && again.isReplaced) || response.headSent) throw again;
-      throw new HeadpondError("overloaded", `${route.repository.name} is being replaced: try again`);
-    }
+    if (!isReplaced(error) || response.headSent) throw error;
+    throw new HeadpondError("overloaded", `${route.repository.name} is being replaced: try again`);
   }
 }
 

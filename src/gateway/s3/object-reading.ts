@@ -6,6 +6,7 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import { baseName, type Path } from "../../base/path.ts";
+import { readCurrent } from "../../client/read-current.ts";
 import type { Clock } from "../../io/clock.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
@@ -50,16 +51,16 @@ export async function readObject(
   const wanted = isRanged ? quoted(request.headers["if-match"]) : undefined;
   const name: DownloadName = `${checked.accessKeyId ?? ""}\n${path}`;
   const lookUp = (): Promise<OpenObject> => opener.open(path);
-  const object = await downloads.open(name, wanted, lookUp);
-  try {
-    await respond(parts, object, part, request, response);
-  } catch (error) {
-    if (!isHeadpondError(error, "compacted")) throw error;
-    // The object was replaced in its under store, and the masters have synced it by now.
-    downloads.forget(name, object.etag);
-    if (response.headSent) throw error;
-    await respond(parts, await downloads.open(name, undefined, lookUp), part, request, response);
-  }
+  const send = async (): Promise<void> => {
+    const object = await downloads.open(name, wanted, lookUp);
+    try {
+      await respond(parts, object, part, request, response);
+    } catch (error) {
+      if (isHeadpondError(error, "compacted")) downloads.forget(name, object.etag);
+      throw error;
+    }
+  };
+  await readCurrent(send, { clock: parts.clock, hasSent: () => response.headSent });
 }
 
 function respond(

@@ -1,6 +1,7 @@
 /** Routes object-level S3 requests to their operations. */
 
 import type { Path } from "../../base/path.ts";
+import { readCurrent } from "../../client/read-current.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { accessControlDocument } from "./bucket-configuration.ts";
@@ -119,8 +120,9 @@ export class ObjectRequests {
     if (key.endsWith("/")) {
       return sendXml(response, await copyToMarker(storing, at, headers, await statCopySource(client, root, headers)));
     }
-    const source = await openCopySource(client, root, headers);
-    await answerSlowly(response, clock, copyObject(storing, at, headers, source));
+    const copy = async (): Promise<string> =>
+      copyObject(storing, at, headers, await openCopySource(client, root, headers));
+    await answerSlowly(response, clock, readCurrent(copy, { clock }));
   }
 
   async #serveTags(exchange: S3Exchange): Promise<void> {

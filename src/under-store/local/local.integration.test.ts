@@ -24,7 +24,14 @@ async function open(options: { readonly links?: "inside" | "all" } = {}): Promis
   const parent = fs.mkdtempSync(path.join(os.tmpdir(), "headpond-local-"));
   const root = path.join(parent, "mount");
   fs.mkdirSync(root);
-  const dependencies = { root, disk: new NodeDisk(), random: new Random(Date.now()), logger: silentLogger, ...options };
+  const dependencies = {
+    root,
+    disk: new NodeDisk(),
+    random: new Random(Date.now()),
+    logger: silentLogger,
+    changeTimeSinceMs: 0,
+    ...options,
+  };
   const store = await LocalUnderStore.open(dependencies);
   const close = async (): Promise<void> => {
     await store.close();

@@ -9,6 +9,7 @@ import type { BoundedMap } from "../../../base/bounded-map.ts";
 import { isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { Path } from "../../../base/path.ts";
 import type { XmlNode } from "../../../base/xml.ts";
+import { readCurrent } from "../../../client/read-current.ts";
 import type { Clock } from "../../../io/clock.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
 import type { HttpResponse } from "../../../io/http/response.ts";
@@ -120,7 +121,11 @@ export class MultipartUploads {
       case "PUT":
         if (request.headers["x-amz-copy-source"] === undefined) return this.#putPart(each, uploadId);
         this.#about(each, uploadId);
-        return answerSlowly(response, clock, this.#copyPart(each, uploadId, await copy()));
+        return answerSlowly(
+          response,
+          clock,
+          readCurrent(async () => this.#copyPart(each, uploadId, await copy()), { clock }),
+        );
       case "POST":
         return answerSlowly(response, clock, this.#complete(each, uploadId, path));
       case "DELETE":
