@@ -24,6 +24,7 @@ import { loadUnshaped } from "./load-unshaped.ts";
 import { metaLocal } from "./meta-local.ts";
 import { metaRaft } from "./meta-raft.ts";
 import { metaRestart } from "./meta-restart.ts";
+import { missBesideLoad } from "./miss-beside-load.ts";
 import { podStart } from "./pod-start.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
@@ -43,6 +44,7 @@ const benchmarks: readonly Benchmark[] = [
   metaRestart,
   readCached,
   readMiss,
+  missBesideLoad,
   readPeer,
   readThreads,
   filesRead,

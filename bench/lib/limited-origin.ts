@@ -1,7 +1,8 @@
 /**
  * A rate-limited HTTP origin that stands in for an object store. Serves ranges of one pseudo-random file from memory,
  * prints its port, and reports the body bytes sent at `GET /count`. For names that start with `late`, one response in
- * 40 slows to a crawl halfway.
+ * 40 slows to a crawl halfway. Names that start with `paced` get 2 MB/s per connection, and those that also end with
+ * `.small` have only 128 KiB.
  *
  * Usage: `node limited-origin.ts FILE_BYTES BYTES_PER_SECOND [CERTIFICATE KEY]`. The rate may be `Infinity`.
  */
@@ -11,7 +12,7 @@ import { createServer, type RequestListener } from "node:http";
 import { createServer as createSecureServer } from "node:https";
 import { Random } from "../../src/base/random.ts";
 
-const fileBytes = Number(process.argv[2]);
+const largeBytes = Number(process.argv[2]);
 const bytesPerSecond = Number(process.argv[3]);
 const [certificate, key] = process.argv.slice(4);
 const chunkBytes = 256 * 1024;
@@ -19,6 +20,8 @@ const pattern = Buffer.from(new Random(11).bytes(4 * 1024 * 1024 + 7));
 
 const lateEvery = 40;
 const crawlBytesPerSecond = 100e3;
+const pacedBytesPerSecond = 2e6;
+const smallBytes = 128 * 1024;
 
 let sentBytes = 0;
 let requests = 0;
@@ -49,6 +52,8 @@ const answer: RequestListener = (request, response) => {
       response.end("<html><body>any name below is the one file</body></html>");
       return;
     }
+    const isPaced = request.url?.startsWith("/paced") === true;
+    const fileBytes = isPaced && request.url?.endsWith(".small") === true ? smallBytes : largeBytes;
     const match = /^bytes=([0-9]+)-([0-9]*)$/.exec(request.headers.range ?? "");
     const begin = match === null ? 0 : Number(match[1]);
     const end = match === null || match[2] === "" ? fileBytes : Math.min(fileBytes, Number(match[2]) + 1);
@@ -69,6 +74,7 @@ const answer: RequestListener = (request, response) => {
       const crawls = isLate && position >= (begin + end) / 2;
       const chunk = slice(position, Math.min(crawls ? crawlBytesPerSecond / 10 : chunkBytes, end - position));
       if (crawls) await new Promise((done) => setTimeout(done, 100));
+      else if (isPaced) await new Promise((done) => setTimeout(done, (chunk.length / pacedBytesPerSecond) * 1000));
       else await pay(chunk.length);
       sentBytes += chunk.length;
       position += chunk.length;

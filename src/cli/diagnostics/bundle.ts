@@ -19,6 +19,8 @@ const placesMax = 20;
 const directoryLengthMax = 48;
 /** Without a leader, each of doctor's requests for the leader waits this long. */
 const leaderlessTimeout = "2s";
+/** The same if no master has answered: the command has then waited for its whole timeout already. */
+const unansweredTimeout = "200ms";
 
 export type Summary = {
   /** The masters and workers whose logs, metrics and configuration are in the bundle. */
@@ -54,7 +56,12 @@ export class Bundle {
       await Promise.all([
         status === undefined ? undefined : this.#addCluster(context, status, hasLeader),
         this.#addPart("doctor", () =>
-          withShortTimeout(this.#given, diagnose, hasLeader ? undefined : leaderlessTimeout),
+          status === undefined
+            ? withShortTimeout(
+                { flags: { ...this.#given.flags, timeout: unansweredTimeout }, signal: context.signal },
+                diagnose,
+              )
+            : withShortTimeout(this.#given, diagnose, hasLeader ? undefined : leaderlessTimeout),
         ),
       ]);
       if (context.signal.aborted) throw new HeadpondError("cancelled", "interrupted: no bundle was written");

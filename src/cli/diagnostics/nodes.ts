@@ -18,7 +18,7 @@ export type Answer<T> = NodeName & ({ readonly value: T } | { readonly error: He
 
 /** Runs `body` with a context whose requests time out after `--timeout`, or else after `timeout`. */
 export async function withShortTimeout<T>(
-  given: Context,
+  given: Pick<Context, "flags" | "signal">,
   body: (context: Context) => Promise<T>,
   timeout = timeoutDefault,
 ): Promise<T> {
