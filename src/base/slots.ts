@@ -85,6 +85,11 @@ export class Slots {
     return this.#waiterCount;
   }
 
+  /** Whether a reader of the store would get a slot now. */
+  hasSlotFor(store: unknown): boolean {
+    return this.#admits(this.#stores.get(store) ?? { takenCount: 0, readerCount: 0 }, true);
+  }
+
   waitersOf(store: unknown): number {
     return this.#stores.get(store)?.waiters.size ?? 0;
   }
@@ -173,7 +178,7 @@ export class Slots {
     }
   }
 
-  #admits({ takenCount, readerCount }: Store, isReader: boolean): boolean {
+  #admits({ takenCount, readerCount }: Pick<Store, "takenCount" | "readerCount">, isReader: boolean): boolean {
     if (takenCount >= this.#storeMax) return false;
     if (this.#takenCount < this.#limit) return true;
     const { perStore = 0, forReaders = 0, total = Number.POSITIVE_INFINITY } = this.#reserve;

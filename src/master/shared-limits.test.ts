@@ -1,5 +1,6 @@
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { masterService } from "../rpc/master-service.ts";
+import { defaultServerLimits } from "../rpc/server.ts";
 import { FaultyUnderStore, type UnderStoreOperation } from "../testing/under-stores/faulty.ts";
 import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
 import { eventually, FakeWorker, TestMaster } from "./master.test-support.ts";
@@ -18,7 +19,7 @@ describe("a mount beside one that hangs", () => {
   beforeEach(async () => {
     test = await TestMaster.start({
       limits: {
-        intents: { drivenMax: 2 },
+        intents: { drivenMax: 2, waitMs: 1000 },
         jobs: { runningMax: 2, tickMs: 10 },
         replication: { loadsMax: 2, intervalMs: 10, healAfterMs: 0, planWaitMs: 20 },
         settleMaxMs: 50,
@@ -48,6 +49,15 @@ describe("a mount beside one that hangs", () => {
     }
     await eventually("the deletes are open", () => test.namespace.counters.openIntents === names.length || undefined);
     await test.client.call(methods.mkdir, { path: "/m/made" });
+  });
+
+  it("is read on the connection that has sent the other more lookups than a connection may have", async () => {
+    const recovery = Promise.withResolvers<void>();
+    hanging.inject({ operation: "head", fault: { kind: "wait", until: recovery.promise } });
+    for (let i = 0; i <= defaultServerLimits.requestsPerConnectionMax; i++) {
+      test.client.call(methods.stat, { path: "/hanging/unknown" }).catch(() => {});
+    }
+    await test.client.call(methods.stat, { path: "/m/model" }).finally(recovery.resolve);
   });
 
   it("is loaded while the other's plans have every job slot", async () => {

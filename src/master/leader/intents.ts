@@ -40,6 +40,7 @@ import {
   retagged,
   type StoreChange,
 } from "./store-changes.ts";
+import { StoreWaits, storeWaitLimits } from "./store-waits.ts";
 
 export type IntentLimits = {
   /** Intents driven at one time; others wait. */
@@ -106,10 +107,12 @@ export class Intents {
   readonly #markers: DirectoryMarkers;
   readonly #driven = new Map<number, Promise<Ended>>();
   readonly #slots: Slots;
+  readonly #waits: StoreWaits;
   #stopping: AbortController | undefined;
 
   constructor(dependencies: IntentsDependencies) {
     this.#deps = dependencies;
+    this.#waits = new StoreWaits(dependencies.clock, storeWaitLimits.changesMax);
     this.#markers = new DirectoryMarkers(dependencies);
     this.#limits = { ...intentLimits, ...dependencies.limits };
     const { drivenMax: limit, drivenPerMount: perStore } = this.#limits;
@@ -142,15 +145,18 @@ export class Intents {
 
   /**
    * Resolves when the change is complete, for a `publish` with the result of its commit. Throws the store's refusal, or
-   * `unknown-outcome` after `waitMs`.
+   * `unknown-outcome` after `waitMs`, or earlier if too many requests wait for the store.
    */
   async settle(intentId: number, waitMs: number = this.#limits.waitMs): Promise<Ended["commit"]> {
     const intent = this.#deps.namespace.intent(intentId);
     const driven = this.#driven.get(intentId) ?? (intent === undefined ? undefined : this.#drive(intent, true));
     if (driven === undefined) return undefined;
-    const ended = await this.#within(driven, waitMs).catch((error: unknown) => {
-      throw unknownOutcome(intent, error);
-    });
+    const within = this.#within(driven, waitMs);
+    const ended = await (intent ? this.#waits.wait(intent.mountId, intent.path, within) : within).catch(
+      (error: unknown) => {
+        throw unknownOutcome(intent, error);
+      },
+    );
     if (ended === undefined) throw unknownOutcome(intent, undefined);
     if (ended.outcome === "undone") throw errorFromDocument(ended.error);
     await ended.refreshed;

@@ -16,6 +16,7 @@ import type { ReadOptions } from "../../rpc/master/fields.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { MetadataSync } from "../sync/sync.ts";
 import type { Intents } from "./intents.ts";
+import { StoreWaits, storeWaitLimits } from "./store-waits.ts";
 
 export type LeadershipDependencies = {
   readonly id: MasterId;
@@ -48,6 +49,7 @@ export class Leadership {
   readonly intents: Intents;
   readonly clock: Clock;
   readonly #deps: LeadershipDependencies;
+  readonly #storeWaits: StoreWaits;
   readonly #mounts = new Map<Path, MountRow>();
   /** Shared by all reads that request it before it starts. */
   #nextBarrier: Promise<void> | undefined;
@@ -60,6 +62,7 @@ export class Leadership {
     this.intents = dependencies.intents;
     this.clock = dependencies.clock;
     this.#deps = dependencies;
+    this.#storeWaits = new StoreWaits(dependencies.clock, storeWaitLimits.readsMax);
   }
 
   get mountCount(): number {
@@ -206,7 +209,7 @@ export class Leadership {
    */
   beforeRead(path: Path, mount: MountRow, status: FileStatus | undefined): Promise<void> | undefined {
     if (this.#mayContactStores(() => this.sync.isFresh(path, mount, status))) {
-      return this.sync.beforeRead(path, mount, status);
+      return this.waitForStore(path, mount, this.sync.beforeRead(path, mount, status));
     }
     return undefined;
   }
@@ -214,7 +217,12 @@ export class Leadership {
   /** Like `beforeRead`, for a directory listing. */
   async beforeList(path: Path, mount: MountRow, signal: AbortSignal): Promise<void> {
     if (this.#mayContactStores(() => this.sync.isListingFresh(path, mount)))
-      await this.sync.beforeList(path, mount, signal);
+      await this.waitForStore(path, mount, this.sync.beforeList(path, mount, signal));
+  }
+
+  /** Lets a request wait for a lookup or listing. Rejects with `overloaded` if too many already wait for the store. */
+  waitForStore(path: Path, { id }: MountRow, work: Promise<void> | undefined): Promise<void> | undefined {
+    return work && this.#storeWaits.wait(id, path, work);
   }
 
   #mayContactStores(isFresh: () => boolean): boolean {
@@ -228,7 +236,7 @@ export class Leadership {
     const status = this.namespace.find(path);
     if (status !== undefined && status.mount === undefined) return undefined;
     const mount = this.mountOf(path);
-    return mount === undefined ? undefined : this.sync.beforeRead(path, mount, status);
+    return mount === undefined ? undefined : this.waitForStore(path, mount, this.sync.beforeRead(path, mount, status));
   }
 
   /** Delays new commands while too many rows are unflushed. Undefined if there is nothing to wait for. */

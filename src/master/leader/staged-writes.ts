@@ -187,7 +187,9 @@ export class StagedWriteService {
     const mount = leadership.mountOf(path);
     await intents.idle(path, context.remainingMs());
     // Conditions also hold against programs that write to the store directly, and not every store checks them.
-    if (mount !== undefined && (exclusive === true || ifEtag !== undefined)) await sync.refreshPath(path, mount);
+    if (mount !== undefined && (exclusive === true || ifEtag !== undefined)) {
+      await leadership.waitForStore(path, mount, sync.refreshPath(path, mount));
+    }
     const done = await proposer.propose({ ...command, timeMs: proposer.nowMs() });
     if ("file" in done) return done.file;
     const published = await intents.settle(done.intentId, context.remainingMs());

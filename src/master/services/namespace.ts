@@ -178,10 +178,10 @@ export class NamespaceService {
     const status = leadership.namespace.find(path);
     const mount = leadership.mountOf(path);
     if (mount !== undefined) {
-      await leadership.sync.beforeRead(path, mount, status);
+      await leadership.waitForStore(path, mount, leadership.sync.beforeRead(path, mount, status));
       // A directory is only known to be empty after it has been listed.
       if (request.recursive !== true && leadership.namespace.find(path)?.kind === "directory") {
-        await leadership.sync.beforeList(path, mount);
+        await leadership.waitForStore(path, mount, leadership.sync.beforeList(path, mount));
       }
     }
     let { ifVersion } = request;
