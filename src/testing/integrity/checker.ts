@@ -48,6 +48,7 @@ const operationMsMax = 20_000;
 /** Reads per worker between two measurements of memory and descriptors, and the most measurements. */
 const calmReads = 24;
 const calmSamplesMax = 9;
+const faultPauseReads = 10;
 const logLinesShown = 25;
 
 export async function checkIntegrity(options: CheckOptions): Promise<CheckResult> {
@@ -150,7 +151,7 @@ class Run {
       const random = new Random(this.#random.uint32());
       while (!stop.signal.aborted) {
         await step(random, AbortSignal.any([stop.signal, AbortSignal.timeout(operationMsMax)]));
-        const nextAt = log.readCount + random.between(0, 2 * pauseReads);
+        const nextAt = log.readCount + random.between(0, 2 * pauseReads());
         do await sleep(20);
         while (log.readCount < nextAt && !stop.signal.aborted);
       }
@@ -198,10 +199,11 @@ class Run {
         const surface = pickNeglected(random, among, ({ name }) => done(`read: ${name}`));
         return workload.readAny(random, surface, random.pick(workers), signal);
       };
-      return among.length === 0 ? [] : [{ pauseReads, step }];
+      return among.length === 0 ? [] : [{ pauseReads: () => pauseReads, step }];
     };
     const injector = (among: readonly Fault[]): Client => ({
-      pauseReads: among[0]?.group === "process" || among[0]?.group === "network" ? 20 : 8,
+      // Faults thin out once each has occurred, so that the rest of the round's quotas can be met.
+      pauseReads: () => faultPauseReads * (1 + 3 * Math.min(...among.map(({ name }) => done(`fault: ${name}`)))),
       step: async (random, signal) => {
         const known = log.damages.length;
         const { name, inject } = pickNeglected(random, among, (fault) => done(`fault: ${fault.name}`));
@@ -212,16 +214,16 @@ class Run {
     });
     const { command = [], fuse = [], other = [] } = Object.groupBy(this.#surfaces, kindOf);
     const ofModels: Client[] = [
-      { pauseReads: 15, step: (random, signal) => workload.replace(random, signal) },
-      { pauseReads: 20, step: (random, signal) => workload.loadOrFree(random, signal) },
+      { pauseReads: () => 15, step: (random, signal) => workload.replace(random, signal) },
+      { pauseReads: () => 12, step: (random, signal) => workload.loadOrFree(random, signal) },
     ];
     const writers = this.#writePaths().map(
-      (path): Client => ({ pauseReads: 12, step: (random, signal) => workload.write(random, path, signal) }),
+      (path): Client => ({ pauseReads: () => 12, step: (random, signal) => workload.write(random, path, signal) }),
     );
     return [
       ...stage.workers.flatMap((worker) => [...reader(other, [worker], 0), ...reader(other, [worker], 0)]),
       ...reader(fuse, stage.workers.slice(-1), 2),
-      ...reader(command, stage.workers, 40),
+      ...reader(command, stage.workers, 25),
       ...writers,
       ...writers,
       ...(this.#has("origin") ? ofModels : []),
@@ -289,7 +291,7 @@ class Run {
 
 type Client = {
   /** The mean number of successful reads between two steps. A slower machine thus gets no denser faults. */
-  readonly pauseReads: number;
+  readonly pauseReads: () => number;
   readonly step: (random: Random, signal: AbortSignal) => Promise<void>;
 };
 
