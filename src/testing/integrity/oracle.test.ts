@@ -123,6 +123,14 @@ test("a damaged transfer excuses only a partial read or a file without a digest,
   assert.equal(verdictOf(flipped(1, part), { damages, range: part, isStrict: true }), "violation");
 });
 
+test("a whole read of a mount counts as partial only if its worker restarts during the read", () => {
+  const given = { damages: [damage("origin-transfer")], access: "mounted" } as const;
+  const restarts = [{ worker: 0, beganMs: 12, endedMs: 15 }];
+  assert.equal(verdictOf(flipped(1), given), "violation");
+  assert.equal(verdictOf(flipped(1), { ...given, restarts }), "part of a cold file");
+  assert.equal(verdictOf(flipped(1), { ...given, restarts, access: "served" }), "violation");
+});
+
 test("an excuse covers only the damaged bytes of the damaged version, from the time of the damage", () => {
   const excused = (more: Partial<Damage>, bytes = flipped(1)): string =>
     verdictOf(bytes, { damages: [damage("silent", more)] });

@@ -143,9 +143,14 @@ function excuseFor(damage: Damage, read: Read, isPartial: boolean, history: Hist
   if (isDirect && damage.worker === read.worker && overlap(damage, leased(read))) return "damage under a direct reader";
   if (rules.isStrict) return undefined;
   switch (damage.kind) {
-    case "origin-transfer":
+    case "origin-transfer": {
       if (!rules.hasDigest(read.file)) return "no published digest";
-      return isPartial ? "part of a cold file" : undefined;
+      // A mount's reader continues after a restart, and each process serves it only a part.
+      const isSplit =
+        read.access === "mounted" &&
+        history.restarts.some((each) => each.worker === read.worker && overlap(each, read));
+      return isPartial || isSplit ? "part of a cold file" : undefined;
+    }
     case "peer-transfer":
       return undefined;
     case "silent": {

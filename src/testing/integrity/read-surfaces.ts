@@ -93,7 +93,13 @@ async function get(
     // The Hub gateway may redirect to a commit that is gone by the time of the second request.
     if (statusCode === 404 && head["x-error-code"] !== "RevisionNotFound") return undefined;
     if (statusCode !== 200 && statusCode !== 206) throw new Error(`${statusCode} ${bytes.toString()}`);
-    return { bytes, etag: head.etag ?? "", sizeBytes: Number(head["content-range"]?.split("/")[1] ?? bytes.length) };
+    // A server may ignore a range, as the Hub gateway does after a damaged download.
+    const asked = statusCode === 200 ? bytes.subarray(range?.start, range?.end) : bytes;
+    return {
+      bytes: asked,
+      etag: head.etag ?? "",
+      sizeBytes: Number(head["content-range"]?.split("/")[1] ?? bytes.length),
+    };
   };
   return send(new URL(target, endpoint));
 }
