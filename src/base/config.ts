@@ -178,6 +178,11 @@ export const settings = {
     ["shared", "local"],
     "Which workers compute a file's SHA-256 or CRC-64. `shared`: one worker per region, and the others compare their block checksums with it. `local`: this worker computes every digest itself (docs/internals/worker.md).",
   ),
+  "worker.verifyReads": choice(
+    "recent",
+    ["recent", "always"],
+    "When a cached block is compared with its checksum. `recent`: before it is served, unless this worker did so in the last 24 hours and its file is unchanged. `always`: on every read from disk and for every lease, without sendfile and FUSE passthrough (docs/internals/worker.md).",
+  ),
   "worker.readAhead": choice(
     "auto",
     ["auto", "off"],

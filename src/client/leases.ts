@@ -3,6 +3,7 @@
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
+import { isVerifyingProblem } from "../base/models/verifying.ts";
 import { formatDuration } from "../base/units.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -85,8 +86,9 @@ export class Leases {
 
   /**
    * Returns once the lease is durable on the worker. Throws `not-found` if the worker does not export the model in that
-   * directory, e.g. because it was just evicted, and `unsupported` if the worker or the masters predate leases. With
-   * access control on it needs `read` on the model, or `load` for a permanent lease.
+   * directory, e.g. because it was just evicted, and `unsupported` if the worker or the masters predate leases. If the
+   * worker is still verifying the model's files at the timeout, throws `unavailable` with the progress. With access
+   * control on it needs `read` on the model, or `load` for a permanent lease.
    */
   async acquire(options: AcquireLeaseOptions): Promise<Lease> {
     const { worker, directory, kind = "renewed", durationMs = durationMsDefault, key = crypto.randomUUID() } = options;
@@ -193,12 +195,17 @@ export class Leases {
     const { clock } = this.#parts;
     const { signal, timeoutMs = timeoutMsDefault } = options;
     const untilMs = clock.monotonicMs() + timeoutMs;
+    let verifying: HeadpondError | undefined;
     for (;;) {
       const leftMs = Math.max(1, Math.ceil(untilMs - clock.monotonicMs()));
       try {
         return await attempt({ timeoutMs: Math.min(leftMs, attemptMs), ...(signal === undefined ? {} : { signal }) });
       } catch (error) {
-        if (!isTemporary(error) || signal?.aborted === true || clock.monotonicMs() + retryMs >= untilMs) throw error;
+        if (!isTemporary(error) || signal?.aborted === true) throw error;
+        const failure = toHeadpondError(error);
+        // The deadline may cut the last attempt short, which says less than the worker's progress.
+        if (failure.code === "unavailable") verifying = isVerifyingProblem(failure.message) ? failure : undefined;
+        if (clock.monotonicMs() + retryMs >= untilMs) throw verifying ?? error;
       }
       await clock.sleep(retryMs, signal);
     }

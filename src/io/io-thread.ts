@@ -4,7 +4,7 @@ import { parentPort } from "node:worker_threads";
 import { present } from "../base/assert.ts";
 import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { readSmallFiles } from "./disk/file-reads.ts";
-import { endSha256, scanBlocks } from "./hash/scan-blocks.ts";
+import { cacheBlocks, endSha256, scanBlocks } from "./hash/scan-blocks.ts";
 import { closeHttpClient, httpRequest } from "./http/client.ts";
 import { drainUrl } from "./http/drain-url.ts";
 import type { Call, Operation, ThreadOrder, ThreadReport } from "./io-threads.ts";
@@ -25,6 +25,7 @@ const operations: readonly Operation<never, unknown, unknown, never>[] = [
   hashBlock,
   drainUrl,
   scanBlocks,
+  cacheBlocks,
   endSha256,
   readSmallFiles,
 ];

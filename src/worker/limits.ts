@@ -21,6 +21,8 @@ import { type OriginSharesLimits, originSharesLimits } from "./origin/shares.ts"
 import { type OriginLimits, originLimits } from "./origin/source.ts";
 import { type ReaderLimits, readerLimits } from "./serve/reader.ts";
 import { type ScrubLimits, scrubLimits } from "./verify/background-scrub.ts";
+import { type DiskWatchLimits, diskWatchLimits } from "./verify/disk-watch.ts";
+import { type FileRepairLimits, fileRepairLimits } from "./verify/file-repairs.ts";
 import { type PeerDigestLimits, peerDigestLimits } from "./verify/peer-digests.ts";
 import { type ReadAheadLimits, readAheadLimits } from "./verify/read-ahead.ts";
 
@@ -43,6 +45,8 @@ export type WorkerLimits = {
   /** How long a finished `workers://` write waits for its replicas before it asks one more worker. */
   readonly keepHelpAfterMs: number;
   readonly scrub: ScrubLimits;
+  readonly diskWatch: DiskWatchLimits;
+  readonly repairs: FileRepairLimits;
   readonly files: ModelFilesLimits;
   /** Of the data port. */
   readonly http: Partial<HttpLimits>;
@@ -96,6 +100,8 @@ export const workerLimits: WorkerLimits = {
   written: writtenVersionsLimits,
   keepHelpAfterMs: 15_000,
   scrub: scrubLimits,
+  diskWatch: diskWatchLimits,
+  repairs: fileRepairLimits,
   files: modelFilesLimits,
   http: { stallTimeoutMs: 60_000, idleTimeoutMs: 330_000 },
   warmBlocksMax: 6,

@@ -24,7 +24,8 @@ import type { Members } from "./peers/members.ts";
 import type { Pace } from "./peers/pace.ts";
 import type { DataServer } from "./serve/data-server.ts";
 import type { DamageLog } from "./verify/damage-log.ts";
-import type { FileDigests } from "./verify/file-digest.ts";
+import type { FileRepairs } from "./verify/file-repairs.ts";
+import type { ReadGuard } from "./verify/read-guard.ts";
 import type { ReadCauses } from "./waits/causes.ts";
 import type { WaitingReaders } from "./waits/waiting-readers.ts";
 
@@ -69,7 +70,8 @@ export type WorkerStatusDependencies = {
   readonly members: Members;
   readonly pace: Pace;
   readonly fetcher: Fetcher;
-  readonly digests: FileDigests;
+  readonly guard: Pick<ReadGuard, "isReady">;
+  readonly repairs: Pick<FileRepairs, "problems">;
   readonly damage: DamageLog;
   readonly loads: LoadRunner;
   readonly server: DataServer;
@@ -184,14 +186,13 @@ export class WorkerStatus implements WorkerView {
   }
 
   holding(id: FileVersionId): Holding | undefined {
-    const { cache, digests, metrics } = this.#deps;
+    const { cache, guard, metrics } = this.#deps;
     const file = cache.get(id);
     const written = file === undefined ? cache.staging.writtenAs(id) : undefined;
     if (written !== undefined) return holdingOf(written);
     const originBytes = metrics.originBytesOf(id);
     if (file === undefined || (file.heldBytes === 0 && file.blockCount > 0 && originBytes === 0)) return undefined;
-    // READY depends on this, so a file is not complete until its digest is verified.
-    const complete = file.isComplete && !digests.isPending(file);
+    const complete = guard.isReady(file);
     // A complete file needs no bitmap, which matters when half a fleet reports at once.
     const pinned = complete && file.isPinned ? { pinned: true } : {};
     return {
@@ -205,12 +206,13 @@ export class WorkerStatus implements WorkerView {
   }
 
   #problems(): readonly string[] {
-    const { cache, files, damage, pace, tls } = this.#deps;
+    const { cache, files, damage, repairs, pace, tls } = this.#deps;
     const certificate = tls?.problem();
     return [
       ...(certificate === undefined ? [] : [certificate]),
       ...cache.problems(),
       ...(files?.problems() ?? []),
+      ...repairs.problems(),
       ...damage.problems(),
       ...pace.problems(),
     ];

@@ -85,7 +85,9 @@ import { addStateGauges } from "./state-gauges.ts";
 import { WorkerStatus } from "./status.ts";
 import { BackgroundScrub } from "./verify/background-scrub.ts";
 import { DamageLog } from "./verify/damage-log.ts";
+import { DiskWatch } from "./verify/disk-watch.ts";
 import { FileDigests } from "./verify/file-digest.ts";
+import { FileRepairs } from "./verify/file-repairs.ts";
 import { PeerDigests } from "./verify/peer-digests.ts";
 import { ReadAhead } from "./verify/read-ahead.ts";
 import { ReadGuard } from "./verify/read-guard.ts";
@@ -145,6 +147,8 @@ export type WorkerOptions = {
   readonly machine?: { read(): MachineLoad };
   /** With `local`, the worker computes every file digest itself instead of relying on a peer. Default: `shared`. */
   readonly digests?: "shared" | "local";
+  /** With `always`, every block that is read from the disk is verified. Default: `recent`. */
+  readonly verifyReads?: "recent" | "always";
   /** Memory that loaded files may be read ahead into. Absent: they are not read ahead. */
   readonly spareMemoryBytes?: (() => number) | undefined;
   /** Mutual TLS between masters and workers, if enabled. */
@@ -196,7 +200,8 @@ export function makeWorker(given: Given) {
   const waiting = makeWaiting(given, { peering, masters, origin }, fetching, bottleneck);
   const serving = makeServing(given, metrics, { peering, masters, origin }, fetching, waiting);
   const { members, pace } = peering;
-  const { fetcher, digests, scrub, loads } = fetching;
+  const { fetcher, digests, guard, loads } = fetching;
+  const { repairs, diskWatch } = makeDiskChecks(given, metrics, guard);
   const { server } = serving;
   const damage = new DamageLog();
   const status = new WorkerStatus({
@@ -211,7 +216,8 @@ export function makeWorker(given: Given) {
     members,
     pace,
     fetcher,
-    digests,
+    guard,
+    repairs,
     damage,
     loads,
     server,
@@ -243,13 +249,14 @@ export function makeWorker(given: Given) {
     stores: origin.stores,
     fetcher,
     digests,
-    scrub,
+    repairs,
     files,
     held: serving.heldFiles,
     damage,
     metrics,
     history: origin.history,
   });
+  files?.guardWith(guard);
   addWorkerGauges(given.metrics, { cache, files, server, fetcher, pace, links, threads, access: given.access });
   addStateGauges(given.metrics, {
     cache,
@@ -259,7 +266,7 @@ export function makeWorker(given: Given) {
     limit: () => bottleneck?.limit(),
   });
   addWaitingReaderMetrics(given.metrics, waiting.readers);
-  return { masters, peering, origin, fetching, waiting, serving, status, http };
+  return { masters, peering, origin, fetching, waiting, serving, repairs, diskWatch, status, http };
 }
 
 /** Links to the masters, and the state that they push. */
@@ -537,6 +544,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     scheduler,
     untilListed: () => members.waitForFirst(limits.fetcher.firstListWaitMs),
     digests,
+    guard,
     domains,
     clock,
     logger,
@@ -562,6 +570,18 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     failures,
     spans,
   };
+}
+
+/** Notices and repairs what other programs or a failing disk do to cached files. */
+function makeDiskChecks(
+  { cache, files, threads, clock, logger, limits }: Given,
+  _metrics: WorkerMetrics,
+  guard: ReadGuard,
+) {
+  const shared = { cache, clock, logger, isExported: (id: FileVersionId) => files?.isExported(id) === true };
+  const repairs = new FileRepairs({ ...shared, guard, limits: limits.repairs, onEnded: () => {} });
+  const onRestored = async ({ path }: { readonly path: string }): Promise<void> => files?.leases.restore(path);
+  return { repairs, diskWatch: new DiskWatch({ ...shared, threads, limits: limits.diskWatch, onRestored }) };
 }
 
 /** Finds the reads that wait, and why. */
@@ -738,7 +758,7 @@ type Listeners = {
   readonly stores: UnderStores;
   readonly fetcher: Fetcher;
   readonly digests: FileDigests;
-  readonly scrub: BackgroundScrub;
+  readonly repairs: FileRepairs;
   readonly damage: DamageLog;
   readonly history: WorkerHistory;
   readonly metrics: WorkerMetrics;
@@ -748,7 +768,7 @@ type Listeners = {
 
 function listenToCache(
   cache: BlockCache,
-  { links, stores, fetcher, digests, scrub, files, held, damage, metrics, history }: Listeners,
+  { links, stores, fetcher, digests, repairs, files, held, damage, metrics, history }: Listeners,
 ): void {
   cache.listen({
     onChange: (file, change) => {
@@ -761,13 +781,23 @@ function listenToCache(
       links.noteChange(file.id, change);
       if (!isGone) held.noteCached(file.id);
       if (isGone || change.complete === true) files?.noteChange();
+      if (isGone || change.complete !== undefined || change.removed !== undefined) files?.noteFile(file.id);
+      if (!isGone && change.complete === true) repairs.noteSuspect(file);
     },
     onDamaged: (file, block) => {
       metrics.damaged("disk");
       damage.note(file, block);
+      repairs.noteSuspect(file);
       links.hurry();
     },
-    onTouched: (file) => scrub.hurry(file),
+    onTouched: (file) => {
+      repairs.noteSuspect(file);
+      links.hurry();
+    },
+    onLost: (file) => {
+      damage.noteLost(file);
+      repairs.noteLost(file);
+    },
     onEvicted: (file, bytes) => {
       metrics.evicted();
       history.evicted(file, bytes);

@@ -175,6 +175,8 @@ export class Worker {
     await egressReports.close();
     await masters.links.close();
     await this.access.close();
+    await this.#parts.diskWatch.close();
+    await this.#parts.repairs.close();
     await scrub.close();
     await loads.close();
     await fetching.readerLoads.close();
@@ -268,7 +270,7 @@ function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCach
 }
 
 async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Pick<Opened, "cache" | "files">> {
-  const { links, showsModels, disk, clock, logger, hubRoot = hubRootDefault } = options;
+  const { links, showsModels, disk, clock, logger, hubRoot = hubRootDefault, verifyReads = "recent" } = options;
   let files: ModelFiles | undefined;
   const openExports = async (cache: BlockCache): Promise<ModelFiles | undefined> => {
     if (links === undefined) return undefined;
@@ -277,7 +279,7 @@ async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<
     else await ModelFiles.clear(parts);
     return files;
   };
-  const cache = await BlockCache.open({ ...options, limits: limits.cache, openExports });
+  const cache = await BlockCache.open({ ...options, limits: { ...limits.cache, verifyReads }, openExports });
   return { cache, files };
 }
 

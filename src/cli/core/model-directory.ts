@@ -1,5 +1,6 @@
 /** `load --path`: finds this machine's worker, and the directory in which it exposes a model as ordinary files. */
 
+import { randomUUID } from "node:crypto";
 import { lookup } from "node:dns/promises";
 import { hostname, networkInterfaces } from "node:os";
 import { parseAddress } from "../../base/address.ts";
@@ -8,6 +9,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { isVerifyingProblem } from "../../base/models/verifying.ts";
 import type { Path } from "../../base/path.ts";
 import type { AcquireLeaseOptions, Lease } from "../../client/leases.ts";
 import type { Context } from "./context.ts";
@@ -15,6 +17,9 @@ import type { Context } from "./context.ts";
 /** A fully cached model normally appears in under a second, but a busy machine needs longer. */
 const waitMsMax = 30_000;
 const pollMs = 100;
+/** Intervals at which the progress of a verification is requested and printed. */
+const progressPollMs = 2000;
+const progressNoteMs = 10_000;
 
 export type ModelDirectory = {
   readonly worker: WorkerId;
@@ -93,11 +98,13 @@ export async function waitForDirectory(
   worker: WorkerId,
   selection?: FileSelection,
 ): Promise<ModelDirectory> {
-  const { clock, signal, flags, timeoutMs } = context;
+  const { clock, signal } = context;
   const client = context.client();
   const { workers: known } = await client.cluster({ signal });
   requireShown(known.find(({ id }) => id === worker));
-  const untilMs = clock.monotonicMs() + (flags.timeout === undefined ? waitMsMax : timeoutMs);
+  const wait = new VerificationWait(context);
+  let why: string | undefined;
+  let askedMs = clock.monotonicMs();
   for (;;) {
     const model = await findModel(context, path, selection);
     if (model === undefined) {
@@ -105,12 +112,15 @@ export async function waitForDirectory(
     }
     const directory = model.places.find((place) => place.worker === worker)?.directory;
     if (directory !== undefined) return { worker, path, commit: model.version, directory };
-    if (clock.monotonicMs() >= untilMs) break;
+    if (wait.isOver || clock.monotonicMs() - askedMs >= progressPollMs) {
+      askedMs = clock.monotonicMs();
+      const { workers } = await client.cluster({ signal });
+      why = workers.find(({ id }) => id === worker)?.problems.find((problem) => problem.startsWith(`${model.path}:`));
+      if (why !== undefined && isVerifyingProblem(why)) wait.noteProgress(why);
+      if (wait.isOver) break;
+    }
     await clock.sleep(pollMs, signal);
   }
-  const { workers } = await client.cluster({ signal });
-  const problems = workers.find(({ id }) => id === worker)?.problems ?? [];
-  const why = problems.find((problem) => problem.startsWith(`${path}:`));
   throw new HeadpondError(
     "unavailable",
     why ??
@@ -129,14 +139,50 @@ export async function leaseDirectory(
 ): Promise<Lease | undefined> {
   const { signal, timeoutMs } = context;
   const holder = `${options.holder} on ${hostname()}`;
-  try {
-    return await context.client().leases.acquire({ ...options, worker, path, directory, holder, signal, timeoutMs });
-  } catch (error) {
-    if (!isHeadpondError(error, "unsupported")) throw error;
-    context.output.note(
-      `${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`,
-    );
-    return undefined;
+  const request = { key: randomUUID(), ...options, worker, path, directory, holder, signal, timeoutMs };
+  for (const wait = new VerificationWait(context); ; ) {
+    try {
+      return await context.client().leases.acquire(request);
+    } catch (error) {
+      if (isHeadpondError(error, "unsupported")) break;
+      if (!isHeadpondError(error, "unavailable") || !isVerifyingProblem(error.message)) throw error;
+      wait.noteProgress(error.message);
+      if (wait.isOver) throw error;
+    }
+    await context.clock.sleep(pollMs, signal);
+  }
+  context.output.note(
+    `${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`,
+  );
+  return undefined;
+}
+
+/** The deadline of a wait for a worker: `--timeout` if it is given, else `waitMsMax` after the last progress. */
+class VerificationWait {
+  readonly #context: Context;
+  #untilMs: number;
+  #progress: string | undefined;
+  #notedMs = Number.NEGATIVE_INFINITY;
+
+  constructor(context: Context) {
+    const { clock, flags, timeoutMs } = context;
+    this.#context = context;
+    this.#untilMs = clock.monotonicMs() + (flags.timeout === undefined ? waitMsMax : timeoutMs);
+  }
+
+  get isOver(): boolean {
+    return this.#context.clock.monotonicMs() >= this.#untilMs;
+  }
+
+  noteProgress(progress: string): void {
+    const { clock, flags, output } = this.#context;
+    if (progress === this.#progress) return;
+    const nowMs = clock.monotonicMs();
+    this.#progress = progress;
+    if (flags.timeout === undefined) this.#untilMs = nowMs + waitMsMax;
+    if (nowMs - this.#notedMs < progressNoteMs) return;
+    this.#notedMs = nowMs;
+    output.note(progress);
   }
 }
 

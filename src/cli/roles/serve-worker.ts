@@ -209,6 +209,7 @@ async function startWorker(
     machine: new MachineMeter(),
     diagnostics: nodeDiagnostics(config, runtime, metrics),
     digests: config["worker.digests"],
+    verifyReads: config["worker.verifyReads"],
     spareMemoryBytes: config["worker.readAhead"] === "auto" ? () => spareMemoryBytes() : undefined,
     tls: network.tls,
     hasPlainBlocks: config["tls.blocksInZone"] === "plain",

@@ -57,6 +57,19 @@ export const scanBlocks: Operation<ScanRequest, ScannedBlock[]> = {
   },
 };
 
+/** Reads blocks into the page cache without hashing them. Returns the bytes read. */
+export const cacheBlocks: Operation<ScanRequest, number> = {
+  name: "cache-blocks",
+  async run(request, { signal }) {
+    let bytes = 0;
+    for await (const chunk of chunksOf(request)) {
+      signal.throwIfAborted();
+      bytes += chunk.length;
+    }
+    return bytes;
+  },
+};
+
 /** Returns the SHA-256 of this name in hexadecimal, if this thread has it, and forgets it. */
 export const endSha256: Operation<string, string | undefined> = {
   name: "end-sha256",

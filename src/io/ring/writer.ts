@@ -9,6 +9,7 @@
 import { present } from "../../base/assert.ts";
 import { errnoOf } from "../../base/errors.ts";
 import { type FileRef, fileAt } from "../disk/node-disk.ts";
+import { OwnWrites } from "../disk/own-writes.ts";
 import type { CrcAlgorithm } from "../hash/crc-combine.ts";
 import { xxh64 } from "../hash/hash.ts";
 import { type StreamingDigest, streamingDigest } from "../hash/streaming-digest.ts";
@@ -18,10 +19,17 @@ import { type BytesRef, bytesAt, isShared, refOf } from "../system/shared-buffer
 import { systemCalls } from "../system/system-calls.ts";
 import { Ring, type RingRef } from "./ring.ts";
 
+type WriteTarget = {
+  readonly file: FileRef<"write">;
+  readonly position: number;
+  /** The buffer of the file's `OwnWrites`. */
+  readonly writes?: SharedArrayBuffer | undefined;
+};
+
 export type WriteOrder = {
   readonly ring: RingRef;
   /** The file, and the position of the run in it. Absent if every block has a slot of its own. */
-  readonly target: { readonly file: FileRef<"write">; readonly position: number } | undefined;
+  readonly target: WriteTarget | undefined;
   /** Also computes this CRC of each block. */
   readonly crc: CrcAlgorithm | undefined;
   /** The writer may wait `firstMs` for followers, and `share` more for each millisecond in which it does not wait. */
@@ -130,14 +138,16 @@ export class RingWriter {
 
   #write(block: number, bytes: Uint8Array): void {
     const { ring } = this;
-    const { file, position } = present(this.#order.target, "a file for the run");
+    const target = present(this.#order.target, "a file for the run");
+    const { file, position } = target;
     const at = position + block * ring.ref.blockBytes;
     // Some kernels serialize direct writes into holes. A failure here shows in the write.
-    this.#allocated ??= systemCalls().then((calls) =>
-      typeof file === "number" ? calls?.allocate(file, at, position + ring.ref.lengthBytes - at) : undefined,
-    );
+    this.#allocated ??= systemCalls().then((calls) => {
+      if (typeof file !== "number") return undefined;
+      return asOwn(target, async () => calls?.allocate(file, at, position + ring.ref.lengthBytes - at));
+    });
     const write = this.#allocated
-      .then(() => fileAt(file).write(bytes, at))
+      .then(() => asOwn(target, () => fileAt(file).write(bytes, at)))
       .then(
         () => undefined,
         (error: unknown): WriteFailure => ({ message: (error as Error).message, code: errnoOf(error) }),
@@ -183,6 +193,11 @@ export class RingWriter {
     this.#heldAtMs = performance.now();
     this.#holdLeftMs = Math.max(0, leftMs - (this.#heldAtMs - beganMs));
   }
+}
+
+function asOwn({ file, writes }: WriteTarget, write: () => Promise<void>): Promise<void> {
+  const descriptor = typeof file === "number" ? file : file.descriptor;
+  return writes === undefined || descriptor === undefined ? write() : new OwnWrites(writes).run(descriptor, write);
 }
 
 /** The xxh64 of bytes that do not change meanwhile. */

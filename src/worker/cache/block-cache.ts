@@ -17,7 +17,7 @@ import type { Logger } from "../../io/logger.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { emptyIndexState, type IndexState } from "./block-index.ts";
 import { CacheDirectory, type CacheDirectoryOptions } from "./cache-directory.ts";
-import { CachedFile, type FileChange, type MarkLimits } from "./cached-file.ts";
+import { CachedFile, type CachedFileLimits, type FileChange } from "./cached-file.ts";
 import { bindDirectories, dropSuperseded, type KnowsContent, reconcile, refusalOf } from "./former-cluster.ts";
 import type { IndexFilePosition } from "./index-file.ts";
 import type { PackPlace } from "./packs.ts";
@@ -28,7 +28,7 @@ import { type CacheExports, CacheSpace } from "./space.ts";
 import { Staging, type StagingLimits } from "./staging.ts";
 import { UploadCacheSpace } from "./upload-space.ts";
 
-export type BlockCacheLimits = MarkLimits &
+export type BlockCacheLimits = CachedFileLimits &
   StagingLimits & {
     /** Largest accepted block size; fill buffers have this size. */
     readonly blockSizeBytesMax: number;
@@ -42,6 +42,7 @@ export const blockCacheLimits: BlockCacheLimits = {
   // A sync stalls a slow disk for some tenths of a second. A kill loses unmarked blocks, which are fetched again.
   markBlocks: 256,
   markDelayMs: 2000,
+  verifiedForMs: 24 * 3_600_000,
   blockSizeBytesMax: 4 * 1024 * 1024,
   idleOpenFilesMax: 256,
   passingFilesMax: 4,
@@ -77,6 +78,8 @@ export type CacheEvents = {
   readonly onDamaged: (file: CachedFile, block: BlockIndex) => void;
   /** Another process wrote to the data file, so any block may be damaged. */
   readonly onTouched: (file: CachedFile) => void;
+  /** The data file or pack has vanished or is inaccessible. Called before the version is reported as gone. */
+  readonly onLost: (file: CachedFile) => void;
   readonly onEvicted: (file: CachedFile, bytes: number) => void;
   /** A staged write of this version was discarded. */
   readonly onDiscarded: (id: FileVersionId) => void;
@@ -93,6 +96,7 @@ const noListener: CacheEvents = {
   onChange: () => {},
   onDamaged: () => {},
   onTouched: () => {},
+  onLost: () => {},
   onEvicted: () => {},
   onDiscarded: () => {},
   withdraw: () => Promise.resolve(),
@@ -498,7 +502,8 @@ export class BlockCache {
         isNowhereElse: (asked) => this.#events.isNowhereElse(asked),
         onUnusable: (lost, error) => {
           const { id, dataPath } = lost;
-          this.#logger.warn("a cached file is no longer accessible: dropped", { id, file: dataPath, error });
+          this.#logger.warn("a cached file has vanished or is inaccessible: dropped", { id, file: dataPath, error });
+          this.#events.onLost(lost);
           this.#remove([lost]).catch(() => {});
         },
         onUse: () => {},

@@ -13,6 +13,7 @@ import { formatBytes, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
+import { isAbsent } from "./data-file.ts";
 import { Packs } from "./packs.ts";
 import { SharedSpace, type Tenant } from "./shared-space.ts";
 
@@ -78,6 +79,10 @@ export class CacheDirectory implements Tenant {
   #full: Timer | undefined;
   #readErrors = 0;
   #hasSetAside = false;
+  /** The file system, and the inodes of `versions` and `lock`, when they were set up. */
+  #layout:
+    | { readonly device: number | undefined; readonly versions: number | undefined; readonly lock: number | undefined }
+    | undefined;
 
   constructor(
     options: CacheDirectoryOptions,
@@ -213,7 +218,7 @@ export class CacheDirectory implements Tenant {
       await this.disk.syncDirectory(this.path);
       const parent = this.path.slice(0, this.path.lastIndexOf("/"));
       if (parent !== "") await this.disk.syncDirectory(parent).catch(() => {});
-      this.#lock = await this.disk.lock(`${this.path}/lock`);
+      this.#lock = await this.disk.lock(this.#lockPath);
     } catch (error) {
       this.fail(error);
       return;
@@ -223,10 +228,62 @@ export class CacheDirectory implements Tenant {
     }
     try {
       this.#identity = await this.#readIdentity();
+      this.#layout = await this.#readLayout();
       await this.checkSetAside();
     } catch (error) {
       this.fail(error);
     }
+  }
+
+  /**
+   * Recreates what another program has removed: the directory, `versions`, the lock and the identity. Returns whether
+   * there was anything to do. Never rejects. Calls must not overlap.
+   */
+  async restoreLayout(): Promise<boolean> {
+    const before = this.#layout;
+    if (before === undefined || this.#lock === undefined) return false;
+    try {
+      const [versions, lock, identity] = await Promise.all(
+        [this.versionsPath, this.#lockPath, this.#identityPath].map((path) => this.#inodeOf(path)),
+      );
+      const lacksIdentity = identity === undefined && this.#identity.workerId !== undefined;
+      if (versions === before.versions && lock === before.lock && !lacksIdentity) return false;
+      this.#logger.warn("another program has emptied or removed the cache directory: setting it up again");
+      await this.disk.makeDirectory(this.versionsPath);
+      // After an unmount, the cache must not fill the file system below.
+      const { device = before.device } = await this.#readLayout();
+      if (device !== (before.device ?? device)) throw new Error("it is on another file system now");
+      if (lock !== before.lock) {
+        await this.#lock.release();
+        this.#lock = await this.disk.lock(this.#lockPath);
+        if (this.#lock === undefined) throw new Error("another worker has taken it");
+      }
+      if (lacksIdentity) await replaceFile(this.disk, this.#identityPath, identityBytes(this.#identity));
+      this.#layout = await this.#readLayout();
+      return true;
+    } catch (error) {
+      // The other program may still be removing files. The next call tries again.
+      this.writeFailed(error);
+      return false;
+    }
+  }
+
+  async #readLayout() {
+    const { device } = await this.disk.space(this.path).catch(() => ({ device: undefined }));
+    return { device, versions: await this.#inodeOf(this.versionsPath), lock: await this.#inodeOf(this.#lockPath) };
+  }
+
+  async #inodeOf(path: string): Promise<number | undefined> {
+    try {
+      return (await this.disk.stat(path)).inode;
+    } catch (error) {
+      if (isAbsent(error)) return undefined;
+      throw error;
+    }
+  }
+
+  get #lockPath(): string {
+    return `${this.path}/lock`;
   }
 
   async close(): Promise<void> {
@@ -265,7 +322,7 @@ export class CacheDirectory implements Tenant {
 
   /** Durable when it resolves. */
   async setIdentity(identity: CacheIdentity): Promise<void> {
-    await replaceFile(this.disk, this.#identityPath, Buffer.from(`${JSON.stringify(identity)}\n`));
+    await replaceFile(this.disk, this.#identityPath, identityBytes(identity));
     this.#identity = identity;
     this.#nextClusterId = undefined;
   }
@@ -280,8 +337,15 @@ export class CacheDirectory implements Tenant {
     this.#setFull(false);
   }
 
-  /** Classifies a write error: a full disk stops fills, any other fails the directory. Returns the error to throw. */
+  /**
+   * Classifies a write error: a full disk stops fills, a removed file or directory fails only this write, and any other
+   * error fails the directory. Returns the error to throw.
+   */
   writeFailed(error: unknown): HeadpondError {
+    if (errnoOf(error) === "ENOENT") {
+      const message = `${this.path}: another program has removed files from the cache directory: try again`;
+      return new HeadpondError("unavailable", message, { cause: error });
+    }
     if (isFullDisk(error)) {
       if (this.state === "healthy") this.#logger.warn("no space: fills stop", { code: errnoOf(error) });
       this.#setFull(true);
@@ -363,4 +427,8 @@ export class CacheDirectory implements Tenant {
       );
     }
   }
+}
+
+function identityBytes(identity: CacheIdentity): Uint8Array {
+  return Buffer.from(`${JSON.stringify(identity)}\n`);
 }

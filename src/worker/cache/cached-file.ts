@@ -1,9 +1,8 @@
 /**
  * One file version in a cache directory: a sparse data file and an index of its trusted blocks. A block is present once
  * its verified bytes are written, and durable once the data is synced and the index records it; many blocks share one
- * sync. Every block is read back and verified before it is first served from disk. A block that fails is dropped and
- * reported, never served. If size or mtime show that another process modified a complete file, all of its blocks are
- * verified again.
+ * sync. A block that does not count as verified (verified-blocks.ts) is read back and checked before it is served. A
+ * block that fails is dropped and reported, never served.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -13,23 +12,28 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type DiskFile, type FileStat, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
+import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { checksumOf, type IndexRecord, type IndexState } from "./block-index.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
+import { DataFile, type Handles, isAbsent } from "./data-file.ts";
 import { IndexFile, type IndexFilePosition, smallBytes } from "./index-file.ts";
 import type { NewPackedFile, PackMarks } from "./pack-format.ts";
 import type { PackPlace } from "./packs.ts";
+import { VerifiedBlocks, type VerifiedBlocksLimits } from "./verified-blocks.ts";
 
-export type MarkLimits = {
+export type CachedFileLimits = VerifiedBlocksLimits & {
+  /** With `always`, a verified block is still checked each time that it is read from the disk. */
+  readonly verifyReads?: "recent" | "always";
   /** Number of written blocks that triggers a mark (a sync and an index record). */
   readonly markBlocks: number;
   /** Longest time that a written block waits for its mark. */
   readonly markDelayMs: number;
 };
 
-/** A change to report to the masters. */
+/** A change to report to the masters. `complete` is false when the file has become suspect. */
 export type FileChange = { readonly added?: BlockIndex; readonly removed?: BlockIndex; readonly complete?: boolean };
 
 /** The verified content of a small file, with its xxh64. */
@@ -42,25 +46,20 @@ export type CachedFileDependencies = {
   readonly directory: CacheDirectory;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly limits: MarkLimits;
+  readonly limits: CachedFileLimits;
   readonly onChange: (file: CachedFile, change: FileChange) => void;
   readonly onDamaged: (file: CachedFile, block: BlockIndex) => void;
   /** Another process wrote to the data file. */
   readonly onTouched: (file: CachedFile) => void;
   /** Whether the file has no under store to fetch it from. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
-  /** The data file can be neither read nor written, so the version must be removed. */
+  /** The data file has vanished, or can be neither read nor written, so the version must be removed. */
   readonly onUnusable: (file: CachedFile, error: unknown) => void;
   /** It was acquired, protected or pinned, or the reverse. */
   readonly onUse: (file: CachedFile) => void;
   /** Called when the last user of the handles has finished. */
   readonly onIdle: (file: CachedFile) => void;
 };
-
-/** `direct` bypasses the page cache, for large blocks; small files have none. */
-type Handles = { readonly buffered: DiskFile; readonly direct: DiskFile | undefined; readonly isWritable: boolean };
-/** The attributes that reveal a foreign write. */
-type Attributes = Pick<FileStat, "sizeBytes" | "modifiedMs">;
 
 export class CachedFile {
   readonly id: FileVersionId;
@@ -79,10 +78,7 @@ export class CachedFile {
   #wasPacked: boolean;
   /** Written and servable; a superset of the durable ones. */
   readonly #present: BlockBitmap;
-  /** Present blocks that this process has read back and verified. */
-  #checked: BlockBitmap;
-  /** Blocks that this process has written and not yet sent to a peer. */
-  #unread: BlockBitmap | undefined;
+  readonly #verified: VerifiedBlocks;
   /** How often each block was dropped. */
   readonly #drops = new Map<BlockIndex, number>();
   #unmarked: BlockIndex[] = [];
@@ -90,15 +86,10 @@ export class CachedFile {
   #complete: boolean;
   /** Other programs may have links to the complete file, and may write to it while a block is repaired. */
   #wasComplete: boolean;
-  /** The data file's attributes at the last check; undefined if it was not checked since it became complete. */
-  #seen: Attributes | undefined;
-  /** Another process has written to the data file at some time. */
-  #wasTouched = false;
-  #handles: Promise<Handles> | undefined;
-  /** The outcome of the last `#handles` that has resolved. */
-  #opened: { readonly opening: Promise<Handles>; readonly handles: Handles } | undefined;
-  /** Replaced read-only handles, open until their users finish. */
-  #outgrown: Handles[] = [];
+  /** There is reason to doubt the data file, and not every block has been verified since. */
+  #isSuspect = false;
+  /** Created on first use: a packed file needs none. */
+  #dataFile: DataFile | undefined;
   #users = 0;
   #openCount = 0;
   #protectCount = 0;
@@ -121,7 +112,7 @@ export class CachedFile {
     this.directory = dependencies.directory;
     this.lastAccessMs = dependencies.clock.monotonicMs();
     this.#present = BlockBitmap.fromBytes(state.durable.toBytes(), state.durable.length);
-    this.#checked = new BlockBitmap(state.durable.length);
+    this.#verified = new VerifiedBlocks(state.durable.length, dependencies.clock, dependencies.limits);
     this.#index = new IndexFile({
       disk: this.directory.disk,
       path: this.directory.indexPath(this.id),
@@ -156,9 +147,14 @@ export class CachedFile {
     return this.#present.isFull;
   }
 
-  /** Another process has written to the data file, and not every block has been verified since. */
+  /** It was changed or damaged on disk, and not every block has been verified since. It does not count for READY. */
   get isSuspect(): boolean {
-    return this.#wasTouched && !this.#checked.isFull;
+    return this.#isSuspect;
+  }
+
+  /** Whether it has been complete at some time, so that missing blocks are a loss. */
+  get wasComplete(): boolean {
+    return this.#wasComplete;
   }
 
   /** A single-block file that is written in a group with others. */
@@ -180,6 +176,11 @@ export class CachedFile {
 
   get isOpen(): boolean {
     return this.#openCount > 0;
+  }
+
+  /** Whether this process has the data file open. */
+  get hasOpenHandles(): boolean {
+    return this.#dataFile?.isOpen === true;
   }
 
   get isProtected(): boolean {
@@ -204,19 +205,42 @@ export class CachedFile {
     return this.#present.has(block) && !this.isGone;
   }
 
-  /** Whether `readAt` may serve the block without verifying it first. */
+  /** Whether the block may be read from the disk and served without verifying it first. */
   isChecked(block: BlockIndex): boolean {
-    return this.#checked.has(block) && (this.#complete || !this.#wasComplete);
+    return !this.verifiesEveryRead && this.isVerified(block);
   }
 
-  /** Whether a peer may get the block without a check here. It compares the checksum itself. */
-  isUnread(block: BlockIndex): boolean {
-    return this.has(block) && this.#unread?.has(block) === true;
+  get verifiesEveryRead(): boolean {
+    return this.#deps.limits.verifyReads === "always";
   }
 
-  /** `isUnread`, but true only once: a peer that asks again may have found the block damaged. */
-  takeUnread(block: BlockIndex): boolean {
-    return this.#unread?.delete(block) === true;
+  /** Whether the block counts as verified, by a check after the monotonic time `sinceMs` if that is given. */
+  isVerified(block: BlockIndex, sinceMs?: number): boolean {
+    // During a repair, the worker's own writes hide those of other programs that have links to the file.
+    return (this.#complete || !this.#wasComplete) && this.#verified.has(block, sinceMs);
+  }
+
+  /** Whether the file is complete and `isVerified` holds for every block. */
+  isWhollyVerified(sinceMs?: number): boolean {
+    return this.#complete && this.#verified.hasAll(sinceMs);
+  }
+
+  /** Whether a block's verification dates from the monotonic time `atMs` or earlier, and has not expired. */
+  hasVerifiedBefore(atMs: number): boolean {
+    return this.#verified.hasBefore(atMs);
+  }
+
+  /** The block must be verified before it is served again. */
+  distrustBlock(block: BlockIndex): void {
+    this.#verified.delete(block);
+  }
+
+  /** Every block must be verified again, and until then the file does not count for READY. */
+  distrust(): void {
+    this.#verified.clear();
+    if (this.blockCount === 0 || this.isGone) return;
+    this.#isSuspect = true;
+    this.#deps.onChange(this, { complete: false });
   }
 
   bitmap(): Uint8Array {
@@ -261,18 +285,39 @@ export class CachedFile {
     this.#deps.onUse(this);
   }
 
-  /** Reads without verifying. Returns the byte count: 0 if the disk fails or a block in the range is unverified. */
+  /** Reads checked blocks. Returns the byte count: 0 if the disk fails or a block in the range is not checked. */
   async readAt(buffer: Uint8Array, position: number): Promise<number> {
-    return this.#withBytes(async (bytes) => {
-      try {
-        await this.#detectForeignWrite(bytes);
-        if (this.#place === undefined && !this.#areChecked(position, buffer.length)) return 0;
-        return await bytes.read(buffer, position);
-      } catch (error) {
-        this.directory.readFailed(error);
+    if (this.#place !== undefined) return this.#readPacked(buffer, position);
+    return this.withSource(async (source) => {
+      if (!this.#areChecked(position, buffer.length)) return 0;
+      return source.read(buffer, position);
+    }).catch((error: unknown) => this.#readFailed(error));
+  }
+
+  /** A pack changes with each of its files, and these are small, so every read from the disk is verified. */
+  async #readPacked(buffer: Uint8Array, position: number): Promise<number> {
+    let bytes = this.recentBytes;
+    if (bytes === undefined) {
+      const whole = Buffer.allocUnsafe(this.descriptor.sizeBytes);
+      const expected = Uint8Array.from(this.checksum(onlyBlock));
+      const read = this.withSource((source) => readFully(source, whole, 0));
+      const count = await read.catch((error: unknown) => this.#readFailed(error));
+      if (count < whole.length || !equalBytes(xxh64(whole), expected)) {
+        this.distrustBlock(onlyBlock);
         return 0;
       }
-    });
+      bytes = whole;
+    }
+    const part = bytes.subarray(position, position + buffer.length);
+    buffer.set(part);
+    return part.length;
+  }
+
+  /** A disk error counts against the directory, and makes the read a short one. */
+  #readFailed(error: unknown): number {
+    if (error instanceof HeadpondError) throw error;
+    this.directory.readFailed(error);
+    return 0;
   }
 
   /** The content of a small file, if it is still in memory from its write. */
@@ -295,28 +340,49 @@ export class CachedFile {
 
   /** Like `withDescriptor`, for use within this tick. Also undefined if the file must first be opened or inspected. */
   descriptorNow(position: number, lengthBytes: number): number | undefined {
-    const opened = this.#opened;
-    if (opened === undefined || opened.opening !== this.#handles || this.#place !== undefined) return undefined;
-    if (!this.#areChecked(position, lengthBytes)) return undefined;
-    const { buffered } = opened.handles;
-    if (!this.#complete) return buffered.descriptor;
-    const now = buffered.statSync?.();
-    const isUnchanged = now?.sizeBytes === this.descriptor.sizeBytes && now.modifiedMs === this.#seen?.modifiedMs;
-    return isUnchanged ? buffered.descriptor : undefined;
+    if (this.#place !== undefined || !this.#areChecked(position, lengthBytes)) return undefined;
+    return this.#dataFile?.descriptorNow();
   }
 
   /** Lends the file's bytes after a check for foreign writes. The caller decides which blocks it may read. */
   withSource<T>(use: (source: Pick<DiskFile, "read" | "descriptor">) => Promise<T>): Promise<T> {
-    return this.#withBytes(async (source) => {
-      await this.#detectForeignWrite(source);
-      return use(source);
+    const place = this.#place;
+    if (place !== undefined) return this.#whileUsed(() => use(place));
+    // It has left its pack and has no data file; do not create one.
+    if (this.#wasPacked) return use({ read: async () => 0 });
+    return this.#withHandles(async ({ buffered }) => {
+      await this.#detectForeignWrite(buffered);
+      return use(buffered);
     });
   }
 
-  /** Checks for foreign writes. */
+  /** Checks whether the data file has vanished, or was replaced or changed. Costs one `stat`. */
   async inspect(): Promise<void> {
-    if (this.hasDataFile && this.#complete)
-      await this.#withHandles(({ buffered }) => this.#detectForeignWrite(buffered));
+    if (!this.hasDataFile || this.isGone || (this.#present.count === 0 && !this.#data().wasOpened)) return;
+    try {
+      await this.#restoreLength(await this.#data().checkPath());
+    } catch (error) {
+      if (isAbsent(error)) this.noteLost(error);
+      else this.#readFailed(error);
+    }
+  }
+
+  /** Runs a change to the hard links of the data file, which must not count as a foreign change. */
+  relink<T>(change: () => Promise<T>): Promise<T> {
+    return this.hasDataFile && !this.isGone ? this.#data().relink(change) : change();
+  }
+
+  /** Another program has changed the data file or the pack. */
+  noteTouched(): void {
+    this.distrust();
+    if (!this.isGone) this.#deps.onTouched(this);
+  }
+
+  /** The data file or the pack has vanished or is inaccessible, so the version leaves the cache. */
+  noteLost(error: unknown): void {
+    if (this.isGone) return;
+    this.#removed = true;
+    this.#deps.onUnusable(this, error);
   }
 
   #areChecked(position: number, lengthBytes: number): boolean {
@@ -341,15 +407,14 @@ export class CachedFile {
     return this.#withHandles(async ({ buffered }) => {
       if (buffered.descriptor === undefined) return "no-descriptor";
       await this.#detectForeignWrite(buffered);
-      // If verification is reset meanwhile, this is the old bitmap, so the blocks are verified again.
-      const checked = this.#checked;
+      const { epoch } = this.#verified;
       const drops = Array.from({ length: count }, (_, i) => this.#drops.get((first + i) as BlockIndex));
       const checksums = await hash(buffered.descriptor);
       for (const [i, dropCount] of drops.entries()) {
         const block = (first + i) as BlockIndex;
         const isSame = this.#present.has(block) && this.#drops.get(block) === dropCount;
         if (!isSame || !equalBytes(checksums[i] ?? new Uint8Array(), this.checksum(block))) return block;
-        checked.add(block);
+        this.#noteVerified(block, epoch);
       }
       return "intact";
     });
@@ -365,28 +430,22 @@ export class CachedFile {
     const expected = Uint8Array.from(this.checksum(block));
     const bytes = buffer.subarray(0, length);
     const drops = this.#drops.get(block);
-    let checked = this.#checked;
-    const count = await this.#withBytes(async (source) => {
-      try {
-        await this.#detectForeignWrite(source);
-        checked = this.#checked;
-        return await readFully(source, bytes, position);
-      } catch (error) {
-        this.directory.readFailed(error);
-        return 0;
-      }
-    });
+    let { epoch } = this.#verified;
+    const count = await this.withSource((source) => {
+      epoch = this.#verified.epoch;
+      return readFully(source, bytes, position);
+    }).catch((error: unknown) => this.#readFailed(error));
     const isRight = count === length && equalBytes(await sum(bytes), expected);
     if (this.isGone) throw this.goneError();
     if (isRight) {
-      // If verification was reset meanwhile, this updates the old bitmap, so the block is verified again.
-      if (this.#present.has(block)) checked.add(block);
+      if (this.#present.has(block)) this.#noteVerified(block, epoch);
       return bytes;
     }
     if (this.#drops.get(block) !== drops && this.#present.has(block)) {
       // Another reader found the damage and the block was fetched again, so the bytes read here are outdated.
       return this.readBlock(block, buffer, sum);
     }
+    this.#isSuspect = true;
     this.drop(block);
     this.#deps.onDamaged(this, block);
     throw new HeadpondError("corrupt", `${this.descriptor.path} (${this.id}): block ${block} on disk is damaged`);
@@ -404,8 +463,7 @@ export class CachedFile {
       if (stored.length > 0) return;
       if (this.isGone) throw this.goneError();
     }
-    await this.#withHandles(async () => {
-      const { buffered, direct } = await this.#writable();
+    await this.#write(async ({ buffered, direct }) => {
       try {
         const bytes = buffer.subarray(0, length);
         // The unaligned end of a file goes through the page cache.
@@ -419,19 +477,18 @@ export class CachedFile {
   }
 
   /** Lends the handle through which whole, verified blocks are written. `adopt` must follow for each. */
-  async withWriteHandle<T>(use: (handle: DiskFile) => Promise<T>): Promise<T> {
+  async withWriteHandle<T>(use: (handle: DiskFile, writes: OwnWrites | undefined) => Promise<T>): Promise<T> {
     if (this.isGone) throw this.goneError();
-    return this.#withHandles(async () => {
-      const { buffered, direct } = await this.#writable();
-      const isAligned = this.descriptor.blockSizeBytes % directAlignmentBytes === 0;
-      return use(isAligned && direct ? direct : buffered);
-    });
+    const isAligned = this.descriptor.blockSizeBytes % directAlignmentBytes === 0;
+    return this.#whileUsed(() =>
+      this.#data().lend(({ buffered, direct }, writes) => use(isAligned && direct ? direct : buffered, writes)),
+    );
   }
 
   /** Makes a block present whose verified bytes have been written. */
   adopt(block: BlockIndex, checksum: Uint8Array): void {
     if (this.isGone) throw this.goneError();
-    (this.#unread ??= new BlockBitmap(this.blockCount)).add(block);
+    this.#verified.add(block);
     // A file that left its pack and has an index is not packed again.
     this.#wasPacked = false;
     checksumOf(this.#state, block).set(checksum);
@@ -508,8 +565,8 @@ export class CachedFile {
     checksumOf(this.#state, block).set(checksum);
     this.#state.durable.add(block);
     this.#present.add(block);
-    this.#complete = true;
-    this.#deps.onChange(this, { added: block, complete: true });
+    this.#verified.add(block);
+    this.#noteComplete({ added: block });
     return true;
   }
 
@@ -522,19 +579,16 @@ export class CachedFile {
   async completeWhole(): Promise<void> {
     if (this.#complete || !this.#state.durable.isFull) return;
     await this.#change(async () => [{ kind: "complete" }]);
-    if (this.hasDataFile) this.#seen = await this.#stamp();
-    this.#complete = true;
-    this.#wasComplete = true;
-    this.#deps.onChange(this, { complete: true });
+    if (this.hasDataFile) await this.#stamp();
+    this.#noteComplete({});
   }
 
   /** Drops a block whose bytes, or whose file's content, cannot be trusted. */
   drop(block: BlockIndex): void {
     if (!this.#present.delete(block)) return;
     this.#drops.set(block, (this.#drops.get(block) ?? 0) + 1);
-    this.#checked.delete(block);
+    this.#verified.delete(block);
     this.#complete = false;
-    this.#seen = undefined;
     this.#deps.onChange(this, { removed: block });
     if (this.#place !== undefined) {
       this.#state.durable.delete(block);
@@ -592,41 +646,26 @@ export class CachedFile {
   /** Closes the handles if they are unused; they reopen on demand. */
   async closeHandles(): Promise<void> {
     if (this.#users > 0) return;
-    await this.#closeOutgrown();
-    if (this.#users > 0 || this.#handles === undefined) return;
-    const opened = this.#handles;
-    this.#handles = undefined;
-    const { buffered, direct } = await opened;
-    await this.#index.close();
-    await Promise.all([buffered.close(), direct?.close()]);
+    await Promise.all([this.hasOpenHandles && this.#index.close(), this.#dataFile?.close()]);
   }
 
-  async #closeOutgrown(): Promise<void> {
-    await Promise.all(this.#outgrown.splice(0).map(({ buffered }) => buffered.close()));
+  async #detectForeignWrite(file: DiskFile): Promise<void> {
+    await this.#restoreLength(await this.#data().checkHandle(file));
   }
 
-  /**
-   * If a complete version's data file has changed, restores its length and marks all blocks unverified. A write goes
-   * unnoticed until the next check.
-   */
-  async #detectForeignWrite(
-    file: Pick<DiskFile, "read"> & Partial<Pick<DiskFile, "stat" | "statSync">>,
-  ): Promise<void> {
-    if (!this.#complete || this.#place !== undefined || file.stat === undefined) return;
-    const now = file.statSync?.() ?? (await file.stat());
-    const seen = this.#seen;
-    this.#seen = now;
-    const isRightLength = now.sizeBytes === this.descriptor.sizeBytes;
-    if (isRightLength && (seen === undefined || seen.modifiedMs === now.modifiedMs)) return;
-    this.#checked = new BlockBitmap(this.blockCount);
-    this.#unread = undefined;
-    this.#wasTouched = true;
-    if (!isRightLength) {
-      const { buffered } = await this.#writable();
-      await buffered.truncate(this.descriptor.sizeBytes);
-      this.#seen = await buffered.stat();
-    }
-    this.#deps.onTouched(this);
+  /** Programs with a link to a complete file must find its true length. */
+  async #restoreLength(now: FileStat): Promise<void> {
+    const { sizeBytes } = this.descriptor;
+    if (!this.#complete || this.isGone || now.sizeBytes === sizeBytes) return;
+    if (!this.#isSuspect) this.noteTouched();
+    await this.#write(({ buffered }) => buffered.truncate(sizeBytes));
+  }
+
+  #noteVerified(block: BlockIndex, epoch: number): void {
+    this.#verified.add(block, epoch);
+    if (!this.#isSuspect || !this.isWhollyVerified()) return;
+    this.#isSuspect = false;
+    this.#deps.onChange(this, { complete: true });
   }
 
   /** Makes present blocks durable, at shutdown. */
@@ -694,22 +733,25 @@ export class CachedFile {
       throw error;
     }
     if (this.#complete || this.isGone || !this.#state.durable.isFull || !this.#present.isFull) return;
-    const seen = await this.#stamp();
+    await this.#stamp();
     if (this.#complete || this.isGone || !this.#present.isFull) return;
-    this.#seen = seen;
     // Foreign writes during the repair must not count as verified.
-    if (this.#wasComplete) this.#checked = new BlockBitmap(this.blockCount);
+    if (this.#wasComplete) this.#verified.clear();
+    this.#noteComplete({});
+  }
+
+  #noteComplete(change: FileChange): void {
     this.#complete = true;
     this.#wasComplete = true;
-    this.#deps.onChange(this, { complete: true });
+    if (this.#verified.hasAll()) this.#isSuspect = false;
+    this.#deps.onChange(this, { ...change, complete: true });
   }
 
   /** Gives the data file the original's mtime, so that copies can be compared by it and later writes show. */
-  #stamp(): Promise<Attributes | undefined> {
-    return this.#withHandles(async ({ buffered }) => {
-      await buffered.setModified?.(this.descriptor.modifiedMs).catch(() => {});
-      return buffered.stat();
-    }).catch(() => undefined);
+  async #stamp(): Promise<void> {
+    await this.#withHandles(({ buffered }) =>
+      this.#data().change(buffered, async () => buffered.setModified?.(this.descriptor.modifiedMs)),
+    ).catch(() => {});
   }
 
   #record(prepare: () => Promise<readonly IndexRecord[]>): void {
@@ -732,33 +774,12 @@ export class CachedFile {
     }
   }
 
-  #withBytes<T>(use: (bytes: Pick<DiskFile, "read">) => Promise<T>): Promise<T> {
-    const place = this.#place;
-    if (place !== undefined) return this.#whileUsed(() => use(place));
-    // It has left its pack and has no data file; do not create one.
-    if (this.#wasPacked) return use({ read: async () => 0 });
-    return this.#withHandles(({ buffered }) => use(buffered));
-  }
-
   #withHandles<T>(use: (handles: Handles) => Promise<T>): Promise<T> {
-    return this.#whileUsed(async () => {
-      this.#handles ??= this.#openHandles(!this.#complete);
-      return use(await this.#handles);
-    });
+    return this.#whileUsed(async () => use(await this.#data().handles(!this.#complete)));
   }
 
-  /** Upgrades the handles in use to writable ones. */
-  async #writable(): Promise<Handles> {
-    for (;;) {
-      this.#handles ??= this.#openHandles(true);
-      const opening = this.#handles;
-      const handles = await opening;
-      if (handles.isWritable) return handles;
-      if (this.#handles !== opening) continue;
-      // Readers may still use the old handles.
-      this.#handles = undefined;
-      this.#outgrown.push(handles);
-    }
+  #write<T>(use: (handles: Handles) => Promise<T>): Promise<T> {
+    return this.#whileUsed(() => this.#data().write(use));
   }
 
   async #whileUsed<T>(use: () => Promise<T>): Promise<T> {
@@ -771,57 +792,37 @@ export class CachedFile {
     }
   }
 
-  #openHandles(isWritable: boolean): Promise<Handles> {
-    const opening = this.#openBoth(isWritable);
-    opening.then(
-      (handles) => (this.#opened = { opening, handles }),
-      () => {
-        if (this.#handles === opening) this.#handles = undefined;
+  #data(): DataFile {
+    this.#dataFile ??= new DataFile({
+      disk: this.directory.disk,
+      path: this.directory.dataPath(this.id),
+      sizeBytes: this.descriptor.sizeBytes,
+      isSmall: this.isSmall,
+      mayCreate: () => this.#present.count === 0,
+      onChange: (change) => {
+        // Running fills would go on writing to the former file.
+        if (change === "replaced" && !this.#complete) this.noteLost(new Error("another program replaced the file"));
+        else this.noteTouched();
       },
-    );
-    return opening;
+      onOpenFailed: (error) => this.#openFailed(error),
+    });
+    return this.#dataFile;
   }
 
-  /** A complete file is opened read-only: its owner may have removed write permission. */
-  async #openBoth(isWritable: boolean): Promise<Handles> {
-    const { disk } = this.directory;
-    const path = this.directory.dataPath(this.id);
-    try {
-      if (!isWritable) {
-        const buffered = await disk.open(path, "read", { readsInline: true }).catch((error: unknown) => {
-          if (errnoOf(error) === "ENOENT") return undefined;
-          throw error;
-        });
-        if (buffered !== undefined) return { buffered, direct: undefined, isWritable };
-      }
-      const buffered = await disk.open(path, "open-or-create", { readsInline: true });
-      if (this.isSmall) return { buffered, direct: undefined, isWritable: true };
-      try {
-        if ((await buffered.stat()).sizeBytes !== this.descriptor.sizeBytes) {
-          await buffered.truncate(this.descriptor.sizeBytes);
-        }
-        return { buffered, direct: await disk.open(path, "write", { direct: true }), isWritable: true };
-      } catch (error) {
-        await buffered.close();
-        throw error;
-      }
-    } catch (error) {
-      const overload = tooManyOpen(path, error);
-      if (overload !== undefined) throw overload;
-      const isRefused = errnoOf(error) === "EACCES" || errnoOf(error) === "EPERM";
-      // Never drop a file without an under store: take its directory out of service for an operator to inspect.
-      if (isRefused && !this.#deps.isNowhereElse(this)) {
-        // Only this file is inaccessible; the disk is healthy.
-        this.#removed = true;
-        this.#deps.onUnusable(this, error);
-        throw this.goneError();
-      }
-      throw this.directory.writeFailed(error);
-    }
+  #openFailed(error: unknown): HeadpondError {
+    const overload = tooManyOpen(this.dataPath, error);
+    if (overload !== undefined) return overload;
+    const isRefused = errnoOf(error) === "EACCES" || errnoOf(error) === "EPERM";
+    // Never drop an existing file without an under store: take its directory out of service for an operator to inspect.
+    const isLost = isAbsent(error) ? this.#present.count > 0 : isRefused && !this.#deps.isNowhereElse(this);
+    if (!isLost) return this.directory.writeFailed(error);
+    // Only this file is affected; the disk is healthy.
+    this.noteLost(error);
+    return this.goneError();
   }
 
   #noteIdle(): void {
-    if (this.#users === 0 && this.#outgrown.length > 0) this.#closeOutgrown().catch(() => {});
+    if (this.#users === 0) this.#dataFile?.closeRetired()?.catch(() => {});
     if (this.#left.length > 0) this.#freeLeft().catch((error: unknown) => this.directory.fail(error));
     if (this.#users > 0 || this.#openCount > 0) return;
     // A version that was removed while its handles were in use must close them here.

@@ -3,6 +3,7 @@
 import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import type { FileChange } from "./cached-file.ts";
 
 /** Above this many changed blocks, the whole bitmap is reported. */
 const listedBlocksMax = 256;
@@ -26,7 +27,7 @@ export class ChangeSet {
     this.#changes.clear();
   }
 
-  note(id: FileVersionId, change: { readonly added?: BlockIndex; readonly removed?: BlockIndex }): void {
+  note(id: FileVersionId, change: FileChange): void {
     const entry = getOrCreate(this.#changes, id, () => ({
       added: new Set<BlockIndex>(),
       removed: new Set<BlockIndex>(),
@@ -40,7 +41,8 @@ export class ChangeSet {
       entry.added.delete(change.removed);
       entry.removed.add(change.removed);
     }
-    if (entry.added.size + entry.removed.size > listedBlocksMax) {
+    // The masters keep no bitmap of a complete file.
+    if (change.complete === false || entry.added.size + entry.removed.size > listedBlocksMax) {
       entry.whole = true;
       entry.added.clear();
       entry.removed.clear();

@@ -4,6 +4,7 @@
  * must sync the data before it appends "durable" records.
  */
 
+import { errnoOf } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { KiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
@@ -58,8 +59,12 @@ export class IndexFile {
       const records = await prepare();
       if (records.length === 0) return;
       const compacts = records.some((record) => record.kind === "complete") || this.#appends >= appendsMax;
-      if (this.#end === undefined || compacts) await this.#rewrite(state);
-      else await this.#append(this.#end, records);
+      if (this.#end === undefined || compacts) return this.#rewrite(state);
+      await this.#append(this.#end, records).catch((error: unknown) => {
+        // Another program has removed the index.
+        if (errnoOf(error) === "ENOENT") return this.#rewrite(state);
+        throw error;
+      });
     });
   }
 

@@ -7,6 +7,8 @@
 import { GiB, MiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
+import { ChangeDetector } from "./change-detector.ts";
+import { isAbsent } from "./data-file.ts";
 import {
   decodeGroup,
   encodeGroup,
@@ -35,6 +37,7 @@ type Waiting = {
   readonly files: readonly NewPackedFile[];
   readonly done: PromiseWithResolvers<readonly PackPlace[] | undefined>;
 };
+type PackChange = "changed" | "vanished";
 type Range = { readonly from: number; readonly to: number };
 
 export type PacksDependencies = {
@@ -93,10 +96,20 @@ export class Packs {
           else await place.free();
         }
       }
-      if (pack.isEmpty) await pack.remove();
+      if (pack.isEmpty) await pack.close().then(() => pack.remove());
       else this.#packs.add(pack);
     }
     return { files, findings };
+  }
+
+  /** The packs that another program has changed or removed since the last call, by path. Throws disk errors. */
+  async inspect(): Promise<ReadonlyMap<string, PackChange>> {
+    const changes = new Map<string, PackChange>();
+    for (const pack of [...this.#packs]) {
+      const change = await pack.inspect();
+      if (change !== undefined) changes.set(pack.path, change);
+    }
+    return changes;
   }
 
   async close(): Promise<void> {
@@ -204,6 +217,16 @@ class Pack {
   #freed: Range[] = [];
   readonly #dropped = new WeakSet<PackedFile>();
   #freeing: Promise<void> | undefined;
+  /** A foreign change that `inspect` has not returned yet. */
+  #isChanged = false;
+  /** Handles of files that another program has replaced. Reads may still use them. */
+  readonly #replaced: Promise<DiskFile>[] = [];
+  readonly #detector = new ChangeDetector((change) => {
+    this.#isChanged = true;
+    if (change === "modified" || this.#opened === undefined) return;
+    this.#replaced.push(this.#opened);
+    this.#opened = undefined;
+  });
 
   constructor(dependencies: PacksDependencies, number: number, onGone: (pack: Pack) => void) {
     this.#deps = dependencies;
@@ -236,7 +259,7 @@ class Pack {
   /** Reads the intact groups, keeping only verified files of the last. `groups` is undefined for another format. */
   async read(): Promise<{ readonly groups: readonly PackGroup[] | undefined; readonly finding: string | undefined }> {
     const file = await this.#file("write");
-    const { sizeBytes } = await file.stat();
+    const { sizeBytes } = await this.#detector.check(() => file.stat());
     const groups: PackGroup[] = [];
     while (this.#end < sizeBytes) {
       const header = Buffer.alloc(groupHeaderBytes);
@@ -270,6 +293,21 @@ class Pack {
     return { groups, finding: lost === 0 ? undefined : `${lost} files that were being written are not there` };
   }
 
+  /** A pack that was changed takes no more files. */
+  async inspect(): Promise<PackChange | undefined> {
+    let change: PackChange | undefined;
+    try {
+      await this.#detector.check(() => this.#deps.disk.stat(this.path));
+      if (this.#isChanged) change = "changed";
+    } catch (error) {
+      if (!isAbsent(error)) throw error;
+      change = "vanished";
+    }
+    this.#isChanged = false;
+    if (change !== undefined && this.#isWritten) this.retire();
+    return change;
+  }
+
   hold(file: PackedFile): PackPlace {
     this.#held++;
     return new PackPlace(this, file);
@@ -281,10 +319,10 @@ class Pack {
     const at = this.#end;
     const { bytes, group } = encodeGroup(files, { at, chain: this.#chain, clusterId });
     try {
-      await file.write(bytes, at);
+      await this.#own(file, () => file.write(bytes, at));
     } catch (error) {
       // A full disk needs the space back. If truncation fails, the next group overwrites the rest.
-      await file.truncate(at).catch(() => {});
+      await this.#own(file, () => file.truncate(at)).catch(() => {});
       throw error;
     }
     await file.datasync();
@@ -310,7 +348,7 @@ class Pack {
 
   async mark(packed: PackedFile, marks: PackMarks): Promise<void> {
     const file = await this.#file("write");
-    await file.write(Uint8Array.of(marksByte(marks)), packed.marksAt);
+    await this.#own(file, () => file.write(Uint8Array.of(marksByte(marks)), packed.marksAt));
     // Writes may be reordered: a file that was dropped meanwhile must stay dropped.
     if (this.#dropped.has(packed)) await this.#markDropped(packed);
     await file.datasync();
@@ -327,7 +365,7 @@ class Pack {
 
   async #markDropped({ marks, marksAt }: PackedFile): Promise<void> {
     const file = await this.#file("write");
-    await file.write(Uint8Array.of(marksByte({ ...marks, dropped: true })), marksAt);
+    await this.#own(file, () => file.write(Uint8Array.of(marksByte({ ...marks, dropped: true })), marksAt));
   }
 
   /** Takes no more files; the pack is deleted with its last one. */
@@ -341,15 +379,22 @@ class Pack {
     await this.#freeing;
     this.#recent = [];
     if (this.#isWritten && this.isEmpty) return this.remove().catch(() => {});
-    await (await this.#opened)?.close();
-    this.#opened = undefined;
+    await this.#closeHandles();
   }
 
   async remove(): Promise<void> {
-    const opened = this.#opened;
-    this.#opened = undefined;
-    await (await opened)?.close();
+    await this.#closeHandles();
     await unlinkIfThere(this.#deps.disk, this.path);
+  }
+
+  async #closeHandles(): Promise<void> {
+    const handles = [this.#opened, ...this.#replaced.splice(0)];
+    this.#opened = undefined;
+    for (const opened of handles) await (await opened)?.close();
+  }
+
+  #own(file: DiskFile, write: () => Promise<void>): Promise<void> {
+    return this.#detector.own("write", () => file.statSync?.() ?? file.stat(), write);
   }
 
   #giveBackSoon(): void {
@@ -368,7 +413,7 @@ class Pack {
         const ranges = merged(this.#freed.splice(0));
         const file = await this.#file("write");
         await file.datasync();
-        for (const { from, to } of ranges) file.punch?.(from, to - from);
+        await this.#own(file, async () => ranges.forEach(({ from, to }) => file.punch?.(from, to - from)));
       }
       if (!this.isEmpty || this.#isWritten) return;
       await this.remove();

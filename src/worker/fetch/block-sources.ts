@@ -133,7 +133,7 @@ export class BlockSources {
   }
 
   async #receive(run: Run, { response, checksums, signal, onBytes }: BlockResponse, worker: WorkerId): Promise<void> {
-    const { events, logger, bandwidth } = this.#deps;
+    const { events, logger, bandwidth, members, peers } = this.#deps;
     const outcome = await run.receive(response, {
       checksums,
       endsBody: true,
@@ -152,6 +152,9 @@ export class BlockSources {
       const what = { id: file.id, block, worker };
       logger.error("a peer sent a block that does not match its checksum: fetching it from another source", what);
       events.onLie(run.current, worker);
+      const address = members.address(worker);
+      // Before the next attempt, which may go to the same peer.
+      if (address !== undefined) await peers.reportDamage(address, run.current);
     }
     throw new HeadpondError("corrupt", `block ${block} of ${file.id} from ${worker} ${faults[outcome]}`);
   }

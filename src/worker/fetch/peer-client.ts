@@ -292,6 +292,17 @@ export class PeerClient {
     return parseClaimReply(JSON.parse(await response.text(claimBodyBytesMax)), file.blockCount);
   }
 
+  /** Tells a peer that its block did not match the checksum, so that it verifies its copy. Never rejects. */
+  async reportDamage(address: string, { file, block }: Pick<Fill, "file" | "block">): Promise<void> {
+    const url = `http://${address}/v1/damaged/${file.id}/${block}`;
+    try {
+      const response = await this.#control.request({ ...this.#alive(address), method: "POST", url });
+      await response.bytes(4096);
+    } catch {
+      // The next receiver reports it, or the peer's own checks find it.
+    }
+  }
+
   /** How fast blocks come in there; undefined: no answer, or nothing was waited for. */
   async pace(address: string): Promise<OwnPace | undefined> {
     try {

@@ -104,6 +104,18 @@ export class LeaseStore {
     return this.#statuses;
   }
 
+  /** Stores the leases of a cache directory again, after another program has emptied it. Throws disk errors. */
+  restore(cacheDirectory: string): Promise<void> {
+    const { disk } = this.#deps;
+    return this.#writes.run(async () => {
+      for (const lease of this.all.filter((each) => each.cacheDirectory === cacheDirectory)) {
+        const { id: _id, cacheDirectory: _directory, ...file } = lease;
+        await disk.makeDirectory(folderOf(cacheDirectory));
+        await replaceFile(disk, pathOf(lease), Buffer.from(JSON.stringify(file)));
+      }
+    });
+  }
+
   /** Replaces the lease with the same key, if any. Throws `overloaded`, `no-space` and disk errors. */
   add({ key, ...request }: LeaseRequest, { cacheDirectory, ...leased }: LeasedTree): Promise<Lease> {
     const { disk, clock, logger } = this.#deps;

@@ -14,85 +14,28 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { present } from "../../base/assert.ts";
-import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { systemCalls } from "../../io/system/system-calls.ts";
-import { type TestCluster, type TestWorkerOptions, testBlockBytes, withCluster } from "../cluster.test-support.ts";
-import type { Worker } from "../worker.ts";
-import type { LeaseRequest } from "./lease-store.ts";
-import { type ModelCatalogue, modelFilesLimits } from "./model-files.ts";
+import { withCluster } from "../cluster.test-support.ts";
+import { modelFilesLimits } from "./model-files.ts";
+import {
+  addModel,
+  Catalogue,
+  commits,
+  contentOf,
+  exported,
+  idsOf,
+  load,
+  quick,
+  rightContent,
+  sizeBytes,
+  type Version,
+} from "./models.test-support.ts";
 
 const hasLeases = (await systemCalls()) !== undefined;
 const needsLeases = { skip: !hasLeases && "needs Linux and koffi" };
-const sizeBytes = 4 * testBlockBytes + 9;
-const commits = ["a".repeat(40), "b".repeat(40)] as const;
-
-type Version = { readonly path: string; readonly version: string; readonly files: ReadonlyMap<string, FileDescriptor> };
-
-/** What the masters of a test say. */
-class Catalogue implements ModelCatalogue {
-  readonly models: Version[] = [];
-  readonly named: { name: Path; path: Path; commit?: string }[] = [];
-  mainCommit: string | undefined;
-
-  async ready(): Promise<readonly { readonly path: Path; readonly version: string }[]> {
-    return this.models.map(({ path, version }) => ({ path: path as Path, version }));
-  }
-
-  async files(path: Path, version: string): Promise<readonly (readonly [string, FileVersionId])[]> {
-    const model = this.models.find((candidate) => candidate.path === path && candidate.version === version);
-    return Array.from(model?.files ?? [], ([name, { id }]) => [name, id]);
-  }
-
-  async aliases(): Promise<Catalogue["named"]> {
-    return this.named;
-  }
-
-  async main(): Promise<string | undefined> {
-    return this.mainCommit;
-  }
-}
-
-const quick: TestWorkerOptions = {
-  links: new NodeLinks(),
-  showsModels: true,
-  limits: { files: { ...modelFilesLimits, settleMs: 1, lookMs: 20, followMs: 0, replacedKeptMs: 0 } },
-};
-
-/** A model of a large, a small and an empty file. */
-function addModel(cluster: TestCluster, path: string, version: string = commits[0]): Version & { bytes: Uint8Array } {
-  const large = cluster.addFile(sizeBytes, { path: `${path}/onnx/model.safetensors` });
-  const small = cluster.addFile(100, { path: `${path}/config.json` });
-  const empty = cluster.addFile(0, { path: `${path}/empty` });
-  const files = new Map([
-    ["onnx/model.safetensors", large.file],
-    ["config.json", small.file],
-    ["empty", empty.file],
-  ]);
-  return { path, version, files, bytes: large.bytes };
-}
-
-async function load(cluster: TestCluster, worker: Worker, model: Version): Promise<void> {
-  for (const file of model.files.values()) {
-    await worker.cache.open(file);
-    await cluster.getBytes(worker, file.id);
-  }
-  const isWhole = ({ id }: FileDescriptor): boolean => worker.cache.get(id)?.isComplete === true;
-  await cluster.until("the model is whole", () => [...model.files.values()].every(isWhole));
-}
-
-function contentOf(directory: string): Record<string, string> {
-  const names = ["config.json", "empty", "onnx/model.safetensors"];
-  return Object.fromEntries(names.map((name) => [name, readFileSync(join(directory, name)).toString("hex")]));
-}
-
-function rightContent(cluster: TestCluster, model: Version): Record<string, string> {
-  const bytes = (name: string): string =>
-    Buffer.from(cluster.memory.peek(model.files.get(name)?.key ?? "") ?? []).toString("hex");
-  return { "config.json": bytes("config.json"), empty: "", "onnx/model.safetensors": bytes("onnx/model.safetensors") };
-}
 
 test("what is freed leaves the disk at once, with all names that it had", async () => {
   await withCluster(async (cluster) => {
@@ -255,6 +198,7 @@ test("versions and aliases have names of their own, and an alias leads to its ve
     await worker.close();
     const again = await cluster.startWorker("w1", quick);
     try {
+      await cluster.until("both are verified", () => again.files?.shown().length === 2);
       assert.deepEqual(contentOf(prod), rightContent(cluster, v2), "before any master answers");
       assert.deepEqual(readdirSync(join(root, "org/name")).sort(), ["v1", "v2"]);
       catalogue.named.pop();
@@ -284,6 +228,7 @@ test("after a restart everything is there before any master answers, and what is
     const inode = lstatSync(join(root, "org/kept/onnx/model.safetensors")).ino;
     const again = await cluster.startWorker("w1", quick);
     try {
+      await cluster.until("it is verified", () => again.files?.shown().length === 1);
       assert.deepEqual(contentOf(join(root, "org/kept")), rightContent(cluster, kept));
       assert.equal(lstatSync(join(root, "org/kept/onnx/model.safetensors")).ino, inode);
       assert.equal(existsSync(join(root, "org/changed")), false);
@@ -454,21 +399,6 @@ test("a model that has just come does not wait until all others have been looked
   });
 });
 
-/** Loads and exports a model, and returns a request to lease it. */
-async function exported(cluster: TestCluster, worker: Worker, catalogue: Catalogue, model: Version) {
-  await load(cluster, worker, model);
-  catalogue.models.push(model);
-  const find = () => worker.files?.shown().find(({ path, commit }) => path === model.path && commit === model.version);
-  await cluster.until("it is exported", () => find() !== undefined);
-  const { path, directory } = present(find(), "the export");
-  const request = { key: crypto.randomUUID(), path, directory, kind: "permanent", durationMs: 1, holder: "a test" };
-  return request as LeaseRequest;
-}
-
-function idsOf(model: Version): FileVersionId[] {
-  return [...model.files.values()].map(({ id }) => id);
-}
-
 test("a leased commit outlasts its replacement, free, eviction and a restart, and goes when it is released", async () => {
   await withCluster(async (cluster) => {
     const options = {
@@ -536,9 +466,9 @@ test("a leased directory that a crash has damaged is repaired in place, without 
     const withoutExports = await cluster.startWorker("w1", { ...quick, showsModels: false });
     await withoutExports.close();
     const worker = await cluster.addWorker("w1", quick);
+    await cluster.until("it is repaired", () => worker.files?.shown().length === 1);
     assert.equal(lstatSync(request.directory).ino, ino);
     assert.deepEqual(contentOf(request.directory), rightContent(cluster, model));
-    assert.equal(worker.files?.shown().length, 1);
   });
 });
 
@@ -557,7 +487,8 @@ test("a leased directory stays when the cache loses one of its files, and is rep
     const worker = await cluster.addWorker("w1", quick);
     worker.showModels(new Catalogue());
     assert.deepEqual(contentOf(request.directory), rightContent(cluster, model));
-    assert.match(worker.status().problems.join(), /org\/name: the files of lease \w+ are no longer all cached/);
+    const problem = /org\/name: the files of lease \w+ are no longer all cached/;
+    await cluster.until("it is reported", () => problem.test(worker.status().problems.join()));
     await worker.files?.leases.release(request.key);
     await cluster.until("it is removed", () => !existsSync(request.directory) && worker.status().problems.length === 0);
   });

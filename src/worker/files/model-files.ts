@@ -6,7 +6,8 @@
  * A directory never outlives its files: the cache calls `release` before it evicts one, and all links to it are removed
  * first. Files that are open or linked elsewhere stay cached, because evicting them would free no space. A replaced
  * commit stays for a while unless its space is needed, so that a program that started reading it finds its other files.
- * A leased directory (lease-store.ts) is never removed or replaced, and its files stay cached.
+ * A leased directory (lease-store.ts) is never removed or replaced, and its files stay cached. Only trees
+ * whose files count as verified are handed out (export-checks.ts).
  */
 
 import type { SelectionStatus, ShownModel } from "../../base/cluster.ts";
@@ -25,10 +26,12 @@ import { shownModelsMax } from "../../rpc/master/workers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { CacheExports } from "../cache/space.ts";
+import { type ExportCheckLimits, ExportChecks, exportCheckLimits, hideNames, type Tree } from "./export-checks.ts";
 import { type Lease, type LeaseRequest, LeaseStore } from "./lease-store.ts";
 import { keyOf, ModelTrees, type TreeName, type TreeRecord } from "./model-tree.ts";
+import type { ExportGuard } from "./verification-passes.ts";
 
-export type ModelFilesLimits = {
+export type ModelFilesLimits = ExportCheckLimits & {
   /** Debounce time for cache changes, capped by `settleMsMax`. */
   readonly settleMs: number;
   readonly settleMsMax: number;
@@ -41,6 +44,7 @@ export type ModelFilesLimits = {
 };
 
 export const modelFilesLimits: ModelFilesLimits = {
+  ...exportCheckLimits,
   settleMs: 50,
   settleMsMax: 1000,
   lookMs: 10_000,
@@ -70,22 +74,6 @@ export type ModelCatalogue = {
   main(path: Path): Promise<string | undefined>;
   /** That repository's other branches and tags that clients have requested, with their commits. */
   refs?(path: Path): Promise<ReadonlyMap<string, string>>;
-};
-
-type Tree = {
-  readonly record: TreeRecord;
-  readonly trees: ModelTrees;
-  /** The cached files that it links to. */
-  held: ReadonlyMap<FileVersionId, CachedFile>;
-  /** Its namespace paths: several mounts may have the same commit. */
-  readonly roots: Set<Path>;
-  /** Names that point to it. */
-  readonly names: Set<string>;
-  use: ShownModel["inUse"];
-  /** When it was first seen to be replaced. */
-  replacedMs: number | undefined;
-  /** The cache has asked for its space. */
-  isUnwanted: boolean;
 };
 
 export type ModelFilesDependencies = {
@@ -123,6 +111,8 @@ export class ModelFiles implements CacheExports {
   #notifyTimer: Timer | undefined;
   #catalogue: { readonly of: ModelCatalogue; readonly reported: () => Promise<void> } | undefined;
   readonly #work = new Mutex();
+  /** Undefined until the worker has a read guard. Until then nothing is handed out. */
+  #checks: ExportChecks | undefined;
   /** Serializes reconciliations. Never rejects. */
   #reconciling: Promise<void> = Promise.resolve();
   #changedMs = Number.NEGATIVE_INFINITY;
@@ -152,7 +142,6 @@ export class ModelFiles implements CacheExports {
     for (const directory of dependencies.cache.directories) {
       if (directory.state !== "failed") await files.#recover(directory.path);
     }
-    await files.#repairLeased();
     const records = [
       ...Array.from(files.#trees.values(), ({ record }) => record),
       ...files.leases.all.map(({ tree }) => tree),
@@ -186,6 +175,37 @@ export class ModelFiles implements CacheExports {
     }
   }
 
+  /** Starts to verify and offer the exports of the previous run, those with a lease or a pin first. Needs no master. */
+  guardWith(guard: ExportGuard): void {
+    const checks = new ExportChecks({
+      ...this.#deps,
+      guard,
+      trees: this.#trees,
+      work: this.#work,
+      relink: async ({ record, trees }) => (await this.#make(record, trees)) !== undefined,
+      onOffersChanged: ({ record, state }) => {
+        if (state === "offered") this.#problems.delete(record.root);
+        this.#notifyShown();
+        this.noteChange();
+      },
+      onVerified: () => {
+        this.noteChange();
+        void this.#repairLeased();
+      },
+      onFailure: ({ record }, error) => this.#fail(record.root, error),
+    });
+    this.#checks = checks;
+    const rank = ({ held }: Tree): number =>
+      Number([...held.values()].some((file) => file.isPinned || this.isLeased(file.id)));
+    for (const tree of [...this.#trees.values()].sort((a, b) => rank(b) - rank(a))) checks.checkSoon(tree);
+    void this.#repairLeased();
+  }
+
+  /** A cached file became complete, incomplete or suspect, or was removed. */
+  noteFile(id: FileVersionId): void {
+    for (const tree of this.#byFile.get(id) ?? []) this.#checks?.checkSoon(tree);
+  }
+
   /** `reported` resolves when the masters know the cache's contents. `onShown` is called when `shown` changes. */
   start(
     catalogue: ModelCatalogue,
@@ -213,6 +233,7 @@ export class ModelFiles implements CacheExports {
   /** Returns the same object until something changes. */
   shown(): ShownModel[] {
     this.#shown ??= [...this.#trees.values()]
+      .filter(({ state }) => state === "offered")
       .flatMap(({ record, trees, roots, use }) =>
         Array.from(roots, (path) => ({
           path,
@@ -236,26 +257,39 @@ export class ModelFiles implements CacheExports {
       this.#damaged.values(),
       ({ path, id }) => `${path}: the files of lease ${id} are no longer all cached: load the model again`,
     );
-    return [...this.#problems.values(), ...damaged, ...unwanted];
+    return [...(this.#checks?.problems() ?? []), ...this.#problems.values(), ...damaged, ...unwanted];
   }
 
-  /** Throws `not-found` unless the model is exported, complete, in the requested directory. */
-  lease(request: LeaseRequest): Promise<Lease> {
-    const { path, directory } = request;
-    return this.#work.run(async () => {
-      const tree = this.#treeAt(directory);
-      if (tree === undefined || !tree.roots.has(path) || !this.#isIntact(tree)) {
-        throw new HeadpondError("not-found", `${path} is not exported in that directory (any more): load it again`);
-      }
-      const bytes = [...tree.held.values()].reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
-      const { clusterId } = this.#deps.cache;
-      return this.leases.add(request, {
-        cacheDirectory: tree.trees.cacheDirectory,
-        tree: tree.record,
-        bytes,
-        clusterId,
-      });
-    });
+  /**
+   * Throws `not-found` unless the model is exported in the requested directory, and `unavailable` with the progress
+   * while its files are being verified or repaired.
+   */
+  async lease(request: LeaseRequest): Promise<Lease> {
+    const { clock, limits } = this.#deps;
+    const untilMs = clock.monotonicMs() + limits.leaseWaitMs;
+    for (let pauseMs = 10; ; pauseMs *= 2) {
+      const outcome = await this.#work.run(() => this.#tryLease(request));
+      if (!(outcome instanceof HeadpondError)) return outcome;
+      if (this.#isClosed || clock.monotonicMs() >= untilMs) throw outcome;
+      await clock.sleep(Math.min(pauseMs, untilMs - clock.monotonicMs()));
+    }
+  }
+
+  async #tryLease(request: LeaseRequest): Promise<Lease | HeadpondError> {
+    const { path, directory, key } = request;
+    const tree = this.#treeAt(directory);
+    const refusal = tree?.roots.has(path) === true && this.#checks ? await this.#checks.refusal(tree, key) : "lost";
+    if (tree === undefined || refusal === "lost") {
+      throw new HeadpondError("not-found", `${path} is not exported in that directory (any more): load it again`);
+    }
+    if (refusal !== undefined) return refusal;
+    const bytes = [...tree.held.values()].reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
+    const { clusterId } = this.#deps.cache;
+    return this.leases.add(request, { cacheDirectory: tree.trees.cacheDirectory, tree: tree.record, bytes, clusterId });
+  }
+
+  isExported(id: FileVersionId): boolean {
+    return this.#byFile.has(id) || this.isLeased(id);
   }
 
   isLeased(id: FileVersionId): boolean {
@@ -292,6 +326,7 @@ export class ModelFiles implements CacheExports {
     this.#isClosed = true;
     this.#timer?.clear();
     this.#notifyTimer?.clear();
+    await this.#checks?.close();
     await this.#reconciling;
     await this.#checking;
     await this.#work.drained();
@@ -413,7 +448,7 @@ export class ModelFiles implements CacheExports {
     // A whole tree that is still here, e.g. for a lease, keeps the link.
     if (first?.record.subset !== undefined && !this.#trees.has(keyOf({ name, commit }))) {
       await this.#work.run(async () => {
-        if (!this.#trees.has(keyOf(first.record))) return;
+        if (!this.#trees.has(keyOf(first.record)) || first.state !== "offered") return;
         await first.trees.linkSnapshot(first.record).catch((error: unknown) => this.#fail(root, error));
       });
     }
@@ -511,6 +546,7 @@ export class ModelFiles implements CacheExports {
    * those whose leases have ended before that. Never rejects.
    */
   async #repairLeased(): Promise<void> {
+    if (this.#isClosed) return;
     if (this.leases.all.length === 0 && this.#damaged.size === 0) return;
     await this.#work.run(async () => {
       const exported = new Map(Array.from(this.#trees.values(), (tree) => [tree.trees.pathOf(tree.record), tree]));
@@ -556,25 +592,30 @@ export class ModelFiles implements CacheExports {
     const held = new Map<FileVersionId, CachedFile>();
     for (const [, id] of files) {
       const file = cache.get(id);
-      if (file === undefined || !isWhole(file)) return undefined;
+      if (file === undefined) return undefined;
       held.set(id, file);
     }
+    if (this.#checks?.admit(record, [...held.values()]) !== true) return undefined;
     const largest = [...held.values()].reduce((a, b) => (b.descriptor.sizeBytes > a.descriptor.sizeBytes ? b : a));
     const trees = at ?? this.#roots.get(largest.directory.path);
     if (trees === undefined) return undefined;
-    const isLeased = this.leases.hasDirectory(trees.pathOf(record));
+    const isInPlace = this.leases.hasDirectory(trees.pathOf(record)) || this.#trees.get(keyOf(record))?.trees === trees;
     for (const file of held.values()) file.acquire();
     try {
-      await trees.make(record, held, isLeased);
+      await trees.make(record, held, isInPlace);
       this.#problems.delete(root);
       // A file dropped meanwhile could not release a tree that did not exist yet.
       if ([...held.values()].some((file) => cache.get(file.id) !== file)) {
-        if (!isLeased) await trees.remove(record, held);
+        if (!isInPlace) await trees.remove(record, held);
         return undefined;
       }
       logger.info("a model is there as files", { path: root, commit, directory: trees.pathOf(record) });
       this.#notifyShown();
-      return this.#add(record, trees, held);
+      const isNew = !this.#trees.has(keyOf(record));
+      const tree = this.#add(record, trees, held, "offered");
+      // A file may have been changed while it was linked.
+      if (isNew) this.#checks.checkSoon(tree);
+      return tree;
     } catch (error) {
       this.#fail(root, error);
       return undefined;
@@ -583,7 +624,7 @@ export class ModelFiles implements CacheExports {
     }
   }
 
-  #add(record: TreeRecord, trees: ModelTrees, held: Tree["held"]): Tree {
+  #add(record: TreeRecord, trees: ModelTrees, held: Tree["held"], state: Tree["state"]): Tree {
     const repaired = this.#trees.get(keyOf(record));
     if (repaired?.trees === trees) {
       repaired.held = held;
@@ -592,7 +633,9 @@ export class ModelFiles implements CacheExports {
     const tree: Tree = {
       record,
       trees,
+      clusterId: this.#deps.cache.clusterId,
       held,
+      state,
       roots: new Set([record.root]),
       names: new Set(),
       use: undefined,
@@ -612,7 +655,8 @@ export class ModelFiles implements CacheExports {
     const before = this.#names.get(name);
     if (before === tree || !this.#trees.has(keyOf(tree.record))) return;
     try {
-      await tree.trees.point(name, tree.record);
+      if (tree.state === "offered") await tree.trees.point(name, tree.record);
+      else await tree.trees.unpoint(name);
       this.#lead(name, tree);
       if (before !== undefined && before.trees !== tree.trees) await before.trees.unpoint(name);
     } catch (error) {
@@ -622,6 +666,10 @@ export class ModelFiles implements CacheExports {
   }
 
   #lead(name: string, tree: Tree): void {
+    // A former model name may now be a directory of versions.
+    const parent = name.slice(0, Math.max(0, name.lastIndexOf("/")));
+    this.#names.get(parent)?.names.delete(parent);
+    this.#names.delete(parent);
     this.#names.get(name)?.names.delete(name);
     this.#names.set(name, tree);
     tree.names.add(name);
@@ -636,7 +684,7 @@ export class ModelFiles implements CacheExports {
       for (const name of names) await trees.unpoint(name);
       await this.#checkUse(tree);
       if (tree.use !== undefined) {
-        for (const name of names) await trees.point(name, record);
+        if (tree.state === "offered" || tree.use === "open") for (const name of names) await trees.point(name, record);
         return false;
       }
       await trees.remove(record, tree.held);
@@ -658,7 +706,7 @@ export class ModelFiles implements CacheExports {
     return true;
   }
 
-  /** Checks for open files and foreign writes, as far as the system reports them. */
+  /** Checks for open files, as far as the system reports them. */
   async #checkTrees(): Promise<void> {
     for (const tree of [...this.#trees.values()]) {
       if (this.#isClosed) return;
@@ -666,7 +714,8 @@ export class ModelFiles implements CacheExports {
         if (this.#trees.get(keyOf(tree.record)) !== tree) return;
         await this.#checkUse(tree);
         // The last complete commit keeps the name until its successor is complete or its space is needed.
-        if (tree.replacedMs !== undefined && tree.names.size === 0 && !this.#isHeld(tree)) await this.#removeTree(tree);
+        const isNamed = tree.names.size > 0 && ![...tree.held.values()].some(({ isGone }) => isGone);
+        if (tree.replacedMs !== undefined && !isNamed && !this.#isHeld(tree)) await this.#removeTree(tree);
       });
     }
     await this.#work.run(async () => {
@@ -688,9 +737,13 @@ export class ModelFiles implements CacheExports {
   async #checkUse(tree: Tree): Promise<void> {
     const { cache, clock } = this.#deps;
     let use: ShownModel["inUse"];
-    for (const [, id] of tree.record.files) {
-      const file = cache.get(id);
-      use = file?.hasDataFile === true ? await this.#useOf(file) : undefined;
+    for (const [name, id] of tree.record.files) {
+      const file = tree.held.get(id);
+      if (file?.hasDataFile !== true) continue;
+      // The link outlives a data file that has vanished.
+      use = file.isGone
+        ? await this.#useAt(`${tree.trees.pathOf(tree.record)}/${name}`)
+        : await this.#useOf(file, tree);
       if (use !== undefined) break;
     }
     const before = tree.use;
@@ -706,13 +759,17 @@ export class ModelFiles implements CacheExports {
     if (before !== tree.use) this.#notifyShown();
   }
 
-  async #useOf(file: CachedFile): Promise<ShownModel["inUse"]> {
+  async #useOf(file: CachedFile, { state, use }: Tree): Promise<ShownModel["inUse"]> {
     if (await this.#isLinkedElsewhere(file)) return "linked";
     if (file.isOpen) return "open";
-    // The cache reports read errors itself.
-    await file.inspect().catch(() => {});
     await file.closeHandles().catch(() => {});
-    const isOpen = await this.#deps.links.isOpen(file.dataPath).catch(() => undefined);
+    // A verification pass has it open, which hides other programs but must not prevent its eviction.
+    if (file.hasOpenHandles && state !== "offered") return use === "open" ? use : undefined;
+    return this.#useAt(file.dataPath);
+  }
+
+  async #useAt(path: string): Promise<ShownModel["inUse"]> {
+    const isOpen = await this.#deps.links.isOpen(path).catch(() => undefined);
     return isOpen === true ? "open" : undefined;
   }
 
@@ -731,16 +788,17 @@ export class ModelFiles implements CacheExports {
     const trees = new ModelTrees(directory, this.#deps);
     try {
       const leased = this.leases.all.map((lease) => lease.directory);
-      for (const record of await trees.recover(cache, leased)) {
+      const recovered = (await trees.recover(cache, leased)).map((record) => {
         const held = record.files.flatMap(([, id]) => cache.get(id) ?? []);
-        this.#add(record, trees, new Map(held.map((file) => [file.id, file])));
-      }
+        return this.#add(record, trees, new Map(held.map((file) => [file.id, file])), "recovered");
+      });
       for (const { name, tree: target } of await trees.names()) {
         const tree = this.#trees.get(keyOf(target));
         if (tree !== undefined) this.#lead(name, tree);
         if (name !== target.name) this.#aliases.add(name);
       }
       this.#roots.set(directory, trees);
+      for (const tree of recovered) await this.#holdBack(tree);
     } catch (error) {
       logger.warn("models cannot be shown as files from this cache directory", { directory, error });
       this.#problems.set(
@@ -748,6 +806,16 @@ export class ModelFiles implements CacheExports {
         `${directory}: models cannot be shown as files (${errnoOf(error) ?? String(error)})`,
       );
     }
+  }
+
+  /**
+   * A tree of a previous run is not READY until it is verified, so a load of it verifies it first and shows why it waits.
+   * Pinned files stay READY: they may be `workers://` replicas, which the masters would otherwise copy again.
+   */
+  async #holdBack(tree: Tree): Promise<void> {
+    for (const file of tree.held.values()) if (!file.isPinned) file.distrust();
+    await this.#checkUse(tree);
+    await hideNames(tree);
   }
 
   #fail(root: Path, error: unknown): void {
@@ -774,9 +842,4 @@ function openLeases({
 }: Pick<ModelFilesDependencies, "cache" | "disk" | "clock" | "logger">) {
   const directories = cache.directories.filter(({ state }) => state !== "failed").map(({ path }) => path);
   return LeaseStore.open(directories, { disk, clock, logger });
-}
-
-/** Complete as reported to the masters, which READY depends on. */
-function isWhole(file: CachedFile): boolean {
-  return file.isComplete && (file.descriptor.digest === undefined || file.digestVerified);
 }

@@ -17,6 +17,7 @@
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { type Disk, readFully } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -56,6 +57,8 @@ export class ModelTrees {
   readonly #disk: Disk;
   readonly #links: Links;
   #made = 0;
+  /** Per tree, the attributes with which each of its copied files last had the right bytes. */
+  readonly #copies = new WeakMap<TreeRecord, Map<string, string>>();
 
   /** `directory`: a cache directory. */
   constructor(directory: string, { disk, links }: { readonly disk: Disk; readonly links: Links }) {
@@ -110,10 +113,15 @@ export class ModelTrees {
   }
 
   /**
-   * `files` must be complete, and protected from eviction until this resolves. A leased directory is repaired file by
-   * file, because a bind mount would not follow its replacement. Throws disk errors.
+   * `files` must be complete, and protected from eviction until this resolves. With `isInPlace`, an existing directory
+   * is repaired file by file, because a bind mount or a working directory would not follow its replacement. Throws disk
+   * errors.
    */
-  async make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, isLeased: boolean): Promise<void> {
+  make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, isInPlace: boolean): Promise<void> {
+    return relinking(files.values(), () => this.#make(record, files, isInPlace));
+  }
+
+  async #make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, isInPlace: boolean): Promise<void> {
     const staged = `${this.#staging}/${++this.#made}`;
     const path = this.pathOf(record);
     const folders = new Set(record.files.map(([name]) => `${staged}/${name}`.replace(/\/[^/]*$/, "")));
@@ -131,7 +139,8 @@ export class ModelTrees {
       };
       await Promise.all(Array.from({ length: parallelMax }, run));
       await this.#writeRecord(record);
-      if (isLeased && (await this.#links.look(path)) !== undefined) await this.#moveFiles(record, staged, path);
+      if (isInPlace && (await this.#links.look(path))?.kind === "directory")
+        await this.#moveFiles(record, staged, path);
       else {
         await this.#disk.removeTree(path);
         await this.#disk.makeDirectory(parentOf(path));
@@ -139,7 +148,7 @@ export class ModelTrees {
       }
     } catch (error) {
       await this.#disk.removeTree(staged).catch(() => {});
-      if (!isLeased) await this.#removeParts(record, files.values()).catch(() => {});
+      if (!isInPlace) await this.#removeParts(record, files.values()).catch(() => {});
       throw error;
     }
     if (record.subset === undefined) await this.linkSnapshot(record);
@@ -150,17 +159,24 @@ export class ModelTrees {
     const { path, target } = this.#snapshotLink(tree);
     if ((await this.#links.target(path)) === target) return;
     await this.#disk.makeDirectory(parentOf(path));
-    await this.#links.point(path, target, `${this.#staging}/${++this.#made}`);
+    await this.#links.point(path, target, await this.#spare());
+  }
+
+  /** Hides the tree from Hub clients. */
+  async unlinkSnapshot(tree: TreeName): Promise<void> {
+    const { path, target } = this.#snapshotLink(tree);
+    if ((await this.#links.target(path)) === target) await this.#unlink(path);
   }
 
   /** Its names must be removed first. Programs with open files can keep reading. `files`: those it was built from. */
   async remove(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<void> {
-    const snapshot = this.#snapshotLink(record);
-    if ((await this.#links.target(snapshot.path)) === snapshot.target) await this.#unlink(snapshot.path);
-    const going = `${this.#staging}/${++this.#made}`;
+    await this.unlinkSnapshot(record);
+    const going = await this.#spare();
     await this.#disk.rename(this.pathOf(record), going).catch(ignoreAbsent);
-    await this.#disk.removeTree(going);
-    await this.#removeParts(record, files.values());
+    await relinking(files.values(), async () => {
+      await this.#disk.removeTree(going);
+      await this.#removeParts(record, files.values());
+    });
     await this.#unlink(this.#recordPath(record));
     await this.#removeEmpty(parentOf(this.pathOf(record)), `${this.path}/.versions`);
   }
@@ -188,7 +204,7 @@ export class ModelTrees {
     const hub = this.#hubDirectory(name);
     const path = `${this.path}/${name}`;
     await this.#disk.makeDirectory(parentOf(`${hub}/refs/${ref}`));
-    const spare = `${this.#staging}/${++this.#made}`;
+    const spare = await this.#spare();
     await this.#write(spare, Buffer.from(tree.commit));
     await this.#disk.rename(spare, `${hub}/refs/${ref}`);
     // A former model name may now be a directory of versions.
@@ -196,6 +212,18 @@ export class ModelTrees {
     await this.#disk.makeDirectory(parentOf(path));
     const up = "../".repeat(name.split("/").length - 1);
     await this.#links.point(path, `${up}${locationOf(tree)}`, `${this.#staging}/${++this.#made}`);
+  }
+
+  /** Whether all that `point` has created for the name is still there. */
+  async isPointed(name: string, tree: TreeName): Promise<boolean> {
+    const target = await this.#links.target(`${this.path}/${name}`);
+    if (target?.endsWith(locationOf(tree)) !== true) return false;
+    return (await this.#links.look(`${this.#hubDirectory(name)}/refs/${revisionOf(name).ref}`)) !== undefined;
+  }
+
+  /** Whether the directory and its record exist and match the cached files. Reads a copy only if it has changed. */
+  async isIntact(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<boolean> {
+    return (await this.#links.look(this.#recordPath(record))) !== undefined && this.#isRight(record, files);
   }
 
   async unpoint(name: string): Promise<void> {
@@ -209,6 +237,12 @@ export class ModelTrees {
 
   get #staging(): string {
     return `${this.path}/.new`;
+  }
+
+  /** An unused name in the staging directory, which another program may have removed. */
+  async #spare(): Promise<string> {
+    await this.#disk.makeDirectory(this.#staging);
+    return `${this.#staging}/${++this.#made}`;
   }
 
   get #records(): string {
@@ -246,6 +280,8 @@ export class ModelTrees {
   async #moveFiles({ files }: TreeRecord, from: string, to: string): Promise<void> {
     for (const [name] of files) {
       await this.#disk.makeDirectory(parentOf(`${to}/${name}`));
+      const found = await this.#links.look(`${to}/${name}`);
+      if (found?.kind === "directory") await this.#disk.removeTree(`${to}/${name}`);
       await this.#disk.rename(`${from}/${name}`, `${to}/${name}`);
     }
     await this.#disk.removeTree(from);
@@ -296,6 +332,7 @@ export class ModelTrees {
   async #writeRecord(record: TreeRecord): Promise<void> {
     const spare = `${this.#staging}/${++this.#made}`;
     await this.#write(spare, Buffer.from(JSON.stringify(record)));
+    await this.#disk.makeDirectory(this.#records);
     await this.#disk.rename(spare, this.#recordPath(record));
   }
 
@@ -324,21 +361,27 @@ export class ModelTrees {
       const found = await this.#links.look(path);
       if (found?.kind !== "file" || found.sizeBytes !== held.descriptor.sizeBytes) return false;
       if (held.hasDataFile && (await this.#links.look(held.dataPath))?.inode === found.inode) continue;
-      if (held.blockCount > 1 || !(await this.#isCopy(path, held))) return false;
+      if (held.blockCount > 1 || !(await this.#isCopy(record, path, held))) return false;
     }
     return true;
   }
 
-  async #isCopy(path: string, held: CachedFile): Promise<boolean> {
+  async #isCopy(record: TreeRecord, path: string, held: CachedFile): Promise<boolean> {
     if (held.blockCount === 0) return true;
+    const known = getOrCreate(this.#copies, record, () => new Map<string, string>());
+    const { inode, modifiedMs, changedMs } = await this.#disk.stat(path);
+    const attributes = `${inode} ${modifiedMs} ${changedMs}`;
+    if (known.get(path) === attributes) return true;
     const file = await this.#disk.open(path, "read");
     try {
       const bytes = Buffer.alloc(held.descriptor.sizeBytes);
       await readFully(file, bytes, 0);
-      return equalBytes(xxh64(bytes), held.checksum(firstBlock));
+      if (!held.has(firstBlock) || !equalBytes(xxh64(bytes), held.checksum(firstBlock))) return false;
     } finally {
       await file.close();
     }
+    known.set(path, attributes);
+    return true;
   }
 
   /** Removes the commit directories below `path` that are not in `kept`. */
@@ -424,6 +467,19 @@ function revisionOf(name: string): { readonly repository: string; readonly ref: 
   return at > name.lastIndexOf("/") + 1
     ? { repository: name.slice(0, at), ref: name.slice(at + 1).replaceAll("%2F", "/") }
     : { repository: name, ref: "main" };
+}
+
+/** Runs a change to the hard links of the files, so that the cache does not take it for another program's. */
+function relinking(files: Iterable<CachedFile>, change: () => Promise<void>): Promise<void> {
+  const linked = [...files].filter(({ hasDataFile }) => hasDataFile);
+  const { promise: changed, resolve } = Promise.withResolvers<void>();
+  let waiting = linked.length;
+  const begin = (): Promise<void> => {
+    if (--waiting === 0) resolve(change());
+    return changed;
+  };
+  if (waiting === 0) return change();
+  return Promise.allSettled(linked.map((file) => file.relink(begin))).then(() => changed);
 }
 
 const firstBlock = 0 as Parameters<CachedFile["readBlock"]>[0];

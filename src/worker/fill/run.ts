@@ -12,6 +12,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type Priority, readerPriority, type Slots } from "../../base/slots.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
+import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { receiveBody, receiveRange } from "../../io/http/receive-body.ts";
@@ -248,16 +249,17 @@ export class Run {
     const { holdMs, holdShare, originHoldShare } = this.#last.capacity.limits;
     const hold = { firstMs: holdMs, share: this.current.readsOrigin ? originHoldShare : holdShare };
     let isOpen = false;
-    const withFile = (handle: DiskFile | undefined): Promise<T> => {
+    const withFile = (handle?: DiskFile, writes?: OwnWrites): Promise<T> => {
       isOpen = true;
       return use((isPosted) => {
         const file = (isPosted ? handle?.descriptor : undefined) ?? handle;
-        const target = file === undefined ? undefined : { file, position: this.#ringPosition() };
+        const target =
+          file === undefined ? undefined : { file, position: this.#ringPosition(), writes: writes?.buffer };
         return { ring: ring.ref, target, crc: this.#crc, hold };
       });
     };
     try {
-      return await (ring.keptFrom === 0 ? withFile(undefined) : this.file.withWriteHandle(withFile));
+      return await (ring.keptFrom === 0 ? withFile() : this.file.withWriteHandle(withFile));
     } finally {
       this.#collect();
       // Verified blocks were not written: their writer has failed or its thread has ended.

@@ -24,6 +24,7 @@ import type { FileSpans, LoadFileSpan } from "../file-spans.ts";
 import type { LoadingDomains } from "../peers/loading-domains.ts";
 import { loadPriority, type Priority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
+import type { ReadGuard } from "../verify/read-guard.ts";
 import { HeldTasks } from "./held-tasks.ts";
 import type { Scheduler } from "./scheduler.ts";
 
@@ -69,6 +70,7 @@ export type LoadRunnerDependencies = {
   /** Resolves when the worker knows its peers, or has waited long enough for the list. */
   readonly untilListed: () => Promise<void>;
   readonly digests: FileDigests;
+  readonly guard: Pick<ReadGuard, "isReady" | "verifyWhole">;
   readonly domains: LoadingDomains;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -305,7 +307,7 @@ export class LoadRunner {
 
   /** Files that the group does not deliver are retried individually. */
   async #runGroup(tasks: ReadonlyMap<string, Task>): Promise<void> {
-    const { cache, digests, fetcher, onOutcome } = this.#deps;
+    const { cache, guard, fetcher, onOutcome } = this.#deps;
     const files = new Map<string, CachedFile>();
     for (const [key, { jobId, descriptor }] of tasks) {
       const file = cache.get(descriptor.id) ?? (await cache.open(descriptor).catch(() => undefined));
@@ -323,7 +325,7 @@ export class LoadRunner {
     const alone: Promise<void>[] = [];
     for (const [key, task] of tasks) {
       const file = files.get(key);
-      const isHere = file?.isComplete === true && !digests.isPending(file);
+      const isHere = file !== undefined && guard.isReady(file);
       if (isHere && !task.end.hasCome) onOutcome(task.jobId, { id: task.descriptor.id, ok: true });
       if (isHere) this.#active.delete(key);
       else alone.push(this.#run(task).finally(() => this.#active.delete(key)));
@@ -419,6 +421,7 @@ export class LoadRunner {
     task.isFetched = true;
     this.#startMore();
     await digests.verify(file, signal);
+    if (file.isSuspect) await this.#deps.guard.verifyWhole(file, signal);
     await file.flush();
     if (!file.isComplete) {
       throw new HeadpondError("unavailable", `${descriptor.path}: blocks were lost while it was loaded`);

@@ -1,7 +1,8 @@
 /**
  * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum in a
  * trailer, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
- * or arriving from the under store. `HEAD /v1/alive` is the liveness probe.
+ * or arriving from the under store. `POST /v1/damaged/<id>/<block>` reports a block that did not match its checksum.
+ * `HEAD /v1/alive` is the liveness probe.
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
@@ -139,6 +140,17 @@ export class PeerRoutes {
       if (response.headSent) throw error;
       answerReadError(response, error, { [workersHeader]: String(members.version) });
     }
+  }
+
+  /** A peer received the block damaged. Verifies it, which drops and repairs it if the disk is at fault. */
+  serveDamaged(response: HttpResponse, idText: string, blockText: string): void {
+    const { cache, fetcher } = this.#deps;
+    const file = cache.get(parseFileVersionId(idText).id);
+    const block = parseBlockIndex(blockText);
+    if (file === undefined || block >= file.blockCount || !file.has(block)) throw notHeld(idText, block);
+    file.distrustBlock(block);
+    fetcher.start(file, block, { priority: readerPriority });
+    response.empty(204);
   }
 
   /** Sends, for each requested file in order: its length (0 if it is not here), its checksum and its bytes. */
@@ -327,9 +339,8 @@ export class PeerRoutes {
     file: CachedFile,
     asked: BlockRequest,
   ): Promise<boolean> {
-    const { block, priority, from, claimant } = asked;
-    const isUnread = claimant !== undefined && file.isUnread(block);
-    const checksum = isUnread ? file.checksum(block) : await this.#heldChecksum(file, block, priority);
+    const { block, priority, from } = asked;
+    const checksum = await this.#heldChecksum(file, block, priority);
     if (checksum === undefined) return false;
     response.head(200, {
       "content-length": file.blockLength(block) - from,
@@ -393,9 +404,7 @@ function parseBlockRequest(request: HttpRequest, blockText: string): BlockReques
   const { query } = request;
   const workersVersion = Number(query.get("workers") ?? 0);
   const priority = Number(query.get("urgency") ?? readerPriority);
-  if (!/^[0-9]{1,9}$/.test(blockText)) {
-    throw new HeadpondError("invalid", `not a block index: ${JSON.stringify(blockText.slice(0, 32))}`);
-  }
+  const block = parseBlockIndex(blockText);
   if (!Number.isSafeInteger(workersVersion) || workersVersion < 0) {
     throw new HeadpondError("invalid", "the workers parameter is not a valid list version");
   }
@@ -404,7 +413,7 @@ function parseBlockRequest(request: HttpRequest, blockText: string): BlockReques
     throw new HeadpondError("invalid", "the from parameter is not a valid block offset");
   const after = (query.get("after") ?? "").slice(0, 8192);
   return {
-    block: Number(blockText) as BlockIndex,
+    block,
     by: (query.get("by") ?? undefined) as WorkerId | undefined,
     skipped: new Set(after.split(",").filter((text) => text !== "") as WorkerId[]),
     heldOnly: query.get("held") === "1",
@@ -420,6 +429,11 @@ function parseBlockRequest(request: HttpRequest, blockText: string): BlockReques
     waiting: namesIn(query.get(waitingParameter)),
     together: namesIn(query.get(togetherParameter)) ?? [],
   };
+}
+
+function parseBlockIndex(text: string): BlockIndex {
+  if (/^[0-9]{1,9}$/.test(text)) return Number(text) as BlockIndex;
+  throw new HeadpondError("invalid", `not a block index: ${JSON.stringify(text.slice(0, 32))}`);
 }
 
 function namesIn(text: string | null): readonly string[] | undefined {

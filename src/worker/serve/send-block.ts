@@ -35,7 +35,7 @@ export type BlockSend = {
   /** The checksum of each whole block follows its last byte. */
   readonly hasTails: boolean;
   readonly priority: Priority;
-  /** The requester is in the same load: rings wait for it, and blocks that were just written are not verified again. */
+  /** The requester is in the same load, so rings wait for it. */
   readonly isInLoad: boolean;
   /** Aborted when the requester disconnects. */
   readonly signal: AbortSignal;
@@ -91,7 +91,6 @@ export class BlockSender {
     if (run !== undefined) return this.#fromRing(response, order, run.ring, run.at);
     if (onDisk()) return this.#fromFile(response, order);
     const known = fetcher.current(file, block);
-    if (known?.ring === undefined && order.isInLoad && file.isUnread(block)) return this.#fromFile(response, order);
     const fill = known?.ring === undefined ? fetcher.start(file, block, { priority }) : known;
     await untilAborted(fill.arrival(Math.min(from, fill.length - 1)), signal);
     if (onDisk()) return this.#fromFile(response, order);
@@ -111,12 +110,11 @@ export class BlockSender {
   }
 
   async #fromFile(response: HttpResponse, order: BlockSend): Promise<number> {
-    const { file, block, endBlock, from, hasTails, isInLoad } = order;
+    const { file, block, endBlock, from, hasTails } = order;
     const { blockSizeBytes: blockBytes, sizeBytes } = file.descriptor;
     const sent = await file.withSource(async (source) => {
       const checksums: Uint8Array[] = [];
-      for (let next = block; next < endBlock && file.has(next); next++) {
-        if (!file.isChecked(next) && !(isInLoad && file.takeUnread(next))) break;
+      for (let next = block; next < endBlock && file.has(next) && file.isChecked(next); next++) {
         checksums.push(file.checksum(next));
       }
       if (checksums.length === 0) return 0;

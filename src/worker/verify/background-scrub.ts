@@ -71,12 +71,6 @@ export class BackgroundScrub {
     return this.#rounds;
   }
 
-  /** Scrubs the file next, because any block may be damaged. */
-  hurry({ id }: CachedFile): void {
-    this.#dueMs.set(id, Number.NEGATIVE_INFINITY);
-    this.#due = [];
-  }
-
   async close(): Promise<void> {
     this.#closing.abort(new Error("the worker is stopping"));
     await this.#loop;
@@ -95,7 +89,6 @@ export class BackgroundScrub {
           await clock.sleep(limits.lookMs, signal);
           continue;
         }
-        // Set before scrubbing: the file may become due again meanwhile.
         this.#dueMs.set(file.id, clock.monotonicMs() + limits.againAfterMs);
         await this.#scrub(file, signal);
       } catch (error) {

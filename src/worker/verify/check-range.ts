@@ -4,14 +4,14 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type ScannedBlock, type ScanRequest, scanBlocks } from "../../io/hash/scan-blocks.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
-import type { CachedFile } from "../cache/cached-file.ts";
+import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
 
 /** Blocks per call to a thread. */
 export const rangeBlocksMax = 16;
 
 /**
- * Checks the present blocks from `first` to before `end`, and computes `hashes` of them too. After `failed`, a damaged
- * block has been dropped; otherwise the thread has died or the blocks have changed meanwhile.
+ * Checks the present blocks from `first` to before `end`, and computes `hashes` of them too. After `failed`, damaged
+ * blocks have been dropped; otherwise the thread has died or the blocks have changed meanwhile.
  */
 export async function checkRange(
   file: CachedFile,
@@ -32,8 +32,31 @@ export async function checkRange(
   if (result === "no-descriptor") return result;
   if (blocks === undefined) return "failed";
   if (result === "intact") return blocks;
-  if (file.has(result)) await confirmDamage(file, result);
+  for (let block = result; block < end; block++) {
+    if (!file.has(block)) continue;
+    const found = blocks[block - first]?.checksum;
+    if (found === undefined || !equalBytes(found, file.checksum(block))) await confirmDamage(file, block);
+  }
   return "failed";
+}
+
+/** Checks the verified blocks again whose last check was not after the monotonic time `sinceMs`. They stay servable. */
+export async function checkAgain(
+  file: CachedFile,
+  sinceMs: number,
+  thread: Pick<IoThreads, "run">,
+  signal: AbortSignal,
+): Promise<void> {
+  const isDue = (block: number): boolean =>
+    file.isVerified(block as BlockIndex) && !file.isVerified(block as BlockIndex, sinceMs);
+  for (let first = 0 as BlockIndex; first < file.blockCount; first++) {
+    if (!isDue(first)) continue;
+    signal.throwIfAborted();
+    let end = first + 1;
+    while (end < Math.min(file.blockCount, first + rangeBlocksMax) && isDue(end)) end++;
+    if (typeof (await checkRange(file, first, end, thread)) !== "string") first = (end - 1) as BlockIndex;
+    else if (isDue(first)) await confirmDamage(file, first);
+  }
 }
 
 /** Reads the block again on this thread, which drops and reports it, and accounts for a failing disk. */

@@ -1,12 +1,13 @@
 /**
  * Reads loaded files into the page cache, in the order in which they finish. Loads write with direct I/O, so an engine
- * would otherwise read the whole model from disk after the load. The same pass checks the blocks, which saves their
- * first reader that work. It uses only spare memory: if a model does not fit, its first shards are the ones that stay.
+ * would otherwise read the whole model from disk after the load. Only blocks that do not count as verified
+ * are hashed. It uses only spare memory: if a model does not fit, its first shards are the ones that stay.
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
+import { cacheBlocks } from "../../io/hash/scan-blocks.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -102,7 +103,12 @@ export class ReadAhead {
     entry.atMs = clock.monotonicMs();
     if (end === file.blockCount) this.#queue.shift();
     try {
-      if (typeof (await checkRange(file, first, end, threads)) !== "string") onBytes(bytes, "read");
+      const range = { position: first * blockSizeBytes, lengthBytes: bytes };
+      const readBytes = await file.withDescriptor(range, (descriptor) =>
+        threads.run(cacheBlocks, { descriptor, ...range, blockBytes: blockSizeBytes }),
+      );
+      if (readBytes !== undefined) onBytes(readBytes, "read");
+      else if (typeof (await checkRange(file, first, end, threads)) !== "string") onBytes(bytes, "read");
     } catch (error) {
       logger.debug("a file could not be read ahead", { path, error: toHeadpondError(error).message });
     }

@@ -1,0 +1,174 @@
+/**
+ * Repairs files that were changed, damaged or lost on disk, at once and beside running loads. A changed or damaged file
+ * is verified, and its bad blocks are fetched again. A lost one is fetched again if it is wanted. A repair that fails is
+ * retried until the file leaves the cache or its under store no longer has the content.
+ */
+
+import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId, MountId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { ReadGuard } from "./read-guard.ts";
+
+export type FileRepairLimits = {
+  /** Files of one mount that are repaired at once. */
+  readonly filesMax: number;
+  /** The first and the longest pause before a failed repair is tried again. */
+  readonly retryMinMs: number;
+  readonly retryMaxMs: number;
+  /** A lost file that is not pinned, exported or in use is fetched again only if it was loaded or read this recently. */
+  readonly wantedForMs: number;
+};
+
+export const fileRepairLimits: FileRepairLimits = {
+  filesMax: 4,
+  retryMinMs: 500,
+  retryMaxMs: 30_000,
+  wantedForMs: 24 * 3_600_000,
+};
+
+export type FileRepairDependencies = {
+  readonly cache: Pick<BlockCache, "get" | "open" | "free" | "clusterId">;
+  readonly guard: Pick<ReadGuard, "verifyWhole">;
+  readonly isExported: (id: FileVersionId) => boolean;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly limits: FileRepairLimits;
+  readonly onEnded: (result: "repaired" | "abandoned") => void;
+};
+
+type Repair = {
+  readonly descriptor: FileDescriptor;
+  /** Version ids are only valid within one cluster. */
+  readonly clusterId: string | undefined;
+  /** Set while the version must be admitted to the cache again. */
+  lost: { readonly isPinned: boolean } | undefined;
+  failures: number;
+  error: string | undefined;
+};
+/** The repairs of one mount, so that a hanging store holds up only its own. */
+type Queue = { readonly waiting: Set<Repair>; running: number };
+
+export class FileRepairs {
+  readonly #deps: FileRepairDependencies;
+  readonly #repairs = new Map<FileVersionId, Repair>();
+  readonly #queues = new Map<MountId, Queue>();
+  readonly #running = new Set<Promise<void>>();
+  readonly #closing = new AbortController();
+
+  constructor(dependencies: FileRepairDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** The file was changed or damaged. One that was never complete is left to its readers and loads until it is. */
+  noteSuspect(file: CachedFile): void {
+    if (file.wasComplete && file.isSuspect) this.#add(file);
+  }
+
+  /** Call before the file leaves the cache. */
+  noteLost(file: CachedFile): void {
+    const { clock, limits, isExported } = this.#deps;
+    const isInUse = file.isPinned || file.isOpen || file.isProtected || isExported(file.id);
+    const isWanted = isInUse || clock.monotonicMs() - file.lastAccessMs < limits.wantedForMs;
+    if (file.wasComplete && isWanted) this.#add(file).lost = { isPinned: file.isPinned };
+  }
+
+  /** One line for all repairs that have failed so far. */
+  problems(): readonly string[] {
+    const failed = [...this.#repairs.values()].filter(({ error }) => error !== undefined);
+    const [first] = failed;
+    if (first === undefined) return [];
+    const others = failed.length === 1 ? "" : ` (and ${failed.length - 1} more files)`;
+    return [`${first.descriptor.path}${others}: damaged or lost on disk, and not yet repaired: ${first.error}`];
+  }
+
+  async close(): Promise<void> {
+    this.#closing.abort(new Error("the worker is stopping"));
+    await Promise.all(this.#running);
+  }
+
+  #add({ id, descriptor }: CachedFile): Repair {
+    return getOrCreate(this.#repairs, id, () => {
+      const repair = {
+        descriptor,
+        clusterId: this.#deps.cache.clusterId,
+        lost: undefined,
+        failures: 0,
+        error: undefined,
+      };
+      this.#enqueue(repair);
+      return repair;
+    });
+  }
+
+  #enqueue(repair: Repair): void {
+    const queue = getOrCreate(
+      this.#queues,
+      repair.descriptor.mountId,
+      (): Queue => ({ waiting: new Set(), running: 0 }),
+    );
+    queue.waiting.add(repair);
+    if (queue.running >= this.#deps.limits.filesMax) return;
+    queue.running++;
+    const work = this.#drain(queue).finally(() => this.#running.delete(work));
+    this.#running.add(work);
+  }
+
+  async #drain(queue: Queue): Promise<void> {
+    // The cache is still in the middle of the change that it has reported.
+    await Promise.resolve();
+    for (const repair of queue.waiting) {
+      if (this.#closing.signal.aborted) break;
+      queue.waiting.delete(repair);
+      await this.#attempt(repair).catch((error: unknown) => this.#failed(repair, error));
+    }
+    queue.running--;
+  }
+
+  async #attempt(repair: Repair): Promise<void> {
+    const { cache, guard, logger } = this.#deps;
+    const { descriptor, lost } = repair;
+    if (repair.clusterId !== cache.clusterId) return this.#end(repair, "abandoned");
+    const file = lost === undefined ? cache.get(descriptor.id) : await cache.open(descriptor);
+    if (file === undefined) return this.#end(repair, "abandoned");
+    repair.lost = undefined;
+    if (lost?.isPinned === true) file.setPinned(true);
+    await guard.verifyWhole(file, this.#closing.signal);
+    if (repair.lost !== undefined || file.isSuspect) return this.#enqueue(repair);
+    logger.info("a cached file is intact again", { id: file.id, path: descriptor.path });
+    this.#end(repair, "repaired");
+  }
+
+  #failed(repair: Repair, error: unknown): void {
+    const { cache, clock, limits, logger } = this.#deps;
+    const { signal } = this.#closing;
+    if (signal.aborted) return;
+    const { id, path } = repair.descriptor;
+    const { message } = toHeadpondError(error);
+    // Further attempts would only evict other files, or pay for the same wrong bytes again.
+    const isFutile =
+      (repair.lost !== undefined && isHeadpondError(error, "no-space")) ||
+      (repair.failures > 0 && isHeadpondError(error, "corrupt"));
+    if (isFutile || isHeadpondError(error, "version-mismatch", "not-found")) {
+      logger.warn("a cached file cannot be repaired", { id, path, error: message });
+      // A failing disk takes its directory out of service by itself.
+      if (cache.get(id)?.heldBytes === 0) cache.free([id]).catch(() => {});
+      return this.#end(repair, "abandoned");
+    }
+    if (repair.failures === 0) logger.warn("a cached file could not be repaired yet", { id, path, error: message });
+    repair.error = message;
+    clock.sleep(Math.min(limits.retryMaxMs, limits.retryMinMs * 2 ** repair.failures++), signal).then(
+      () => this.#enqueue(repair),
+      () => {},
+    );
+  }
+
+  #end({ descriptor }: Repair, result: "repaired" | "abandoned"): void {
+    this.#repairs.delete(descriptor.id);
+    this.#deps.onEnded(result);
+  }
+}
