@@ -15,7 +15,7 @@ export const reopenLimits = {
   timeoutMs: 8000,
   /** Longest pause between attempts, in which a write that has reached the store reaches the namespace. */
   pauseMaxMs: 100,
-  /** How long an open in a FUSE mount waits for the first byte of an uncached file, to see that it is still there. */
+  /** How long an open in a FUSE mount waits for a small uncached file, to see that it is still there. */
   probeMs: 2000,
 } as const;
 

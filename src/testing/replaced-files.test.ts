@@ -16,6 +16,10 @@ import { NodeDisk } from "../io/disk/node-disk.ts";
 import { changeTimesLevel } from "../namespace/feature-level.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 
+function treeOf(client: MountAccess["client"]): NamespaceTree {
+  return new NamespaceTree(rootPath, admittedAccess({ client } as MountAccess));
+}
+
 describe("a read that has sent nothing opens the new version", () => {
   let world: MemoryGateways;
   before(async () => {
@@ -61,7 +65,7 @@ describe("a read that has sent nothing opens the new version", () => {
   });
 
   test("an open in a FUSE mount", async (context) => {
-    const tree = new NamespaceTree(rootPath, admittedAccess({ client: world.client } as MountAccess));
+    const tree = treeOf(world.client);
     const opened = await tree.open(parsePath(racing(context, "fuse")), new AbortController().signal);
     assert.equal(contentOf(opened).sizeBytes, 4);
   });
@@ -115,6 +119,16 @@ describe("a file:// mount whose files keep their inode, size and modification ti
       await copy("cold", length);
       await assert.rejects(file.read({ position: 0, length }), { code: "compacted" });
     }
+  });
+
+  test("a FUSE mount opens the current version of a large file that is not cached", async (context) => {
+    const { client, copy } = await start(context);
+    await copy("large");
+    await copy("large", (await client.open("/disk/large")).descriptor.blockSizeBytes + 1);
+    for await (const _ of client.sync("/disk/large"));
+    await copy("large", 7);
+    const opened = await treeOf(client).open(parsePath("/disk/large"), new AbortController().signal);
+    assert.equal(contentOf(opened).sizeBytes, 7);
   });
 
   test("a write and a rename through Headpond keep the version, its digest and its readers", async (context) => {

@@ -23,8 +23,8 @@ const methods = masterService.methods;
 /** Options of `open`. */
 type OpenOptions = ReadOptions & {
   /**
-   * For a caller that cannot open the path again later: fetch the first byte of an uncached file, and open the new
-   * version if this one has been replaced.
+   * For a caller that cannot open the path again later: make sure that the store still has the version, if it is not
+   * cached. A small file is fetched, and a large one is synced.
    * @internal
    */
   readonly probe?: boolean;
@@ -62,7 +62,13 @@ export abstract class FilesApi extends NamespaceApi {
     const { clock } = this.#core.parts;
     const read = async (): Promise<HeadpondFile> => {
       const { file, isSettled } = await this.#openCurrent(path, options);
-      if (!isSettled) await probe(file, clock, options.signal);
+      if (isSettled) return file;
+      // The first block of a large file would be fetched twice if the cache had no space for it.
+      if (file.sizeBytes > file.descriptor.blockSizeBytes) {
+        await this.#resync(path);
+        return (await this.#openCurrent(path, options)).file;
+      }
+      await probe(file, clock, options.signal);
       return file;
     };
     return readCurrent(read, { clock, signal: options.signal });
@@ -205,7 +211,7 @@ export abstract class FilesApi extends NamespaceApi {
     return new HeadpondFile(source, metadata);
   }
 
-  /** The file changed in its under store: makes the masters sync it now instead of at the next interval. */
+  /** The file may have changed in its under store: makes the masters sync it now instead of at the next interval. */
   async #resync(path: string): Promise<void> {
     const signal = AbortSignal.timeout(locateTimeoutMs);
     try {
