@@ -225,6 +225,8 @@ export const WorkerOrder = Type.Union([
         budgeted: Type.Optional(Type.Boolean()),
         /** The store's location, e.g. `aws/us-east-1` or `internet`. */
         spot: Type.Optional(Type.String()),
+        /** The mount has `verify=before-read`. */
+        verifiesBeforeRead: Type.Optional(Type.Boolean()),
       }),
     ),
     /** Hard egress budgets. Reads that count against them need an allowance first (`reportEgress`). */

@@ -19,6 +19,8 @@ export type DataRange = {
   readonly signal?: AbortSignal | undefined;
   /** For `stream` and `send`, if the range is or continues a whole read of a file with a digest. */
   readonly check?: DigestCheck | undefined;
+  /** For a file with a digest: see `base/reader-id.ts`. */
+  readonly reader?: string | undefined;
 };
 
 export type ObjectPut = {

@@ -12,6 +12,7 @@ import type { FileDescriptor } from "../base/file.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { OriginFailures } from "../base/origin-failures.ts";
 import type { Place } from "../base/place.ts";
+import { isDigestMismatch, newHandleReader } from "../base/reader-id.ts";
 import type { Clock } from "../io/clock.ts";
 import { smallReadBytesMax } from "../rpc/worker-service.ts";
 import type { ByteSink, DataPort, DataRange } from "./data-port.ts";
@@ -48,6 +49,8 @@ export type ByteRange = {
   readonly length: number;
   readonly signal?: AbortSignal | undefined;
   readonly patienceMs?: number | undefined;
+  /** Default: this handle. */
+  readonly reader?: string | undefined;
 };
 
 const idleTimeoutMsDefault = 20_000;
@@ -59,6 +62,7 @@ export class FileSource {
   readonly file: FileDescriptor;
   readonly #parts: FileSourceParts;
   readonly #known: KnownLocations;
+  #reader: string | undefined;
 
   constructor(parts: FileSourceParts) {
     this.file = parts.file;
@@ -119,6 +123,7 @@ export class FileSource {
           length,
           ticket: this.#known.locations.ticket,
           signal,
+          reader: this.#readerOf(range),
         });
         if (bytes.length !== length) {
           throw new HeadpondError("corrupt", `worker ${worker.id} sent ${bytes.length} bytes instead of ${length}`);
@@ -131,9 +136,15 @@ export class FileSource {
     }
   }
 
-  #rest(worker: WorkerAddress, { position, end, check }: ReadCursor, { signal }: ByteRange): DataRange {
+  #rest(worker: WorkerAddress, { position, end, check }: ReadCursor, range: ByteRange): DataRange {
+    const { signal } = range;
+    const reader = this.#readerOf(range);
     const { ticket } = this.#known.locations;
-    return { address: worker.data, file: this.file, position, length: end - position, ticket, signal, check };
+    return { address: worker.data, file: this.file, position, length: end - position, ticket, signal, check, reader };
+  }
+
+  #readerOf({ reader }: ByteRange): string | undefined {
+    return this.file.digest === undefined ? undefined : (reader ?? (this.#reader ??= newHandleReader()));
   }
 
   #requireEnd(worker: WorkerAddress, { offset, end }: ReadCursor): void {
@@ -300,6 +311,7 @@ class Attempts {
       this.#isPreferredOnly = false;
       return;
     }
+    if (isDigestMismatch(failure)) throw failure;
     // If the under store is unresponsive, every other worker would wait for it too.
     const isStoreSilent = failure.details?.["storeSilent"] === true;
     if (isStoreSilent || isHeadpondError(failure, "invalid", "denied", "unauthenticated", "cancelled")) throw failure;

@@ -23,6 +23,11 @@ export type StreamRequest = {
   readonly signal?: AbortSignal;
   /** How long to retry without receiving a byte while workers fail or are busy, in milliseconds. Default 20,000. */
   readonly patienceMs?: number;
+  /**
+   * On whose behalf the bytes are read (`base/reader-id.ts`). Default: this handle.
+   * @internal
+   */
+  readonly reader?: string;
 };
 
 /**
@@ -90,7 +95,7 @@ export class HeadpondFile implements AsyncDisposable {
 
   #range(request: StreamRequest): ByteRange {
     const { position, length } = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
-    return { position, length, signal: request.signal, patienceMs: request.patienceMs };
+    return { position, length, signal: request.signal, patienceMs: request.patienceMs, reader: request.reader };
   }
 
   #clip(position: number, length: number): { position: number; length: number } {

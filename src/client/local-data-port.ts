@@ -25,6 +25,7 @@ export type LocalReader = {
       readonly length: number;
       readonly signal?: AbortSignal | undefined;
       readonly check?: DigestCheck | undefined;
+      readonly reader?: string | undefined;
     },
     sink: ByteSink,
   ): Promise<void>;
@@ -103,12 +104,12 @@ export class LocalDataPort implements DataPort {
   }
 
   async *#stream(range: DataRange): AsyncGenerator<Uint8Array, void, undefined> {
-    const { file, position, length, signal, check } = range;
+    const { file, position, length, signal, check, reader } = range;
     const stop = new AbortController();
     const stopped = signal === undefined ? stop.signal : AbortSignal.any([signal, stop.signal]);
     const handover = new Handover();
     const done = this.#reader
-      .read(file, { position, length, signal: stopped, check }, { write: (chunk) => handover.give(chunk) })
+      .read(file, { position, length, signal: stopped, check, reader }, { write: (chunk) => handover.give(chunk) })
       .then(
         () => handover.end(),
         (error: unknown) => handover.fail(error),

@@ -15,7 +15,7 @@ import type { Network } from "../io/network.ts";
 import { traceHeaders } from "../io/tracing/span.ts";
 import { ticketHeader } from "../rpc/access-updates.ts";
 import { RpcClient } from "../rpc/client.ts";
-import { awaitsHeader, digestStateHeader, workerService } from "../rpc/worker-service.ts";
+import { awaitsHeader, digestStateHeader, readerHeader, workerService } from "../rpc/worker-service.ts";
 import {
   asGone,
   type ByteSink,
@@ -65,7 +65,7 @@ export class WorkerDataPort implements DataPort {
   }
 
   async *stream(range: DataRange): AsyncGenerator<Uint8Array, void, undefined> {
-    const { address, file, position, length, ticket, signal, check } = range;
+    const { address, file, position, length, ticket, signal, check, reader } = range;
     const { id } = file;
     // A request without a range makes the worker verify the store's digest at the end of the file.
     const whole = position === 0 && length === file.sizeBytes;
@@ -77,6 +77,7 @@ export class WorkerDataPort implements DataPort {
         headers: {
           ...(whole ? {} : { range: `bytes=${position}-${last}` }),
           ...(check === undefined ? {} : { [digestStateHeader]: "1" }),
+          ...(reader === undefined ? {} : { [readerHeader]: reader }),
           ...ticketHeaders(ticket),
           ...traceHeaders(),
         },
@@ -127,7 +128,7 @@ export class WorkerDataPort implements DataPort {
   }
 
   async read(range: DataRange): Promise<Uint8Array> {
-    const { address, file, position, length, ticket, signal } = range;
+    const { address, file, position, length, ticket, signal, reader } = range;
     const { id } = file;
     const client = this.#rpcClient(address);
     const options = { timeoutMs: readTimeoutMs, signal };
@@ -135,7 +136,13 @@ export class WorkerDataPort implements DataPort {
       return (
         await client.call(
           workerService.methods.read,
-          { id, position, length, ...(ticket === undefined ? {} : { ticket }) },
+          {
+            id,
+            position,
+            length,
+            ...(ticket === undefined ? {} : { ticket }),
+            ...(reader === undefined ? {} : { reader }),
+          },
           options,
         )
       ).bytes;

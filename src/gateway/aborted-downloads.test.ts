@@ -10,7 +10,6 @@ const other = { ...file, id: "2-1" } as FileDescriptor;
 const refusal = (cause: unknown): HeadpondError =>
   new HeadpondError("unavailable", "the last block was not released", { cause, details: { heldBack: true } });
 const died = refusal(new HeadpondError("unavailable", "cut"));
-const wrong = refusal(new HeadpondError("corrupt", "not its digest"));
 
 test("who comes back for the rest of a refused content is given the whole, for an hour; others get their ranges", async () => {
   const clock = new ManualClock();
@@ -24,26 +23,4 @@ test("who comes back for the rest of a refused content is given the whole, for a
   assert.deepEqual(refused.followed(file, { range: "bytes=0-9" }), { range: "bytes=0-9" });
   await clock.advance(60 * 60_000);
   assert.deepEqual(refused.followed(file, rest), rest);
-});
-
-test("a content that is wrong again and again is an error; workers that die are none", () => {
-  const refused = new AbortedDownloads(new ManualClock());
-  for (let time = 0; time < 10; time++) refused.note(file, died);
-  for (let time = 0; time < 2; time++) refused.note(file, wrong);
-  assert.deepEqual(refused.followed(file, {}), {});
-  refused.note(file, wrong);
-  assert.throws(() => refused.followed(file, {}), {
-    code: "corrupt",
-    message: /\/m\/x.*sha256.*upload the file again/,
-  });
-});
-
-test("mismatches that were repaired do not add up, but resumed downloads still start again", () => {
-  const refused = new AbortedDownloads(new ManualClock());
-  for (let time = 0; time < 5; time++) {
-    refused.note(file, wrong);
-    assert.deepEqual(refused.followed(file, {}), {});
-    refused.noteVerified(file);
-  }
-  assert.deepEqual(refused.followed(file, { range: "bytes=9-" }), { range: undefined });
 });

@@ -1,11 +1,11 @@
 /**
  * Tracks downloads that were cut before the last block because of a digest mismatch. Clients resume with a range and
- * check only sizes, which would append good data to a corrupt prefix, so they get the whole file again. After repeated
- * mismatches the download fails instead of restarting forever.
+ * check only sizes, which would append good data to a corrupt prefix, so they get the whole file again. The worker
+ * decides when a file that keeps failing is refused (`worker/verify/file-digest.ts`).
  */
 
 import { BoundedMap } from "../base/bounded-map.ts";
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { isHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
@@ -13,13 +13,9 @@ import type { Clock } from "../io/clock.ts";
 /** Counted from the last failure. Some clients resume downloads of an earlier run. */
 const rememberedMs = 60 * 60_000;
 const versionsMax = 1000;
-/** A worker refetches content after a mismatch, so this many mismatches in a row mean that the store's copy is wrong. */
-const wrongMax = 3;
-
-type Refusal = { readonly wrongCount: number };
 
 export class AbortedDownloads {
-  readonly #refusals: BoundedMap<FileVersionId, Refusal>;
+  readonly #refusals: BoundedMap<FileVersionId, true>;
 
   constructor(clock: Clock) {
     const expiry = { afterMs: rememberedMs, nowMs: () => clock.monotonicMs() };
@@ -29,26 +25,12 @@ export class AbortedDownloads {
   /** Records a failed response whose bytes may not match the file's digest. Ignores other errors. */
   note({ id }: FileDescriptor, error: unknown): void {
     if (!isHeadpondError(error) || error.details?.["heldBack"] !== true) return;
-    // A worker that died at that moment looks the same. Only a mismatch proves that the content is wrong.
-    const isWrong = isHeadpondError(error.cause, "corrupt");
-    const wrongCount = (this.#refusals.get(id)?.wrongCount ?? 0) + (isWrong ? 1 : 0);
-    this.#refusals.set(id, { wrongCount });
+    this.#refusals.set(id, true);
   }
 
-  /** Records a complete, verified response: the store's copy is right, so earlier mismatches no longer count. */
-  noteVerified({ id }: FileDescriptor): void {
-    if ((this.#refusals.get(id)?.wrongCount ?? 0) > 0) this.#refusals.set(id, { wrongCount: 0 });
-  }
-
-  /** Returns the request headers, without a range that would resume a failed download. Throws `corrupt`. */
+  /** Returns the request headers, without a range that would resume a failed download. */
   followed<Headers extends { readonly range?: string | undefined }>(file: FileDescriptor, headers: Headers): Headers {
-    const refusal = this.#refusals.get(file.id);
-    if (refusal === undefined) return headers;
-    if (refusal.wrongCount >= wrongMax) {
-      const { path, digest } = file;
-      const message = `${path}: the bytes in the under store do not match their ${digest?.algorithm} digest: upload the file again`;
-      throw new HeadpondError("corrupt", message);
-    }
+    if (!this.#refusals.has(file.id)) return headers;
     return /^bytes=\s*[0-9]+-\s*$/i.test(headers.range ?? "") ? { ...headers, range: undefined } : headers;
   }
 

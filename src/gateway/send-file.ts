@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError } from "../base/errors.ts";
+import { hostReader } from "../base/reader-id.ts";
 import type { ByteSink } from "../client/data-port.ts";
 import type { HeadpondFile } from "../client/file.ts";
 import { within } from "../client/within.ts";
@@ -73,10 +74,10 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
       length,
       signal: limit?.signal ?? request.connectionSignal,
       patienceMs: idleTimeoutMs,
+      reader: hostReader(request.remote),
     });
     if (limit !== undefined) await limit.wait(sending, clock, firstBytesMs as number, file.descriptor.path);
     await sending;
-    if (length === file.sizeBytes) body.refused.noteVerified(file.descriptor);
     response.end();
   } catch (error) {
     late?.clear();

@@ -38,6 +38,7 @@
  */
 
 import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
+import { readerIdLengthMax } from "../base/reader-id.ts";
 import { Count, FileVersionIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
 import {
   addressed,
@@ -68,6 +69,8 @@ export type DigestCheck = {
 };
 
 export const digestStateHeader = "x-headpond-digest";
+/** The reader that a request belongs to (`base/reader-id.ts`). Absent: the client's host. */
+export const readerHeader = "x-headpond-reader";
 export const awaitsHeader = "x-headpond-awaits";
 export const checksumHeader = "x-headpond-xxh64";
 /** The parameter requests the checksum after the bytes; the header confirms it. */
@@ -102,6 +105,8 @@ export const workerService = service("headpond.worker", 1, {
       length: Type.Integer({ minimum: 0, maximum: smallReadBytesMax }),
       /** Required with access control on (tickets.ts). */
       ticket: Type.Optional(Type.String({ maxLength: 4096 })),
+      /** As `readerHeader`. */
+      reader: Type.Optional(Type.String({ maxLength: readerIdLengthMax })),
     }),
     Type.Object({ bytes: bytes(smallReadBytesMax) }),
   ),

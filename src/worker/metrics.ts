@@ -29,6 +29,7 @@ export class WorkerMetrics {
   readonly evicted: () => void;
   readonly damaged: (where: "disk" | "peer" | "file") => void;
   readonly digestChecked: (method: "computed" | "peer") => void;
+  readonly readRefused: () => void;
   readonly digestReadBack: (bytes: number) => void;
   readonly readAhead: (bytes: number, result: "read" | "skipped") => void;
   readonly stale: () => void;
@@ -97,6 +98,11 @@ export class WorkerMetrics {
       ["method"],
     );
     this.digestChecked = (method) => digests(1, { method });
+    const refused = metrics.counter(
+      name("refused_reads_total"),
+      "Reads that were refused because their reader had received bytes of a transfer that failed its digest.",
+    );
+    this.readRefused = () => refused(1);
     this.digestReadBack = metrics.counter(
       name("digest_read_bytes_total"),
       "Bytes read back from the cache to compute file digests.",

@@ -51,7 +51,7 @@ import type { WorkerLimits } from "./limits.ts";
 import { Claims } from "./loads/claims.ts";
 import { LoadReports } from "./loads/load-reports.ts";
 import { LoadRunner } from "./loads/load-runner.ts";
-import { ReaderLoads } from "./loads/reader-loads.ts";
+import { ReaderLoads, readersPosition } from "./loads/reader-loads.ts";
 import { Scheduler } from "./loads/scheduler.ts";
 import { ClusterBinding } from "./masters/cluster-binding.ts";
 import { Descriptors } from "./masters/descriptors.ts";
@@ -88,6 +88,7 @@ import { DamageLog } from "./verify/damage-log.ts";
 import { DiskWatch } from "./verify/disk-watch.ts";
 import { FileDigests } from "./verify/file-digest.ts";
 import { FileRepairs } from "./verify/file-repairs.ts";
+import { sendMismatchNotice } from "./verify/mismatch-notices.ts";
 import { PeerDigests } from "./verify/peer-digests.ts";
 import { ReadAhead } from "./verify/read-ahead.ts";
 import { ReadGuard } from "./verify/read-guard.ts";
@@ -489,12 +490,28 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       limits: limits.digests,
       participants: (file) => (given.digests === "local" ? [] : (claims.of(file)?.view.participants ?? [])),
     }),
-    onVerified: (method) => metrics.digestChecked(method),
+    onVerified: (file, method) => {
+      metrics.digestChecked(method);
+      guard.noteVerified(file);
+    },
     onReadBack: (bytes) => metrics.digestReadBack(bytes),
-    onMismatch: () => metrics.damaged("file"),
+    onMismatch: (file) => {
+      metrics.damaged("file");
+      guard.noteMismatch(file);
+    },
     isNowhereElse: (file) => isNowhereElse(file, stores),
   });
-  const guard = new ReadGuard({ digests, fetcher, threads });
+  const guard: ReadGuard = new ReadGuard({
+    clock,
+    cache,
+    digests,
+    fetcher,
+    threads,
+    fetchAll: (file, signal) => scheduler.fetch(file, { ...readersPosition, signal }),
+    verifiesBeforeRead: (mountId) => stores.verifiesBeforeRead(mountId),
+    notifyPeers: (id, notice) => void sendMismatchNotice({ members, http: peering.bulk }, id, notice),
+    onRefused: () => metrics.readRefused(),
+  });
   const readAhead = new ReadAhead({
     clock,
     logger,
@@ -630,7 +647,7 @@ function makeServing(
     clock,
     cache,
     fetcher,
-    digests,
+    guard: fetching.guard,
     buffers,
     pool,
     limits: limits.reader,
@@ -721,6 +738,7 @@ function makeServing(
     }),
     claims,
     digests,
+    guard: fetching.guard,
     causes,
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
     objects,
@@ -738,7 +756,7 @@ function makeServing(
     httpLimits: limits.http,
   });
   const onHit = (bytes: number): void => metrics.readBytes(bytes, true);
-  const heldFiles = new HeldFiles({ ...fetching, cache, threads: given.threads, onHit });
+  const heldFiles = new HeldFiles({ ...fetching, cache, clock, threads: given.threads, onHit });
   return { reader, objects, heldFiles, server, written, copies };
 }
 

@@ -5,6 +5,7 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
+import { newHandleReader } from "../../base/reader-id.ts";
 import { KiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
@@ -21,8 +22,9 @@ import { type ReadRange, ReadWindow } from "./read-window.ts";
 import { bytesReply, replyHeaderBytes } from "./replies.ts";
 import type { Answer, CallContext } from "./session.ts";
 import type { Opened } from "./tree.ts";
+import { UnverifiedPages, type UnverifiedPagesParts } from "./unverified-pages.ts";
 
-export type ContentsParts = {
+export type ContentsParts = UnverifiedPagesParts & {
   readonly client: VersionSource;
   /** Absent outside a worker. */
   readonly holds: Holds | undefined;
@@ -80,6 +82,9 @@ class FileContent implements Content {
   readonly #path: Path;
   readonly #leaveCommit: (() => void) | undefined;
   readonly #behind: ReadBehind | undefined;
+  readonly #reader = newHandleReader();
+  /** Absent if the file has no digest. */
+  readonly #pages: UnverifiedPages | undefined;
   #held: HeldFile | undefined;
   #holding: Promise<void> | undefined;
   #holdAgainMs = Number.NEGATIVE_INFINITY;
@@ -94,6 +99,7 @@ class FileContent implements Content {
     this.#file = file;
     this.#path = path;
     this.#held = shared.holds?.find(file);
+    this.#pages = file.digest && new UnverifiedPages(shared, file, node, () => shared.window.drop(this.#reader));
     const { clock, stores } = shared;
     this.#behind =
       stores &&
@@ -118,6 +124,7 @@ class FileContent implements Content {
   read(position: number, lengthBytes: number, call: CallContext): Answer | Promise<Answer> {
     const { spare, onRead, prefetcher, readCached } = this.#shared;
     const length = Math.max(0, Math.min(lengthBytes, this.#file.sizeBytes - position));
+    this.#pages?.beforeRead(this.#held);
     const isSmall = length <= contentLimits.inlineBytesMax / 8;
     // A buffer that is never touched takes no memory, so waiting reads cost little.
     const buffer = isSmall
@@ -135,7 +142,7 @@ class FileContent implements Content {
     };
     const inline = (descriptor: number): number => readCached(descriptor, target, position);
     const isInline = length <= contentLimits.inlineBytesMax;
-    const isFilled = length === 0 || (isInline && this.#held?.readNow(position, length, inline) === true);
+    const isFilled = length === 0 || (isInline && this.#held?.readNow(position, length, inline, this.#reader) === true);
     const stored = this.#behind?.noteRead(position, length);
     if (isFilled && stored === undefined) return { reply, after };
     return Promise.all([isFilled || this.#fill(target, position, call), stored]).then(() => ({ reply, after }));
@@ -157,9 +164,10 @@ class FileContent implements Content {
     this.#closing?.abort();
     this.#leaveCommit?.();
     if (this.#isPrefetched) holds?.noteRead(this.#file.id);
+    this.#pages?.close(this.#held);
     this.#held?.release();
     this.#held = undefined;
-    if (this.#remote !== undefined) window.drop(this.#file);
+    if (this.#remote !== undefined) window.drop(this.#reader);
   }
 
   #prefetch(): void {
@@ -173,15 +181,26 @@ class FileContent implements Content {
   }
 
   async #fill(target: Uint8Array, position: number, call: Pick<CallContext, "signal" | "retrying">): Promise<void> {
-    if ((await this.#held?.read(target, position)) === true) return;
-    await call.retrying(() => this.#readMissing(target, position, call.signal), { file: this.#file, position });
+    if ((await this.#held?.read(target, position, this.#reader)) === true) return;
+    try {
+      await call.retrying(() => this.#readMissing(target, position, call.signal), { file: this.#file, position });
+      this.#pages?.noteRead(position, target.length);
+    } catch (error) {
+      this.#pages?.noteFailure(error);
+      throw error;
+    }
   }
 
   async #readMissing(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
     await (this.#holding ??= this.#hold().finally(() => (this.#holding = undefined)));
     if (this.#held === undefined) {
       const readsAhead = this.#shared.prefetcher !== undefined;
-      return this.#shared.window.read(this.#file, target, position, { read: this.#readRange, readsAhead, signal });
+      return this.#shared.window.read(this.#file, target, position, {
+        reader: this.#reader,
+        read: this.#readRange,
+        readsAhead,
+        signal,
+      });
     }
     return this.#readRange(target, position, signal);
   }
@@ -206,6 +225,6 @@ class FileContent implements Content {
       target.set(bytes, filled);
       filled += bytes.length;
     };
-    return this.#remote.sendTo({ write }, { position, length: target.length, signal });
+    return this.#remote.sendTo({ write }, { position, length: target.length, signal, reader: this.#reader });
   };
 }

@@ -148,7 +148,15 @@ export class FileSystem implements Operations {
   }
 
   async open({ unique, node: id }: Request<"open">, opened: Opened): Promise<Answer> {
-    const mode = await this.files.open(unique, id, this.nodes.get(id).path, opened);
+    const [pages, isOpen] = [this.nodes.pagesOf(id), this.files.isOpen(id)];
+    if (isOpen && pages === "suspect") {
+      // Handles of one node share their pages, so this one needs a new node.
+      this.nodes.retire(id);
+      throw new FuseError("ESTALE");
+    }
+    const dropsPages = !isOpen && pages !== undefined;
+    if (dropsPages) this.nodes.setPages(id, undefined);
+    const mode = { ...(await this.files.open(unique, id, this.nodes.get(id).path, opened)), dropsPages };
     this.#parts.metrics.opened(mode.backingId === undefined ? "cached" : "passthrough");
     return { reply: openReply(mode), after: (isDelivered) => isDelivered || this.files.close(mode.handle) };
   }

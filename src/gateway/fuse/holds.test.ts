@@ -32,6 +32,7 @@ function stage() {
     keep,
     find: ({ id }) => keep(id),
     hold: async ({ id }) => (admit(id) ? keep(id) : undefined) ?? "no-space",
+    onMismatch: () => () => {},
     onCached: (added) => {
       listener = added;
       return () => (listener = undefined);

@@ -51,6 +51,10 @@ export class Holds {
     return this.#cache.find(file);
   }
 
+  onMismatch(listener: (id: FileVersionId) => void): () => void {
+    return this.#cache.onMismatch(listener);
+  }
+
   isFull(id: FileVersionId): boolean {
     const held = this.#cache.keep(id);
     held?.release();

@@ -13,7 +13,7 @@ import { describeThread } from "../../io/fuse/mounting.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { ChannelToServer, KeeperMethods, MountCredentials, MountStatus } from "./messages.ts";
 import { decodeHeader, headerBytes, type MountRecord } from "./mount-state.ts";
-import { expireEntryNotice, sealStoreNotice, storeHeaderBytes } from "./replies.ts";
+import { expireEntryNotice, invalidatePagesNotice, sealStoreNotice, storeHeaderBytes } from "./replies.ts";
 import type { MountDescriptors } from "./served-mount.ts";
 import { failRequests } from "./unserved.ts";
 
@@ -49,6 +49,7 @@ export class Keeper {
   /** One notification of each kind at a time, since each may block a thread of the pool. */
   #expiring: Promise<unknown> = Promise.resolve();
   #storing: Promise<unknown> = Promise.resolve();
+  #invalidating: Promise<unknown> = Promise.resolve();
   #storeBuffer = Buffer.alloc(0);
 
   /** Takes ownership of the descriptors. */
@@ -74,7 +75,7 @@ export class Keeper {
       await clock.sleep(this.#sleepMs(), signal).catch(() => {});
     }
     this.#channel?.close();
-    await Promise.all([this.#expiring, this.#storing]);
+    await Promise.all([this.#expiring, this.#storing, this.#invalidating]);
     device.close();
     file.close();
   }
@@ -148,6 +149,10 @@ export class Keeper {
       },
       expire: async ({ parent, name }) => {
         await (this.#expiring = this.#expiring.then(() => device.writeAsync(expireEntryNotice(parent, name))));
+        return { value: null };
+      },
+      invalidate: async (node) => {
+        await (this.#invalidating = this.#invalidating.then(() => device.writeAsync(invalidatePagesNotice(node))));
         return { value: null };
       },
       store: async (range, descriptors) => {

@@ -9,10 +9,12 @@ export type HeldFile = {
   /** Its directory has failed, or it was dropped: hold it again. */
   readonly isGone: boolean;
   readonly isFull: boolean;
-  /** Calls `readCached`, which must not wait, if the range is on disk and verified. True if it has read all of it. */
-  readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number): boolean;
-  /** Fills `target` if those bytes are on disk and verified. */
-  read(target: Uint8Array, position: number): Promise<boolean>;
+  /** Whether it has matched its digest, or has none. */
+  readonly isVerified: boolean;
+  /** Calls `readCached`, which must not wait, if the range is on disk and `reader` may have it. True if all was read. */
+  readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number, reader: string): boolean;
+  /** Fills `target` if those bytes are on disk and `reader` may have them. */
+  read(target: Uint8Array, position: number, reader: string): Promise<boolean>;
   /** Verifies the cached blocks that follow, and fetches missing ones if the file's load is far behind. */
   readAhead(position: number): void;
   /** Lends the data file if it is complete and verified. */
@@ -30,6 +32,8 @@ export type LocalCache = {
   keep(id: FileVersionId): HeldFile | undefined;
   /** Calls back whenever the cache gets bytes of a file, until the returned function is called. */
   onCached(listener: (id: FileVersionId) => void): () => void;
+  /** Calls back whenever a copy of a file fails its digest, until the returned function is called. */
+  onMismatch(listener: (id: FileVersionId) => void): () => void;
   /** Reserves the file's space, evicting others. `no-space` may change when files are released. */
   hold(file: FileDescriptor): Promise<HeldFile | "no-space" | "too-large">;
   space(): { readonly totalBytes: number; readonly freeBytes: number };

@@ -77,6 +77,8 @@ export type KeeperMethods = {
   readonly openBacking: Call<null, number | null>;
   readonly closeBacking: Call<number>;
   readonly expire: Call<{ readonly parent: number; readonly name: string }>;
+  /** Discards the cached pages of a node. */
+  readonly invalidate: Call<number>;
   /** Takes a memory file, and puts its bytes into the node's page cache. */
   readonly store: Call<{ readonly node: number; readonly position: number; readonly lengthBytes: number }>;
   readonly describeThread: Call<number, ThreadInfo | null>;

@@ -18,10 +18,17 @@ export type Node = {
   readonly detached?: "removed" | "replaced";
 };
 
+/**
+ * The kernel may have pages of the node that were read before the file matched its digest. `suspect`: a copy of the
+ * file has failed its digest since.
+ */
+export type PageState = "unverified" | "suspect";
+
 export class Nodes {
   readonly #state: StateTables;
   readonly #nodes: Table<number, Node>;
   readonly #lookups: Table<number, number>;
+  readonly #pages: Table<number, PageState>;
   /** The node that each path names. */
   readonly #byPath = new Map<Path, number>();
 
@@ -31,6 +38,7 @@ export class Nodes {
     this.#state = state;
     this.#nodes = state.table("nodes");
     this.#lookups = state.table("lookups");
+    this.#pages = state.table("pages");
     if (!this.#nodes.rows.has(rootNodeId)) this.#nodes.set(rootNodeId, { path: rootPath, entry: root });
     for (const [id, { path, detached }] of this.#nodes.rows) {
       // An earlier server was killed between the two tables.
@@ -89,6 +97,15 @@ export class Nodes {
     if (node !== undefined) this.#nodes.set(id, { ...node, isRetired: true });
   }
 
+  pagesOf(id: number): PageState | undefined {
+    return this.#pages.rows.get(id);
+  }
+
+  setPages(id: number, pages: PageState | undefined): void {
+    if (pages === undefined) this.#pages.delete(id);
+    else if (this.#nodes.rows.has(id) && this.pagesOf(id) !== pages) this.#pages.set(id, pages);
+  }
+
   /** Does nothing if the kernel has forgotten the node. */
   update(id: number, changes: Partial<Entry>): void {
     const node = this.#nodes.rows.get(id);
@@ -126,6 +143,7 @@ export class Nodes {
     if (node === undefined || id === rootNodeId) return;
     const left = (this.#lookups.rows.get(id) ?? 0) - count;
     if (left > 0) return this.#lookups.set(id, left);
+    this.#pages.delete(id);
     this.#lookups.delete(id);
     this.#nodes.delete(id);
     if (this.#byPath.get(node.path) === id) this.#byPath.delete(node.path);

@@ -16,7 +16,12 @@ function stage() {
   };
   const readAt = async (position: number, length = 1): Promise<number[]> => {
     const target = new Uint8Array(length);
-    await window.read(file, target, position, { read, readsAhead: true, signal: new AbortController().signal });
+    await window.read(file, target, position, {
+      read,
+      reader: "handle:a",
+      readsAhead: true,
+      signal: new AbortController().signal,
+    });
     return [...target];
   };
   return { requested, failing, readAt };

@@ -28,29 +28,32 @@ type Block = {
   readers: number;
 };
 
+/** Blocks are kept per `reader`, because a worker records who has received unverified bytes. */
+type WindowSource = {
+  readonly reader: string;
+  readonly read: ReadRange;
+  readonly readsAhead: boolean;
+  readonly signal: AbortSignal;
+};
+
 const dropped = new HeadpondError("cancelled", "the block has left the read window");
 
 export class ReadWindow {
-  /** By file and index, least recently used first. */
+  /** By reader and index, least recently used first. */
   readonly #blocks = new Map<string, Block>();
   #bytes = 0;
 
-  async read(
-    file: FileDescriptor,
-    target: Uint8Array,
-    position: number,
-    source: { readonly read: ReadRange; readonly readsAhead: boolean; readonly signal: AbortSignal },
-  ): Promise<void> {
+  async read(file: FileDescriptor, target: Uint8Array, position: number, source: WindowSource): Promise<void> {
     const { blockSizeBytes, sizeBytes } = file;
     for (let done = 0; done < target.length; ) {
       const index = Math.floor((position + done) / blockSizeBytes);
-      const block = this.#block(file, index, source.read);
+      const block = this.#block(file, index, source);
       block.readers++;
       if (block.streak === undefined) {
-        block.streak = (this.#blocks.get(keyOf(file, index - 1))?.streak ?? -1) + 1;
+        block.streak = (this.#blocks.get(keyOf(source.reader, index - 1))?.streak ?? -1) + 1;
         const aheadMax = source.readsAhead ? readWindowLimits.aheadBytesMax / blockSizeBytes : 0;
         const last = Math.min(index + Math.min(2 ** block.streak - 1, aheadMax), (sizeBytes - 1) / blockSizeBytes);
-        for (let next = index + 1; next <= last; next++) this.#block(file, next, source.read);
+        for (let next = index + 1; next <= last; next++) this.#block(file, next, source);
       }
       this.#shrink();
       try {
@@ -65,15 +68,12 @@ export class ReadWindow {
     }
   }
 
-  /** Frees the blocks of a file that was closed. */
-  drop(file: FileDescriptor): void {
-    // Another path may have the same content.
-    for (const [key, { readers }] of this.#blocks)
-      if (readers === 0 && key.startsWith(`${file.id}/`)) this.#remove(key);
+  drop(reader: string): void {
+    for (const [key, { readers }] of this.#blocks) if (readers === 0 && key.startsWith(`${reader}/`)) this.#remove(key);
   }
 
-  #block(file: FileDescriptor, index: number, read: ReadRange): Block {
-    const key = keyOf(file, index);
+  #block(file: FileDescriptor, index: number, { reader, read }: WindowSource): Block {
+    const key = keyOf(reader, index);
     let block = this.#blocks.get(key);
     if (block === undefined) {
       const position = index * file.blockSizeBytes;
@@ -104,6 +104,6 @@ export class ReadWindow {
   }
 }
 
-function keyOf({ id }: FileDescriptor, index: number): string {
-  return `${id}/${index}`;
+function keyOf(reader: string, index: number): string {
+  return `${reader}/${index}`;
 }

@@ -24,6 +24,8 @@ export type NodeEntry = { readonly node: number; readonly attributes: Attributes
 export type OpenMode = {
   readonly handle: number;
   readonly backingId: number | undefined;
+  /** The kernel discards the pages that it has cached. */
+  readonly dropsPages?: boolean;
   /** Set for a handle that can write. `direct` bypasses the page cache. */
   readonly writes?: "direct" | "cached";
 };
@@ -115,10 +117,11 @@ export function attributesReply({ attributes, validMs }: Omit<NodeEntry, "node">
   return reply;
 }
 
-export function openReply({ handle, backingId, writes }: OpenMode): Buffer {
+export function openReply({ handle, backingId, dropsPages, writes }: OpenMode): Buffer {
   const reply = emptyReply(16);
   put64(reply, replyHeaderBytes, handle);
-  const way = backingId === undefined ? openFlags.keepCache : openFlags.passthrough;
+  const cached = dropsPages === true ? 0 : openFlags.keepCache;
+  const way = backingId === undefined ? cached : openFlags.passthrough;
   const use = writes === undefined ? openFlags.noFlush : writes === "direct" ? openFlags.directIo : 0;
   reply.writeUInt32LE(way | use, replyHeaderBytes + 8);
   reply.writeInt32LE(backingId ?? 0, replyHeaderBytes + 12);
@@ -193,6 +196,15 @@ export function expireEntryNotice(parent: number, name: string): Buffer {
   notice.writeUInt32LE(nameBytes, replyHeaderBytes + 8);
   notice.writeUInt32LE(1, replyHeaderBytes + 12);
   notice.write(name, replyHeaderBytes + 16);
+  return notice;
+}
+
+/** FUSE_NOTIFY_INVAL_INODE, which discards all cached pages of a file. */
+export function invalidatePagesNotice(node: number): Buffer {
+  const notice = emptyReply(24);
+  notice.writeUInt32LE(notice.length, 0);
+  notice.writeUInt32LE(2, 4);
+  put64(notice, replyHeaderBytes, node);
   return notice;
 }
 

@@ -120,7 +120,11 @@ export class ServedMount {
       options.prefetch === "off"
         ? undefined
         : new Prefetcher({ scope: options.prefetch, tree, access, holds, worker, namespacePath, clock, logger });
+    const nodes = new Nodes(state, clock.wallMs());
     const contents = new Contents({
+      nodes,
+      // The keeper writes the notification, as for `#expire`.
+      invalidate: (node) => void this.#keeper?.call("invalidate", node).catch(() => {}),
       client: withHubToken(access.client, () => this.credentials.hubToken),
       holds,
       prefetcher,
@@ -136,7 +140,6 @@ export class ServedMount {
     });
     const space = () => cache?.space() ?? unknownSpace;
     const expire = (parent: number, name: string): void => this.#expire(parent, name);
-    const nodes = new Nodes(state, clock.wallMs());
     const reading = { state, nodes, tree, contents, clock, metrics, options, space, expire };
     const writable = options.writable === true ? await this.#resumeWriting(reading) : undefined;
     const fileSystem = writable?.reads ?? new FileSystem(reading);

@@ -14,7 +14,7 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { EgressBudgets } from "../egress/budgets.ts";
-import { locationOfMount, originBudget, storeOptions } from "../state/mount-options.ts";
+import { locationOfMount, originBudget, storeOptions, verifiesBeforeRead } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import { PushQueue } from "../state/push-queue.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -309,6 +309,7 @@ export class WorkerOrders {
         options: storeOptions(options),
         ...(budgeted ? { budgeted } : {}),
         spot: locationOfMount(mount),
+        ...(verifiesBeforeRead(options) ? { verifiesBeforeRead: true } : {}),
       };
     });
     const budgets = this.#deps.egress.all().filter(({ hard }) => hard);

@@ -18,7 +18,7 @@ import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
 import type { HubAccess } from "../hub/access.ts";
 import { isHubMount } from "../hub/records.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import { originBudget, storeOptions, syncPolicy } from "../state/mount-options.ts";
+import { originBudget, storeOptions, syncPolicy, verifiesBeforeRead } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 
@@ -88,6 +88,7 @@ export class MountService {
     const path = parsePath(request.path);
     const options = request.options ?? {};
     syncPolicy(options);
+    verifiesBeforeRead(options);
     originBudget(options);
     const uri = this.#names.normalise(request.uri);
     if (isWorkerStorage({ uri })) refuseStoreOptions(options);
@@ -258,10 +259,12 @@ export class MountService {
 
 /** Refuses options that only apply to mounts with an under store. */
 function refuseStoreOptions(options: Options): void {
-  const [name] = Object.keys(options).filter((option) => !Object.hasOwn(storeOptions(options), option));
+  const [name] = Object.keys(options).filter(
+    (option) => option !== "verify" && !Object.hasOwn(storeOptions(options), option),
+  );
   if (name === undefined) return;
   throw new HeadpondError(
     "invalid",
-    `${workersUri} has no option ${name}, because it has no under store. Its only option is copies`,
+    `${workersUri} has no option ${name}, because it has no under store. Its options are copies and verify`,
   );
 }

@@ -35,6 +35,12 @@ export function syncPolicy(options: Readonly<Record<string, string>>): SyncPolic
   return intervalMs === 0 ? { kind: "always" } : { kind: "interval", intervalMs };
 }
 
+/** `verify=before-read` or `verify=on-completion`: whether readers wait for a file's digest. Throws `invalid`. */
+export function verifiesBeforeRead({ verify = "on-completion" }: Readonly<Record<string, string>>): boolean {
+  if (verify === "before-read" || verify === "on-completion") return verify === "before-read";
+  throw new HeadpondError("invalid", `option verify is ${JSON.stringify(verify)}: write on-completion or before-read`);
+}
+
 /** At a lower rate, a model would take days to load. */
 const originRateMin = 64 * 1024;
 const originCountMax = 1_000_000;
@@ -93,6 +99,7 @@ export function locationOfMount(mount: {
 export function storeOptions(options: Readonly<Record<string, string>>): Readonly<Record<string, string>> {
   const {
     sync: _sync,
+    verify: _verify,
     place: _place,
     originRate: _rate,
     originRequests: _requests,

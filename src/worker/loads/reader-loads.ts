@@ -53,7 +53,7 @@ type Demand = { readers: number; bytes: number; linger?: Timer; load?: AbortCont
 
 const unscheduled: BulkRead = { isScheduled: () => false, end: () => {} };
 /** Ahead of all load jobs, but behind the block that a reader waits for. */
-const position = { priority: loadPriority(9), order: Number.MIN_SAFE_INTEGER, isForReaders: true };
+export const readersPosition = { priority: loadPriority(9), order: Number.MIN_SAFE_INTEGER, isForReaders: true };
 
 export class ReaderLoads {
   readonly #deps: ReaderLoadsDependencies;
@@ -103,7 +103,7 @@ export class ReaderLoads {
     demand.load = new AbortController();
     file.protect();
     const load = this.#deps.scheduler
-      .fetch(file, { ...position, signal: demand.load.signal })
+      .fetch(file, { ...readersPosition, signal: demand.load.signal })
       .catch(() => {})
       .finally(() => {
         file.unprotect();

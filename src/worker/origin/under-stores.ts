@@ -11,10 +11,12 @@ import type { UnderStore } from "../../under-store/under-store.ts";
 /** `options` with their secrets. */
 export type OpenUnderStore = (mount: MountInfo) => Promise<UnderStore>;
 
+type WorkerMount = MountInfo & { readonly verifiesBeforeRead?: boolean };
+
 export class UnderStores {
   readonly #open: OpenUnderStore;
   readonly #logger: Logger;
-  readonly #mounts = new Map<MountId, MountInfo>();
+  readonly #mounts = new Map<MountId, WorkerMount>();
   readonly #stores = new Map<MountId, Promise<UnderStore>>();
   #known = false;
 
@@ -24,7 +26,7 @@ export class UnderStores {
   }
 
   /** Replaces the mount table. Stores of changed or removed mounts are closed when their running work ends. */
-  setMounts(mounts: readonly MountInfo[]): void {
+  setMounts(mounts: readonly WorkerMount[]): void {
     this.#known = true;
     const next = new Map(mounts.map((mount) => [mount.id, mount]));
     for (const [id, mount] of this.#mounts) {
@@ -61,6 +63,11 @@ export class UnderStores {
   /** Undefined if the mount is unknown or removed. */
   mount(id: MountId): Pick<MountInfo, "path" | "uri"> | undefined {
     return this.#mounts.get(id);
+  }
+
+  /** Whether the mount has `verify=before-read`. Until a master has sent the mounts, any mount may have it. */
+  verifiesBeforeRead(id: MountId): boolean {
+    return !this.#known || this.#mounts.get(id)?.verifiesBeforeRead === true;
   }
 
   /** For metrics. */

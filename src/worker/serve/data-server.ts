@@ -21,6 +21,7 @@ import type { WorkerBench } from "../bench/worker-bench.ts";
 import type { Claims } from "../loads/claims.ts";
 import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
+import type { ReadGuard } from "../verify/read-guard.ts";
 import type { ReadCauses } from "../waits/causes.ts";
 import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
@@ -41,6 +42,7 @@ export type DataServerOptions = {
   readonly objects: ObjectRoutes;
   readonly copies: CopyRoutes;
   readonly claims: Pick<Claims, "serve">;
+  readonly guard: Pick<ReadGuard, "serveNotice">;
   readonly digests: Pick<FileDigests, "serve">;
   readonly causes: Pick<ReadCauses, "serve">;
   readonly bench: Pick<WorkerBench, "serve">;
@@ -163,6 +165,9 @@ export class DataServer {
     }
     if (kind === "digests" && method === "GET" && first !== undefined && second === undefined) {
       return this.#options.digests.serve(request, response, first);
+    }
+    if (kind === "digests" && method === "POST" && first !== undefined && second === undefined) {
+      return this.#options.guard.serveNotice(request, response, first);
     }
     if (kind === "waits" && method === "GET" && first !== undefined && second === undefined) {
       return this.#options.causes.serve(request, response, first);

@@ -3,13 +3,14 @@
 import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { parseFileVersionId } from "../../base/ids.ts";
+import { hostReader, readerIdLengthMax } from "../../base/reader-id.ts";
 import { Slots } from "../../base/slots.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { ReadWaits } from "../../io/read-waits.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
-import { type DigestCheck, digestStateHeader } from "../../rpc/worker-service.ts";
+import { type DigestCheck, digestStateHeader, readerHeader } from "../../rpc/worker-service.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { Redact } from "./admission.ts";
 import type { ByteSink, Reader } from "./reader.ts";
@@ -117,9 +118,10 @@ export class FileRoutes {
         ...response.pastThisThread(this.#sender, begin),
       };
       const check = request.headers[digestStateHeader] === undefined ? undefined : stateInHeader(response);
+      const reader = request.headers[readerHeader]?.slice(0, readerIdLengthMax) ?? hostReader(request.remote);
       await this.#reader.read(
         file,
-        { ...range, signal: request.signal, check },
+        { ...range, signal: request.signal, check, reader },
         read.follow(file, range.position, sink),
       );
       response.end();

@@ -1,6 +1,7 @@
 /** The framed RPC of the data port: small reads, free, verify. */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { hostReader } from "../../base/reader-id.ts";
 import type { PeerCertificate } from "../../io/network.ts";
 import type { ReadWaits } from "../../io/read-waits.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
@@ -39,7 +40,7 @@ export function workerHandlers({
     return admission.admit({ shown: { certificate, part: peer.token, ticket: undefined }, subject: undefined, serve });
   };
   return {
-    read: ({ id, position, length, ticket }, { signal, certificate, peer, remote }) =>
+    read: ({ id, position, length, ticket, reader: readerId }, { signal, certificate, peer, remote }) =>
       admission.admit({
         shown: { certificate, part: peer.token, ticket },
         subject: { read: id },
@@ -59,7 +60,8 @@ export function workerHandlers({
           };
           const read = waits.begin("sdk", { remote });
           try {
-            await reader.read(file, { position, length: bytes.length, signal }, read.follow(file, position, { write }));
+            const range = { position, length: bytes.length, signal, reader: readerId ?? hostReader(remote) };
+            await reader.read(file, range, read.follow(file, position, { write }));
           } catch (error) {
             read.error = error;
             throw error;

@@ -7,6 +7,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import type { Clock } from "../../io/clock.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -14,13 +15,14 @@ import type { Fetcher } from "../fetch/fetcher.ts";
 import type { Scheduler } from "../loads/scheduler.ts";
 import { loadPriority } from "../slots.ts";
 import { checkRange } from "../verify/check-range.ts";
-import type { FileDigests } from "../verify/file-digest.ts";
+import type { ReadGuard } from "../verify/read-guard.ts";
 
 export type HeldFilesDependencies = {
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
   readonly scheduler: Scheduler<CachedFile>;
-  readonly digests: FileDigests;
+  readonly guard: ReadGuard;
+  readonly clock: Clock;
   readonly threads: IoThreads;
   /** Counts bytes that were served from the disk. */
   readonly onHit: (bytes: number) => void;
@@ -31,6 +33,8 @@ export const heldFileLimits = {
   aheadBlocks: 8,
   /** A reader this many blocks ahead of its file's load fetches ahead for itself. */
   farAheadBlocks: 256,
+  /** How long an open waits for a complete file to be verified for passthrough. Then it is read block by block. */
+  verifyMsMax: 2000,
 } as const;
 
 /** Ahead of all load jobs, but behind the block that a reader waits for. */
@@ -48,17 +52,21 @@ export class HeldFiles {
     const file = this.#deps.cache.get(descriptor.id);
     // After a restore of the masters, an id may name other content. `hold` reports that.
     const isSame = file?.descriptor.sizeBytes === descriptor.sizeBytes && isSameContent(file.descriptor, descriptor);
-    return isSame ? new HeldFile(this.#deps, file) : undefined;
+    return isSame ? new HeldFile(this.#deps, file, descriptor) : undefined;
   }
 
   keep(id: FileVersionId): HeldFile | undefined {
     const file = this.#deps.cache.get(id);
-    return file && new HeldFile(this.#deps, file);
+    return file && new HeldFile(this.#deps, file, file.descriptor);
   }
 
   onCached(listener: (id: FileVersionId) => void): () => void {
     this.#listeners.add(listener);
     return () => this.#listeners.delete(listener);
+  }
+
+  onMismatch(listener: (id: FileVersionId) => void): () => void {
+    return this.#deps.guard.onMismatch(listener);
   }
 
   /** Call when the cache has got bytes of a file. */
@@ -69,7 +77,7 @@ export class HeldFiles {
   async hold(descriptor: FileDescriptor): Promise<HeldFile | "no-space" | "too-large"> {
     const { cache } = this.#deps;
     try {
-      return new HeldFile(this.#deps, await cache.open(descriptor));
+      return new HeldFile(this.#deps, await cache.open(descriptor), descriptor);
     } catch (error) {
       if (!isHeadpondError(error, "no-space")) throw error;
       return descriptor.sizeBytes > cache.fileBytesMax ? "too-large" : "no-space";
@@ -85,12 +93,15 @@ export class HeldFiles {
 class HeldFile {
   readonly #deps: HeldFilesDependencies;
   readonly #file: CachedFile;
+  /** The file as its holder opened it. */
+  readonly #opened: FileDescriptor;
   /** Blocks that are being read back and verified. */
   readonly #checking = new Map<BlockIndex, Promise<void>>();
   #isReleased = false;
 
-  constructor(dependencies: HeldFilesDependencies, file: CachedFile) {
+  constructor(dependencies: HeldFilesDependencies, file: CachedFile, opened: FileDescriptor) {
     this.#deps = dependencies;
+    this.#opened = opened;
     this.#file = file;
     file.acquire();
   }
@@ -107,12 +118,16 @@ class HeldFile {
     return this.#file.isFull;
   }
 
-  readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number): boolean {
+  get isVerified(): boolean {
+    return this.#deps.guard.isVerified(this.#file);
+  }
+
+  readNow(position: number, lengthBytes: number, readCached: (descriptor: number) => number, reader: string): boolean {
     const file = this.#file;
     try {
-      const descriptor =
-        file.isGone || this.#deps.digests.hasFailed(file) ? undefined : file.descriptorNow(position, lengthBytes);
-      if (descriptor === undefined || readCached(descriptor) !== lengthBytes) return false;
+      const descriptor = file.isGone ? undefined : file.descriptorNow(position, lengthBytes);
+      if (descriptor === undefined || !this.#admit(reader, position, lengthBytes)) return false;
+      if (readCached(descriptor) !== lengthBytes) return false;
     } catch {
       return false;
     }
@@ -120,12 +135,13 @@ class HeldFile {
     return true;
   }
 
-  async read(target: Uint8Array, position: number): Promise<boolean> {
+  async read(target: Uint8Array, position: number, reader: string): Promise<boolean> {
     const file = this.#file;
     const block = this.#blockAt(position);
-    if (!file.hasDataFile || !file.has(block) || this.#deps.digests.hasFailed(file)) return false;
+    if (!file.hasDataFile || !file.has(block)) return false;
     // The reader would read and verify the block a second time. But it is faster for a block that is still in memory.
     if (!this.#deps.fetcher.isReady(file, block)) await this.#check(block);
+    if (!this.#admit(reader, position, target.length)) return false;
     // Any failure is left to the reader, which repairs the file or moves to another directory.
     if ((await file.readAt(target, position).catch(() => 0)) !== target.length) return false;
     this.#deps.onHit(target.length);
@@ -149,11 +165,17 @@ class HeldFile {
 
   async withCompleteFile<T>(use: (descriptor: number) => Promise<T>): Promise<T | undefined> {
     const file = this.#file;
-    const { digests } = this.#deps;
-    const isTrusted = (): boolean => file.isComplete && !file.isGone && !file.isSuspect && !digests.isPending(file);
-    if (!file.hasDataFile || !isTrusted()) return undefined;
+    const { guard, clock } = this.#deps;
+    if (!file.hasDataFile || !guard.isReady(file)) return undefined;
+    await file.inspect();
+    if (!guard.mayExpose(file)) {
+      const late = new AbortController();
+      const timer = clock.timer(heldFileLimits.verifyMsMax, () => late.abort());
+      await guard.verifyWhole(file, late.signal).catch(() => {});
+      timer.clear();
+    }
     return file.withSource(async ({ descriptor }) =>
-      descriptor !== undefined && isTrusted() ? use(descriptor) : undefined,
+      descriptor !== undefined && guard.mayExpose(file) ? use(descriptor) : undefined,
     );
   }
 
@@ -173,6 +195,13 @@ class HeldFile {
     this.#isReleased = true;
     this.#file.release();
     this.#file.isSpare = isSpare && !this.#file.isOpen;
+  }
+
+  /** After false, the stream of `reader.ts` waits or fails. */
+  #admit(reader: string, position: number, lengthBytes: number): boolean {
+    const end = position + lengthBytes;
+    const read = { file: this.#file, descriptor: this.#opened, reader, position, end, isWhole: false };
+    return this.#deps.guard.admit(read, position, lengthBytes) === lengthBytes;
   }
 
   /** Never rejects: a block that fails stays unverified, or is dropped. */

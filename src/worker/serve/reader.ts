@@ -1,7 +1,6 @@
 /**
  * Streams verified bytes of a file in order, with backpressure. Cached blocks come from memory or disk, and missing
- * ones are prefetched. If the file's digest is not yet verified, a whole-file read withholds the last block until the
- * digest matches, and fails if any check of the digest failed during the read.
+ * ones are prefetched. `verify/read-guard.ts` decides when each byte may be sent.
  */
 
 import { AdaptiveConcurrency } from "../../base/adaptive-concurrency.ts";
@@ -20,7 +19,7 @@ import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers, Loan } from "../fill/buffers.ts";
 import type { ReaderLoads } from "../loads/reader-loads.ts";
 import { readerPriority } from "../slots.ts";
-import type { FileDigests, PassingDigest } from "../verify/file-digest.ts";
+import type { GuardedRead, ReadGuard } from "../verify/read-guard.ts";
 import { PiecesUnderWay } from "./pieces.ts";
 
 export type ReaderLimits = {
@@ -49,6 +48,8 @@ const privatePieceBytes = 64 * 1024;
 const passingBlocks = 4;
 /** How often a read may continue in another directory after one failed. */
 const reopensMax = 3;
+/** How often in a row a piece is read again because the guard did not admit it. */
+const rereadsMax = 8;
 
 export type ByteSink = {
   /** Resolves when the buffer may be reused. May be called before earlier writes have resolved. */
@@ -72,6 +73,8 @@ export type ReadRequest = {
   readonly signal?: AbortSignal | undefined;
   /** Given by a client that can continue a whole read in another request. */
   readonly check?: DigestCheck | undefined;
+  /** See `base/reader-id.ts`. Requests without one count as a single reader. */
+  readonly reader?: string | undefined;
 };
 
 export type ReaderDependencies = {
@@ -79,7 +82,7 @@ export type ReaderDependencies = {
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
   readonly readerLoads: Pick<ReaderLoads, "begin">;
-  readonly digests: FileDigests;
+  readonly guard: ReadGuard;
   /** Blocks in memory, some of which are sent to readers without a copy. */
   readonly buffers: FillBuffers;
   /** Send buffers of all readers. With the small private ones, this bounds their memory. */
@@ -108,7 +111,7 @@ export class Reader {
       const range = `${position} + ${length}`;
       throw new HeadpondError("invalid", `${descriptor.path} has ${descriptor.sizeBytes} bytes, not ${range}`);
     }
-    const isWhole = position === 0 && length === descriptor.sizeBytes;
+    const isWhole = request.check !== undefined || (position === 0 && length === descriptor.sizeBytes);
     const fail = (error: unknown): never => {
       this.#deps.onFailure(descriptor, error);
       throw error;
@@ -118,14 +121,17 @@ export class Reader {
       const file = await this.#deps.cache.openOrPass(descriptor).catch(fail);
       file.acquire();
       try {
-        await this.#pump(file, request, isWhole, at, sink, (sent) => {
+        const { reader = "", check } = request;
+        const isVerifiedOnly = check !== undefined && this.#deps.guard.isVerified(file);
+        const read = { file, descriptor, reader, position: at, end: position + length, isWhole, isVerifiedOnly };
+        await this.#pump(read, request, sink, (sent) => {
           at = sent;
         });
         return;
       } catch (error) {
         const directoryFailed = isHeadpondError(error, "unavailable") && file.isGone;
         // The digest check of another copy would not cover the bytes that were already sent.
-        const isChecked = descriptor.digest !== undefined && (isWhole || request.check !== undefined);
+        const isChecked = descriptor.digest !== undefined && isWhole;
         if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position)) fail(error);
       } finally {
         file.release();
@@ -134,27 +140,19 @@ export class Reader {
   }
 
   async #pump(
-    file: CachedFile,
-    { position, length, signal, check }: ReadRequest,
-    isWhole: boolean,
-    from: number,
+    read: GuardedRead,
+    { signal, check }: ReadRequest,
     sink: ByteSink,
     onSent: (at: number) => void,
   ): Promise<void> {
-    const { digests, limits, clock } = this.#deps;
+    const { guard, limits, clock } = this.#deps;
+    const { file, position: from, end, isVerifiedOnly } = read;
     const { blockSizeBytes } = file.descriptor;
-    const end = position + length;
     const pieces = new PiecesUnderWay();
     const spare: Uint8Array[] = [];
-    // A client resumes a whole-file read that failed its digest with a range.
-    if (!isWhole && digests.hasFailed(file)) await digests.verify(file, signal);
-    // A pass-through file is hashed as it streams, which is impossible from the middle.
-    const passing = isWhole && file.isPassing ? digests.follow(file) : undefined;
-    const throwIfMismatched = isWhole && passing === undefined ? digests.watch(file) : undefined;
-    const wasVerified = check !== undefined && !digests.isPending(file);
-    const checksumsTo = wasVerified ? undefined : check;
-    if (check !== undefined) await check.begin(wasVerified ? "verified" : "pending", true);
-    let passed = false;
+    const checksumsTo = isVerifiedOnly === true ? undefined : check;
+    guard.begin(read);
+    if (check !== undefined) await check.begin(isVerifiedOnly === true ? "verified" : "pending", true);
     const first = Math.floor(from / blockSizeBytes);
     const last = Math.ceil(end / blockSizeBytes);
     const ahead = this.#ahead(file);
@@ -165,7 +163,7 @@ export class Reader {
       if (!file.has(block)) missed.add(block);
     }
     try {
-      for (let at = from; at < end; ) {
+      for (let at = from, rereads = 0; at < end; ) {
         pieces.throwIfFailed();
         signal?.throwIfAborted();
         const block = Math.floor(at / blockSizeBytes) as BlockIndex;
@@ -173,27 +171,19 @@ export class Reader {
         ahead.look(block - first, last - prefetched, clock.monotonicMs());
         const window = bulk.isScheduled() ? 1 : ahead.atOnce;
         prefetched = this.#prefetch(file, Math.max(prefetched, block), block, end, window, missed);
-        const isLast = isWhole && blockEnd === end;
-        // A verified file is pending again after a damaged block was dropped.
-        if ((isLast || wasVerified) && passing === undefined && digests.isPending(file))
-          await digests.verify(file, signal);
-        throwIfMismatched?.();
-        if (isLast && passing !== undefined && !passed) {
-          await this.#sum(file, block, at, blockEnd, passing, spare, signal);
-          passed = true;
-        }
+        if (guard.mustWait(read, block)) await guard.wait(read, signal);
         if (sink.sendFile !== undefined) {
-          const lastBegin = Math.floor((end - 1) / blockSizeBytes) * blockSizeBytes;
-          const onDisk = this.#bytesOnDisk(file, at, isWhole && digests.isPending(file) ? lastBegin : end);
+          const onDisk = this.#bytesOnDisk(file, at, end);
           if (onDisk >= limits.sendFileBytesMin) {
             const lastOnDisk = Math.floor((at + onDisk - 1) / blockSizeBytes) as BlockIndex;
             const next = Math.max(prefetched, lastOnDisk);
             prefetched = this.#prefetch(file, next, lastOnDisk, end, window, missed);
             await pieces.all();
-            for (let each = block; checksumsTo !== undefined && each <= lastOnDisk; each++) {
+            const admitted = pieces.hasFailed ? 0 : guard.admit(read, at, onDisk);
+            for (let each = block; checksumsTo !== undefined && each * blockSizeBytes < at + admitted; each++) {
               this.#report(file, each, checksumsTo);
             }
-            const sent = pieces.hasFailed ? 0 : await this.#sendFile(file, at, onDisk, sink.sendFile, missed);
+            const sent = admitted === 0 ? 0 : await this.#sendFile(file, at, admitted, sink.sendFile, missed);
             at += sent;
             onSent(at);
             if (sent > 0) continue;
@@ -201,12 +191,14 @@ export class Reader {
         }
         if (pieces.count >= limits.piecesMax) await pieces.fewerThan(limits.piecesMax);
         const piece = await this.#take(file, block, at, blockEnd, spare, signal, sink);
-        if (wasVerified && digests.isPending(file)) {
-          piece.giveBack();
-          continue;
+        if (!admitOrReturn(guard, read, at, piece)) {
+          if (++rereads <= rereadsMax) continue;
+          const why =
+            "keeps arriving with other bytes than the file's digest covers: check the network and the under store";
+          throw new HeadpondError("corrupt", `${file.descriptor.path}: block ${block} ${why}`);
         }
+        rereads = 0;
         if (checksumsTo !== undefined) this.#report(file, block, checksumsTo);
-        if (!passed) passing?.update(piece.bytes);
         this.#count(file, at, piece.bytes.length, missed);
         at += piece.bytes.length;
         onSent(at);
@@ -219,6 +211,7 @@ export class Reader {
       await pieces.all();
     }
     pieces.throwIfFailed();
+    guard.finish(read);
   }
 
   #report(file: CachedFile, block: BlockIndex, check: DigestCheck): void {
@@ -237,7 +230,7 @@ export class Reader {
     blockEnd: number,
     spare: Uint8Array[],
     signal: AbortSignal | undefined,
-    sink?: ByteSink,
+    sink: ByteSink,
   ): Promise<Loan> {
     const { fetcher, buffers, pool } = this.#deps;
     const options = signal === undefined ? { priority: readerPriority } : { priority: readerPriority, signal };
@@ -263,25 +256,6 @@ export class Reader {
       giveBack();
       throw error;
     }
-  }
-
-  /** Hashes a pass-through file, and releases its last block only after the digest matched. */
-  async #sum(
-    file: CachedFile,
-    block: BlockIndex,
-    from: number,
-    blockEnd: number,
-    digest: PassingDigest,
-    spare: Uint8Array[],
-    signal: AbortSignal | undefined,
-  ): Promise<void> {
-    for (let at = from; at < blockEnd; ) {
-      const piece = await this.#take(file, block, at, blockEnd, spare, signal);
-      digest.update(piece.bytes);
-      at += piece.bytes.length;
-      piece.giveBack();
-    }
-    digest.verify();
   }
 
   /**
@@ -360,6 +334,17 @@ export class Reader {
   }
 }
 
+/** Gives the piece back unless it may be sent. */
+function admitOrReturn(guard: ReadGuard, read: GuardedRead, position: number, piece: Loan): boolean {
+  let isAdmitted = false;
+  try {
+    isAdmitted = guard.admit(read, position, piece.bytes.length) > 0;
+    return isAdmitted;
+  } finally {
+    if (!isAdmitted) piece.giveBack();
+  }
+}
+
 /** A thread writes to the socket itself, so no other piece may be in flight. */
 async function sendAlone(
   piece: Loan,
@@ -373,6 +358,6 @@ async function sendAlone(
 }
 
 /** The sink's threaded send function, if it can send these bytes. */
-function threadFor(bytes: Uint8Array | undefined, sink: ByteSink | undefined): ByteSink["sendShared"] {
-  return bytes !== undefined && isShared(bytes) ? sink?.sendShared : undefined;
+function threadFor(bytes: Uint8Array | undefined, sink: ByteSink): ByteSink["sendShared"] {
+  return bytes !== undefined && isShared(bytes) ? sink.sendShared : undefined;
 }

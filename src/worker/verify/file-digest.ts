@@ -3,15 +3,16 @@
  * computes the digest while the file arrives (`local-digest.ts`), or relies on the one worker of its region that does
  * (`peer-digests.ts`). Only its own result can condemn a file. Then all blocks are dropped and fetched once more,
  * directly from the under store if there is one. A second mismatch makes the version `corrupt` for a while.
+ * Mismatches are counted per transfer, however many readers wait for it.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
-import { streamingDigest } from "../../io/hash/streaming-digest.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
@@ -21,12 +22,17 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { loadPriority } from "../slots.ts";
 import { type BlockCrc, LocalDigest } from "./local-digest.ts";
+import { checksumText, PassingDigest } from "./passing-digest.ts";
 import type { PeerDigests } from "./peer-digests.ts";
 
 /** How long a version that failed twice is refused before it is tried again. */
 const corruptMs = 60_000;
 /** Failed reads of the cache after which a check ends with `unavailable`. */
 const readFailuresMax = 3;
+/** Versions whose mismatches are remembered. */
+const mismatchedFilesMax = 10_000;
+/** Pass-through files whose digest and block checksums are remembered. */
+const passingFilesMax = 1024;
 
 /** How a file was found to match: by computing its digest, or by comparing block checksums with a peer. */
 export type DigestMethod = "computed" | "peer";
@@ -38,17 +44,11 @@ export type FileDigestDependencies = {
   readonly threads: IoThreads;
   readonly fetcher: Fetcher;
   readonly peers: PeerDigests;
-  readonly onVerified: (method: DigestMethod) => void;
+  readonly onVerified: (file: CachedFile, method: DigestMethod) => void;
   readonly onReadBack: (bytes: number) => void;
   readonly onMismatch: (file: CachedFile) => void;
   /** Whether the file has no under store, so that only peers can supply it. */
   readonly isNowhereElse: (file: CachedFile) => boolean;
-};
-
-export type PassingDigest = {
-  update(bytes: Uint8Array): void;
-  /** Call after the last byte. Throws `corrupt`. */
-  verify(): void;
 };
 
 type Task = {
@@ -64,7 +64,10 @@ type Task = {
 export class FileDigests {
   readonly #deps: FileDigestDependencies;
   readonly #tasks = new Map<CachedFile, Task>();
-  readonly #mismatches = new Map<FileVersionId, { count: number; atMs: number }>();
+  readonly #mismatches = new BoundedMap<FileVersionId, { count: number; atMs: number }>({
+    entriesMax: mismatchedFilesMax,
+  });
+  readonly #passing = new BoundedMap<FileVersionId, PassingDigest>({ entriesMax: passingFilesMax });
   /** Unlike `#mismatches`, this count is not reset when the file is repaired. */
   readonly #dropCounts = new WeakMap<CachedFile, number>();
   /** CRCs that were computed as the blocks arrived. */
@@ -75,9 +78,22 @@ export class FileDigests {
     this.#deps = dependencies;
   }
 
-  /** Whether readers of the whole file must wait for the digest. */
+  /** Whether the file has a digest that it has not matched yet. */
   isPending(file: CachedFile): boolean {
-    return file.descriptor.digest !== undefined && !file.digestVerified;
+    const { digest } = file.descriptor;
+    if (digest === undefined) return false;
+    return file.isPassing ? this.#passing.get(file.id)?.value !== digest.value : !file.digestVerified;
+  }
+
+  /** Whether a caller of `verify` waits for this file. */
+  isAwaited(file: CachedFile): boolean {
+    return this.#tasks.get(file)?.demanded === true;
+  }
+
+  /** The checksum that the digest covers, or will cover. */
+  checksumOf(file: CachedFile, block: BlockIndex): string | undefined {
+    if (file.isPassing) return this.#passing.get(file.id)?.checksums[block];
+    return file.has(block) ? checksumText(file.checksum(block)) : undefined;
   }
 
   /**
@@ -86,23 +102,40 @@ export class FileDigests {
    */
   watch(file: CachedFile): () => void {
     const dropCount = this.#dropCounts.get(file);
+    const passing = file.isPassing ? this.#passing.get(file.id) : undefined;
     return () => {
-      if (this.#dropCounts.get(file) !== dropCount) throw mismatch(file);
+      const isForgotten = passing !== undefined && this.#passing.get(file.id) !== passing;
+      if (isForgotten || this.#dropCounts.get(file) !== dropCount) throw digestMismatch(file, readAgain);
     };
   }
 
-  /** Whether the file's last check failed, so that even a range of it must wait for the next one. Throws `corrupt`. */
+  /** Whether the last check of this file failed, here or on a peer. */
   hasFailed(file: CachedFile): boolean {
-    if (!this.#mismatches.has(file.id) || !this.isPending(file)) return false;
-    this.#throwIfRefused(file);
-    // A pass-through file cannot be checked from the middle.
-    return !file.isPassing;
+    return this.#mismatches.has(file.id) && this.isPending(file);
+  }
+
+  /** A peer's copy has failed its digest, and this one may have the same blocks. */
+  notePeerMismatch(file: CachedFile): void {
+    if (this.isPending(file) && !this.#mismatches.has(file.id)) this.#mismatches.set(file.id, { count: 0, atMs: 0 });
+  }
+
+  /** Whether two transfers in a row have recently failed the digest, so that the under store's copy must be wrong. */
+  isRefused(file: CachedFile): boolean {
+    const refused = this.#mismatches.get(file.id);
+    if (refused === undefined || refused.count < 2) return false;
+    if (this.#deps.clock.monotonicMs() - refused.atMs < corruptMs) return true;
+    refused.count = 0;
+    return false;
+  }
+
+  throwIfRefused(file: CachedFile): void {
+    if (this.isRefused(file)) throw this.#mismatch(file);
   }
 
   /** The CRC to compute for the file's blocks as they arrive, if this worker needs one. */
   crcFor(file: CachedFile): CrcAlgorithm | undefined {
     const algorithm = file.descriptor.digest?.algorithm;
-    if (algorithm === "sha256" || !this.isPending(file)) return undefined;
+    if (algorithm === "sha256" || file.isPassing || !this.isPending(file)) return undefined;
     return this.#deps.peers.verifierOf(file) === undefined ? algorithm : undefined;
   }
 
@@ -138,7 +171,8 @@ export class FileDigests {
   /** Resolves when the digest matched and the index says so. Fetches what is missing. Throws `corrupt`. */
   async verify(file: CachedFile, signal?: AbortSignal): Promise<void> {
     if (!this.isPending(file)) return;
-    this.#throwIfRefused(file);
+    this.throwIfRefused(file);
+    if (file.isPassing) return this.#verifyPassing(file, signal);
     const task = this.#tasks.get(file) ?? this.#start(file, true);
     task.demanded = true;
     task.wake();
@@ -154,24 +188,21 @@ export class FileDigests {
     }
   }
 
-  /** Hashes a pass-through file, which must be fed completely and in order. Undefined if it has no digest. */
-  follow(file: CachedFile): PassingDigest | undefined {
-    const { digest } = file.descriptor;
-    if (digest === undefined || !this.isPending(file)) return undefined;
-    this.#throwIfRefused(file);
-    const hash = streamingDigest(digest.algorithm);
-    return {
-      update: (bytes) => hash.update(bytes),
-      verify: () => {
-        const value = hash.hex();
-        if (value === digest.value) {
-          this.#mismatches.delete(file.id);
-          return;
-        }
-        this.#refuse(file, value);
-        throw mismatch(file);
-      },
-    };
+  /**
+   * Call before bytes of a pass-through file are served, with their block's checksum. False if that block differs from
+   * the one that the digest covers. It is then discarded, and must be fetched again.
+   */
+  notePassing(file: CachedFile, block: BlockIndex, checksum: string): boolean {
+    const digest = this.#passingOf(file);
+    const wasFinished = digest.value !== undefined;
+    digest.advance(file, block);
+    if ((digest.checksums[block] ?? checksum) !== checksum) {
+      // Before a match, either transfer may be the damaged one.
+      if (wasFinished) this.#deps.fetcher.discard(file, block);
+      else this.#refuse(file, undefined);
+      return false;
+    }
+    return wasFinished || digest.value === undefined || this.#concludePassing(file, digest);
   }
 
   async close(): Promise<void> {
@@ -208,12 +239,12 @@ export class FileDigests {
       }
       if (outcome.value !== file.descriptor.digest?.value) {
         this.#refuse(file, outcome.value);
-        throw mismatch(file);
+        throw this.#mismatch(file);
       }
       await file.setDigestVerified();
       this.#mismatches.delete(file.id);
       this.#deps.fetcher.forgetFile(file);
-      return this.#deps.onVerified(outcome.method);
+      return this.#deps.onVerified(file, outcome.method);
     }
     throw new HeadpondError("unavailable", `${file.descriptor.path}: could not read the file to verify its digest`);
   }
@@ -245,14 +276,36 @@ export class FileDigests {
     }
   }
 
-  #throwIfRefused(file: CachedFile): void {
-    const refused = this.#mismatches.get(file.id);
-    if (refused === undefined || refused.count < 2) return;
-    if (this.#deps.clock.monotonicMs() - refused.atMs < corruptMs) throw mismatch(file);
-    this.#mismatches.delete(file.id);
+  #passingOf(file: CachedFile): PassingDigest {
+    const digest = this.#passing.touch(file.id) ?? new PassingDigest(file, this.#deps.fetcher);
+    this.#passing.set(file.id, digest);
+    return digest;
   }
 
-  #refuse(file: CachedFile, value: string): void {
+  async #verifyPassing(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
+    const digest = this.#passingOf(file);
+    await digest.finish(file, signal);
+    if (!this.#concludePassing(file, digest)) throw this.#mismatch(file);
+  }
+
+  /** Whether a finished digest has matched. Only its first caller acts on the result. */
+  #concludePassing(file: CachedFile, digest: PassingDigest): boolean {
+    const isMatch = digest.value === file.descriptor.digest?.value;
+    if (this.#passing.get(file.id) !== digest || digest.isConcluded) return isMatch;
+    digest.isConcluded = true;
+    if (isMatch) {
+      this.#mismatches.delete(file.id);
+      this.#deps.onVerified(file, "computed");
+    } else this.#refuse(file, digest.value);
+    return isMatch;
+  }
+
+  #mismatch(file: CachedFile): HeadpondError {
+    return digestMismatch(file, this.isRefused(file) ? uploadAgain : readAgain);
+  }
+
+  #refuse(file: CachedFile, value: string | undefined): void {
+    this.#passing.delete(file.id);
     const count = (this.#mismatches.get(file.id)?.count ?? 0) + 1;
     this.#mismatches.set(file.id, { count, atMs: this.#deps.clock.monotonicMs() });
     this.#dropCounts.set(file, (this.#dropCounts.get(file) ?? 0) + 1);
@@ -278,10 +331,15 @@ export class FileDigests {
   }
 }
 
-function mismatch(file: CachedFile): HeadpondError {
+const readAgain = "a transfer was damaged: read the file again from its start";
+const uploadAgain = "two transfers in a row were wrong: upload the file again";
+
+/** Clients do not continue a read elsewhere after this error (`isDigestMismatch`). */
+export function digestMismatch(file: CachedFile, remedy: string): HeadpondError {
   const { path, digest } = file.descriptor;
   return new HeadpondError(
     "corrupt",
-    `${path} (${file.id}): its bytes do not have the ${digest?.algorithm} ${digest?.value} of the under store`,
+    `${path} (${file.id}): its bytes do not have the ${digest?.algorithm} ${digest?.value} of the under store: ${remedy}`,
+    { details: { digestMismatch: true } },
   );
 }

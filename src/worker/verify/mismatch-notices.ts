@@ -1,0 +1,59 @@
+/**
+ * Reports a digest mismatch to the other workers of the region (`POST /v1/digests`, docs/formats/blocks.md). They may
+ * have copied the damaged block, and a reader that received it may continue there. Delivery is best effort.
+ */
+
+import { Compile } from "typebox/schema";
+import { HeadpondError } from "../../base/errors.ts";
+import type { FileVersionId } from "../../base/ids.ts";
+import { readerIdLengthMax } from "../../base/reader-id.ts";
+import { Count, Type } from "../../base/schema.ts";
+import { MiB } from "../../base/units.ts";
+import type { HttpClient } from "../../io/http/client.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
+import type { Members } from "../peers/members.ts";
+import type { ReceiptRow } from "./served-bytes.ts";
+
+/** Readers that do not fit into a notice are left out. */
+const noticeBytesMax = 4 * MiB;
+const requestsAtOnce = 16;
+const requestTimeoutMs = 3000;
+
+/** The unverified bytes that each reader has received from the sender. */
+export type MismatchNotice = readonly { readonly reader: string; readonly blocks: readonly ReceiptRow[] }[];
+
+const noticeSchema = Type.Array(
+  Type.Object({
+    reader: Type.String({ maxLength: 2 * readerIdLengthMax }),
+    blocks: Type.Array(Type.Tuple([Count, Type.String({ maxLength: 16 }), Count, Count])),
+  }),
+);
+
+/** Never rejects. */
+export async function sendMismatchNotice(
+  { members, http }: { readonly members: Members; readonly http: Pick<HttpClient, "request"> },
+  id: FileVersionId,
+  notice: MismatchNotice,
+): Promise<void> {
+  let bytes = 2;
+  const rows = notice.map((row) => JSON.stringify(row));
+  const body = Buffer.from(`[${rows.filter((row) => (bytes += Buffer.byteLength(row) + 1) <= noticeBytesMax).join()}]`);
+  const queue = [...members.peers()].flatMap((peer) => members.address(peer) ?? []).values();
+  const sendAll = async (): Promise<void> => {
+    for (const address of queue) {
+      const timeouts = { connectTimeoutMs: requestTimeoutMs, idleTimeoutMs: requestTimeoutMs };
+      await http
+        .request({ method: "POST", url: `http://${address}/v1/digests/${id}`, body, ...timeouts })
+        .then((response) => response.destroy())
+        .catch(() => {});
+    }
+  };
+  await Promise.all(Array.from({ length: requestsAtOnce }, sendAll));
+}
+
+/** Throws `invalid`. */
+export async function readMismatchNotice(request: HttpRequest): Promise<MismatchNotice> {
+  const notice = await request.json(noticeBytesMax);
+  if (Compile(noticeSchema).Check(notice)) return notice;
+  throw new HeadpondError("invalid", "a mismatch notice must be a list of readers with their blocks");
+}
