@@ -69,7 +69,7 @@ export type DigestCheck = {
 };
 
 export const digestStateHeader = "x-headpond-digest";
-/** The reader that a request belongs to (`base/reader-id.ts`). Absent: the client's host. */
+/** The reader that a request belongs to (`base/reader-id.ts`). Sent for files with a digest. Absent: the client's host. */
 export const readerHeader = "x-headpond-reader";
 export const awaitsHeader = "x-headpond-awaits";
 export const checksumHeader = "x-headpond-xxh64";

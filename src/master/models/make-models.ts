@@ -33,7 +33,7 @@ export function makeModels(
     logger,
   });
   const held = new CachedContents();
-  const files = new TreeFiles({ leadership, slices, contents, held });
+  const files = new TreeFiles({ leadership, blockMap, slices, contents, held });
   const revisions = new Revisions({
     leadership,
     files,

@@ -2,7 +2,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { type FileVersionId, fileVersionId, type InodeId } from "../../base/ids.ts";
+import { type FileVersionId, fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
@@ -10,10 +10,14 @@ import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { descriptorOf } from "../../namespace/describe.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import { omitsDigests } from "../sync/listed-digests.ts";
 import type { SharedContents } from "../sync/shared-contents.ts";
+import type { BlockMap } from "../workers/block-map.ts";
 import type { CachedContents } from "./cached-contents.ts";
 
 const pageRows = 500;
+/** Lookups of a digest that keep meeting a change of their file. */
+const digestRoundsMax = 3;
 
 type ListedFiles = { readonly files: FileDescriptor[]; readonly index: number; readonly listedMs: number };
 
@@ -32,15 +36,18 @@ export class TreeFiles implements JobFiles {
   readonly #slices: TimeSlices;
 
   readonly #contents: Pick<SharedContents, "join">;
+  readonly #blockMap: Pick<BlockMap, "cachedBytes">;
   readonly #held: Pick<CachedContents, "has">;
 
   constructor(dependencies: {
+    readonly blockMap: Pick<BlockMap, "cachedBytes">;
     readonly held: Pick<CachedContents, "has">;
     readonly leadership: Leadership;
     readonly slices: TimeSlices;
     readonly contents: Pick<SharedContents, "join">;
   }) {
     this.#contents = dependencies.contents;
+    this.#blockMap = dependencies.blockMap;
     this.#held = dependencies.held;
     this.#leadership = dependencies.leadership;
     this.#slices = dependencies.slices;
@@ -182,22 +189,59 @@ export class TreeFiles implements JobFiles {
     return descriptorOf(status, mount);
   }
 
-  /** Like `describe`, for a file being opened. Small files are not worth a request to their store. */
-  async describeOpened(status: FileStatus): Promise<FileDescriptor | undefined> {
+  /** Like `describe`, for a file being opened. `isRelaxed`: only a missing digest is worth a request to the store. */
+  async describeOpened(status: FileStatus, isRelaxed: boolean): Promise<FileDescriptor | undefined> {
     const file = this.describe(status);
-    if (file === undefined || file.sizeBytes <= file.blockSizeBytes || !this.#leadership.leads) return file;
+    if (file === undefined) return file;
+    const leadership = this.#leadership;
+    const mayShare = !isRelaxed && leadership.leads && file.sizeBytes > file.blockSizeBytes;
+    const lacksDigest =
+      file.digest === undefined && leadership.sync.digests.isOpen(file, leadership.mountOfStatus(status));
+    if (!mayShare && (!lacksDigest || (isRelaxed && this.#isCached(file)))) return file;
     const known = async (): Promise<FileDescriptor[]> => {
       const now = this.#leadership.namespace.get(status.inodeId);
       return [(now === undefined ? undefined : this.describe(now)) ?? file];
     };
-    return (await this.#askStores(known, undefined))[0];
+    return (await (mayShare ? this.#askStores(known, undefined) : this.#withDigests(known, undefined)))[0];
   }
 
   /** Adds what needs extra requests to the store: digests, and whether files can share cached content with others. */
   async #askStores(known: () => Promise<FileDescriptor[]>, signal: AbortSignal | undefined): Promise<FileDescriptor[]> {
-    const { digests } = this.#leadership.sync;
-    let files = await known();
-    if (await digests.ask(files, (id) => this.#leadership.mountById(id), signal)) files = await known();
+    const files = await this.#withDigests(known, signal);
     return (await this.#contents.join(files, signal)) ? known() : files;
+  }
+
+  /** Every file that is not cached yet has its digest, if its under store publishes one. */
+  async #withDigests(
+    known: () => Promise<FileDescriptor[]>,
+    signal: AbortSignal | undefined,
+  ): Promise<FileDescriptor[]> {
+    const leadership = this.#leadership;
+    const { digests } = leadership.sync;
+    const mountOf = (id: MountId) => leadership.mountById(id);
+    const isCached = (file: FileDescriptor): boolean => this.#isCached(file);
+    const isOpen = (file: FileDescriptor): boolean => digests.isOpen(file, mountOf(file.mountId)) && !isCached(file);
+    let files = await known();
+    if (!leadership.leads) {
+      const needsLeader = (file: FileDescriptor) => isOpen(file) && omitsDigests(mountOf(file.mountId) ?? { uri: "" });
+      if (files.some(needsLeader)) leadership.requireLeader();
+      return files;
+    }
+    for (let round = 1; await digests.ask(files, { mountOf, isCached, signal }); round++) {
+      const asked = new Set(files.map(({ id }) => id));
+      files = await known();
+      const open = files.find((file) => isOpen(file) && (digests.isMissed(file) || !asked.has(file.id)));
+      if (open === undefined) break;
+      if (round < digestRoundsMax) continue;
+      throw new HeadpondError(
+        "unavailable",
+        `${open.path} is being changed, so its digest is not known yet: try again`,
+      );
+    }
+    return files;
+  }
+
+  #isCached({ inodeId, contentVersion, sizeBytes, blockSizeBytes }: FileDescriptor): boolean {
+    return this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, blockSizeBytes) === sizeBytes;
   }
 }

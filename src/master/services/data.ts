@@ -63,7 +63,7 @@ export class DataService {
     const status = relaxed ? leadership.namespace.stat(path) : await leadership.statFresh(path);
     if (status.kind === "directory") throw new HeadpondError("is-a-directory", `${path} is a directory`);
     if (status.linkTarget !== undefined) throw notFollowed(path);
-    const file = relaxed ? this.#deps.files.describe(status) : await this.#deps.files.describeOpened(status);
+    const file = await this.#deps.files.describeOpened(status, relaxed);
     // A direct write (`create`, then `complete`) has made the inode, but the file has no content yet.
     if (file === undefined) throw new HeadpondError("not-found", `${path} does not exist yet: it is being written`);
     if (!relaxed && leadership.leads && !this.#isThere(file)) await this.#refuseLost(file);

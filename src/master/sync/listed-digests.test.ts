@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import { fileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -39,11 +41,12 @@ describe("digests that an under store does not list", () => {
     assert.equal(test.store.requests("head"), before + 1);
   });
 
-  it("are there for a large file that is opened, and go to the workers that load it", async () => {
+  it("are there for a file that is opened, and go to the workers that load it", async () => {
     await start();
     const { file } = await test.client.call(methods.open, { path: "/m/org/tiny/model.safetensors" });
     assert.deepEqual(file.digest, digest);
-    assert.equal((await test.client.call(methods.open, { path: "/m/org/tiny/config.json" })).file.digest, undefined);
+    const small = await test.client.call(methods.open, { path: "/m/org/tiny/config.json", consistency: "local" });
+    assert.equal(small.file.digest?.algorithm, "sha256");
     const worker = await FakeWorker.attach(test, { id: "1" });
     await test.client.call(methods.load, { path: "/m/org/tiny", to: "all", priority: 5, pin: false });
     for (let tries = 0; tries < 200 && worker.held.size < 2; tries++) await test.clock.sleep(10);
@@ -54,11 +57,27 @@ describe("digests that an under store does not list", () => {
     await worker.close();
   });
 
-  it("are not waited for when the store does not answer", async () => {
+  it("are waited for when the store is slow", async () => {
     await start();
-    test.store.inject({ operation: "head", fault: { kind: "delay", durationMs: 2000 } });
-    const beganMs = test.clock.monotonicMs();
-    for (let time = 0; time < 5; time++) assert.deepEqual(await digests(), [undefined, undefined]);
-    assert.ok(test.clock.monotonicMs() - beganMs < 1000, "one question was waited for, and only a moment");
+    test.store.inject({ operation: "head", fault: { kind: "delay", durationMs: 300 } });
+    assert.deepEqual(await digests(), ["sha256", "sha256"]);
+  });
+
+  it("keep a cold file from being opened while the store fails, but not a cached one", async () => {
+    await start();
+    const worker = await FakeWorker.attach(test, { id: "1" });
+    const open = (name: string) => test.client.call(methods.open, { path: `/m/org/tiny/${name}` });
+    const { inodeId, contentVersion } = await test.client.call(methods.stat, { path: "/m/org/tiny/config.json" });
+    const { file } = await test.client.call(methods.describe, { id: fileVersionId(inodeId, contentVersion) });
+    await worker.have(file);
+    test.store.inject({
+      operation: "head",
+      times: 2,
+      fault: { kind: "error", error: new HeadpondError("denied", "no access") },
+    });
+    await assert.rejects(open("model.safetensors"), { code: "denied", message: /not read without its digest/ });
+    assert.equal((await open("config.json")).file.digest, undefined);
+    assert.deepEqual((await open("model.safetensors")).file.digest, digest);
+    await worker.close();
   });
 });

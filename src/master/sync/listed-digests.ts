@@ -1,13 +1,15 @@
 /**
- * Fetches file digests from under stores that return them per object but not in listings (S3). Each file is queried
- * once, before it is loaded or listed: verification needs the digest from the start, and the name that Hub clients give
- * the content must not change.
+ * Fetches file digests from under stores that return them per object but not in listings (S3, another cluster). Each
+ * file is queried once, before it is opened, loaded or shown in a revision, and does not proceed without an answer.
+ *
+ * A fully cached file was queried before it was fetched, though perhaps by another leader. It is queried again, but
+ * stays readable while its under store is down.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { FileVersionId, MountId } from "../../base/ids.ts";
+import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -17,79 +19,123 @@ import type { SyncedMount } from "./view.ts";
 
 /** Concurrent requests per caller. */
 const requestsAtOnce = 32;
-/** Files per call and mount. The rest are verified only block by block. */
-const requestsMax = 10_000;
-/** File versions remembered as queried. An evicted one is queried again. */
-const askedMax = 200_000;
-/** An under store is skipped for this long after a failure. */
+/** Objects whose answer is remembered. An evicted one is queried again. */
+const answersMax = 200_000;
+/** Cached files of an under store are not queried for this long after a failure. */
 const pauseMs = 30_000;
 
 export type ListedDigestsDependencies = {
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
   /** Looks up one name in its under store and applies the result, including the digest. */
   readonly lookUp: (path: Path, mount: SyncedMount) => Promise<void>;
-  /** Per request. */
+  /** How long a request waits for the digests of cached files. */
   readonly timeoutMs: number;
   readonly clock: Clock;
   readonly logger: Logger;
 };
 
+export type DigestQuery = {
+  readonly mountOf: (id: MountId) => SyncedMount | undefined;
+  readonly isCached: (file: FileDescriptor) => boolean;
+  readonly signal: AbortSignal | undefined;
+};
+
+type StoredObject = Pick<FileDescriptor, "key" | "etag">;
+
 export class ListedDigests {
   readonly #deps: ListedDigestsDependencies;
-  readonly #asked = new BoundedMap<FileVersionId, true>({ entriesMax: askedMax });
+  /** Whether the under store has a digest, by `nameOf`. */
+  readonly #answers = new BoundedMap<string, boolean>({ entriesMax: answersMax });
+  /** Mounts whose listings have all of their digests. */
+  readonly #complete = new WeakSet<SyncedMount>();
   readonly #pausedUntilMs = new Map<MountId, number>();
 
   constructor(dependencies: ListedDigestsDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Returns whether the namespace may have new digests. Under store failures are only logged: digests are optional. */
-  async ask(
-    files: readonly FileDescriptor[],
-    mountOf: (id: MountId) => SyncedMount | undefined,
-    signal: AbortSignal | undefined,
-  ): Promise<boolean> {
-    const open = files.filter(
-      ({ id, digest, sizeBytes }) => digest === undefined && sizeBytes > 0 && !this.#asked.has(id),
-    );
-    const { clock, logger } = this.#deps;
+  /** Records the answer to any lookup of an object. */
+  noteAnswer(mountId: MountId, object: StoredObject, hasDigest: boolean): void {
+    this.#answers.set(nameOf(mountId, object), hasDigest);
+  }
+
+  /** Whether the file lacks a digest that its under store may have. */
+  isOpen(file: FileDescriptor, mount: SyncedMount | undefined): boolean {
+    if (file.digest !== undefined || file.sizeBytes === 0 || mount === undefined) return false;
+    return !this.#complete.has(mount) && this.#answers.get(nameOf(file.mountId, file)) !== false;
+  }
+
+  /** Whether the under store has a digest that the namespace could not take, because the file was being changed. */
+  isMissed(file: FileDescriptor): boolean {
+    return file.digest === undefined && this.#answers.get(nameOf(file.mountId, file)) === true;
+  }
+
+  /** Returns whether the namespace may have new digests. Throws if the under store fails for a file that is not cached. */
+  async ask(files: readonly FileDescriptor[], { mountOf, isCached, signal }: DigestQuery): Promise<boolean> {
+    const open = files.filter((file) => this.isOpen(file, mountOf(file.mountId)));
     let hasAsked = false;
     for (const [mountId, ofMount] of Map.groupBy(open, (file) => file.mountId)) {
       const mount = mountOf(mountId);
-      if (mount === undefined || (this.#pausedUntilMs.get(mountId) ?? 0) > clock.monotonicMs()) continue;
-      try {
-        const { digestsByHead, digestsByHeadBytesMin = 0 } = (await this.#deps.storeOf(mount)).traits;
-        const asked = ofMount.filter(({ sizeBytes }) => sizeBytes >= digestsByHeadBytesMin);
-        if (!digestsByHead || asked.length === 0) continue;
-        hasAsked = true;
-        const queue = asked.slice(0, requestsMax).values();
-        await Promise.all(Array.from({ length: requestsAtOnce }, () => this.#askAll(queue, mount, signal)));
-      } catch (error) {
-        signal?.throwIfAborted();
-        this.#pausedUntilMs.set(mountId, clock.monotonicMs() + pauseMs);
-        logger.warn("could not fetch digests from the under store", { mount: mount.path, error });
-      }
+      if (mount === undefined) continue;
+      const { cached = [], cold = [] } = Object.groupBy(ofMount, (file) => (isCached(file) ? "cached" : "cold"));
+      if (cold.length > 0) await this.#askAll(cold, mount, signal);
+      if (cached.length > 0) await this.#askBriefly(cached, mount, signal);
+      hasAsked ||= !this.#complete.has(mount);
     }
     return hasAsked;
   }
 
-  async #askAll(queue: Iterable<FileDescriptor>, mount: SyncedMount, signal: AbortSignal | undefined): Promise<void> {
-    for (const { id, path } of queue) {
-      signal?.throwIfAborted();
-      await this.#lookUp(path, mount);
-      this.#asked.set(id, true);
-    }
+  async #askAll(files: readonly FileDescriptor[], mount: SyncedMount, signal: AbortSignal | undefined): Promise<void> {
+    const store = await untilAborted(this.#deps.storeOf(mount), signal);
+    if (!store.traits.digestsByHead) return void this.#complete.add(mount);
+    const queue = [...files];
+    const askNext = async (): Promise<void> => {
+      for (let file = queue.pop(); file !== undefined; file = queue.pop()) {
+        signal?.throwIfAborted();
+        await untilAborted(this.#askOne(file, mount), signal);
+      }
+    };
+    await Promise.all(Array.from({ length: requestsAtOnce }, askNext)).finally(() => (queue.length = 0));
   }
-  async #lookUp(path: Path, mount: SyncedMount): Promise<void> {
-    const { clock, lookUp, timeoutMs } = this.#deps;
+
+  async #askOne(file: FileDescriptor, mount: SyncedMount): Promise<void> {
+    try {
+      await this.#deps.lookUp(file.path, mount);
+    } catch (thrown) {
+      const { code, message, retryable, details } = toHeadpondError(thrown);
+      const options = { cause: thrown, retryable, ...(details && { details }) };
+      throw new HeadpondError(code, `${message}; the file is not read without its digest`, options);
+    }
+    // The object was replaced or removed, so nothing can be fetched under this descriptor.
+    if (!this.#answers.has(nameOf(file.mountId, file))) this.noteAnswer(file.mountId, file, false);
+  }
+
+  /** Only logs a failure of the under store. */
+  async #askBriefly(files: readonly FileDescriptor[], mount: SyncedMount, signal: AbortSignal | undefined) {
+    const { clock, logger, timeoutMs } = this.#deps;
+    if ((this.#pausedUntilMs.get(mount.id) ?? 0) > clock.monotonicMs()) return;
     const late = new AbortController();
     const timer = clock.timer(timeoutMs, () => {
-      late.abort(new HeadpondError("timeout", `${path}: the under store did not respond within ${timeoutMs} ms`));
+      late.abort(new HeadpondError("timeout", `the under store did not respond within ${timeoutMs} ms`));
     });
     try {
-      await untilAborted(lookUp(path, mount), late.signal);
+      await untilAborted(this.#askAll(files, mount, late.signal), signal);
+    } catch (error) {
+      signal?.throwIfAborted();
+      this.#pausedUntilMs.set(mount.id, clock.monotonicMs() + pauseMs);
+      logger.warn("could not query the digests of cached files again", { mount: mount.path, error });
     } finally {
       timer.clear();
+      late.abort();
     }
   }
+}
+
+/** Whether listings of this kind of store omit digests. For a standby, which does not open under stores. */
+export function omitsDigests({ uri }: Pick<SyncedMount, "uri">): boolean {
+  return /^(s3|headpond):/.test(uri);
+}
+
+function nameOf(mountId: MountId, { key, etag }: StoredObject): string {
+  return `${mountId}\0${etag}\0${key}`;
 }

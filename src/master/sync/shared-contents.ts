@@ -17,6 +17,7 @@ import { type ShareContents, syncRowsMax } from "../../namespace/command.ts";
 import type { KnownContent, Repository } from "../../namespace/contents.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import { verifiesBeforeRead } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -98,7 +99,11 @@ export class SharedContents {
 
   #twinOf(file: FileDescriptor): Twin | undefined {
     // A `workers://` file keeps its own id, because workers pin it by that id.
-    const isKept = (id: MountId): boolean => isWorkerStorage(this.#deps.mountOf(id));
+    // So does a file of a mount with `verify=before-read`, because workers find that option by the id's mount.
+    const isKept = (id: MountId): boolean => {
+      const mount = this.#deps.mountOf(id);
+      return isWorkerStorage(mount) || verifiesBeforeRead(mount?.options ?? {});
+    };
     if (isKept(file.mountId)) return undefined;
     const known = this.#deps.namespace.contentsLike(file).filter(({ mountId }) => !isKept(mountId));
     if (known.every(({ id }) => id === file.id)) return undefined;

@@ -43,7 +43,7 @@ export type SyncLimits = {
   readonly backgroundPerMount: number;
   /** Time that a request waits for a refresh. Stale metadata is then served while the refresh continues. */
   readonly staleTimeoutMs: number;
-  /** Time that a request waits for a digest before it continues without one. */
+  /** Time that a request waits for the digests of files that are already cached. */
   readonly digestTimeoutMs: number;
 };
 
@@ -478,6 +478,9 @@ export class MetadataSync {
     if (entry === undefined) {
       await this.#applyAbsence(path, listingBeganVersion);
       return true;
+    }
+    if (entry.kind === "file" && store.traits.digestsByHead) {
+      this.digests.noteAnswer(mount.id, entry.info, entry.info.digest !== undefined);
     }
     try {
       await this.#applyEntry(path, mount, entry, listingBeganVersion);

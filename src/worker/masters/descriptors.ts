@@ -54,6 +54,12 @@ export class Descriptors {
     }
   }
 
+  /** Like `find`, for a client that may know a digest which the descriptor here predates. */
+  async findForReader(id: FileVersionId, hasDigest: boolean): Promise<FileDescriptor> {
+    const known = await this.find(id);
+    return hasDigest && known.digest === undefined ? this.#ask(id) : known;
+  }
+
   #ask(id: FileVersionId): Promise<FileDescriptor> {
     const running = this.#asking.get(id);
     if (running !== undefined) return running;

@@ -34,7 +34,10 @@ export class AlternatePaths {
       this.#tried.delete(file);
       return false;
     }
-    file.descriptor = next;
+    // The other path may lack the digest, or have another kind.
+    const { digest: _, ...location } = next;
+    const { digest } = file.descriptor;
+    file.descriptor = digest === undefined ? location : { ...location, digest };
     file.setStale(false);
     return true;
   }

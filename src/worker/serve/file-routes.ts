@@ -50,7 +50,7 @@ export class FileRoutes {
   /** `redact` prepares errors for the client. */
   async serve(request: HttpRequest, response: HttpResponse, idText: string, redact: Redact): Promise<void> {
     const { id } = parseFileVersionId(idText);
-    const file = await this.#descriptors.find(id);
+    const file = await this.#descriptors.findForReader(id, request.headers[readerHeader] !== undefined);
     const etag = `"${id}"`;
     const { headers } = request;
     const range = judge(headers, { etag, modifiedMs: file.modifiedMs, sizeBytes: file.sizeBytes });

@@ -45,7 +45,7 @@ export function workerHandlers({
         shown: { certificate, part: peer.token, ticket },
         subject: { read: id },
         serve: async () => {
-          const file = await descriptors.find(id);
+          const file = await descriptors.findForReader(id, readerId !== undefined);
           if (position > file.sizeBytes) {
             throw new HeadpondError(
               "invalid",

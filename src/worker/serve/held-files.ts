@@ -52,7 +52,9 @@ export class HeldFiles {
     const file = this.#deps.cache.get(descriptor.id);
     // After a restore of the masters, an id may name other content. `hold` reports that.
     const isSame = file?.descriptor.sizeBytes === descriptor.sizeBytes && isSameContent(file.descriptor, descriptor);
-    return isSame ? new HeldFile(this.#deps, file, descriptor) : undefined;
+    // `hold` also gives the cached file a digest that it lacks.
+    const lacksDigest = descriptor.digest !== undefined && file?.descriptor.digest === undefined;
+    return isSame && !lacksDigest ? new HeldFile(this.#deps, file, descriptor) : undefined;
   }
 
   keep(id: FileVersionId): HeldFile | undefined {
