@@ -67,8 +67,10 @@ describe("digests that an under store does not list", () => {
     await start();
     const worker = await FakeWorker.attach(test, { id: "1" });
     const open = (name: string) => test.client.call(methods.open, { path: `/m/org/tiny/${name}` });
-    const { inodeId, contentVersion } = await test.client.call(methods.stat, { path: "/m/org/tiny/config.json" });
-    const { file } = await test.client.call(methods.describe, { id: fileVersionId(inodeId, contentVersion) });
+    const { status } = await test.client.call(methods.stat, { path: "/m/org/tiny/config.json" });
+    const { file } = await test.client.call(methods.describe, {
+      id: fileVersionId(status.inodeId, status.contentVersion),
+    });
     await worker.have(file);
     test.store.inject({
       operation: "head",

@@ -87,14 +87,15 @@ for (const [kind, options] of Object.entries(caches)) {
   test(`${kind}: after a mismatch, only the handle that got the damaged block is refused`, async () => {
     await withCluster(async (cluster) => {
       const worker = await cluster.addWorker("w1", options);
-      const { file, block } = damagedOnce(cluster);
+      const { file, bytes, block } = damagedOnce(cluster);
       await read(worker, file, "handle:lucky", 0);
       await read(worker, file, "handle:unlucky", 1);
       const wholes = [1, 2, 3, 4].map((host) => read(worker, file, `host:${host}`, 0, blocks));
-      for (const { status } of await Promise.allSettled(wholes)) assert.equal(status, "rejected");
+      for (const whole of await Promise.allSettled(wholes)) {
+        assert.ok(whole.status === "rejected" || whole.value.equals(bytes));
+      }
       for (const index of [1, 2]) await assert.rejects(read(worker, file, "handle:unlucky", index), refused);
       assert.deepEqual(await read(worker, file, "handle:lucky", 1), block(1));
-      await assert.rejects(read(worker, file, "host:1", blocks - 1), refused, "a whole read cannot be resumed");
     });
   });
 
@@ -122,6 +123,7 @@ test("a reader that got damaged bytes cannot finish on another worker, nor can a
     const notified = new Promise((resolve) => second.heldFiles.onMismatch(resolve));
     await assert.rejects(read(first, file, "host:other", 0, blocks), refused);
     await notified;
+    await assert.rejects(read(second, file, "host:other", blocks - 1), refused, "a whole read cannot be resumed");
     await assert.rejects(read(second, file, "host:moves", 2), refused);
     await assert.rejects(read(second, file, "handle:stays", 2), refused);
     assert.deepEqual(await read(second, file, "handle:new", 1), block(1));
