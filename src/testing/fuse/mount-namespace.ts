@@ -98,6 +98,11 @@ export class MountNamespace implements AsyncDisposable {
     return this.run(["bash", "-eo", "pipefail", "-c", script]);
   }
 
+  /** How this process reaches a path of the namespace. */
+  path(inside: string): string {
+    return `/proc/${this.#holder.pid}/root${inside}`;
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     const exited = once(this.#holder, "exit");
     this.#holder.stdin?.end();
