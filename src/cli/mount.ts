@@ -24,6 +24,9 @@ const storesHelp = `Under stores:
 
 Use workers:// for short-lived data, such as checkpoints that are replaced every few minutes:
   headpond mount /runs workers:// --option copies=2
+
+By default, the read that completes a file waits for the store's digest. To serve no byte before it has matched:
+  headpond mount /models s3://weights/prod --option verify=before-read
 `;
 
 /** Reads one secret per line from standard input, without echo. */
