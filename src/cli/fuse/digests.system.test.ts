@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { open, readFile } from "node:fs/promises";
 import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
@@ -61,7 +62,7 @@ test("damaged bytes do not outlive a digest mismatch", { skip: whyNoFuse(), time
       await file.read({ position: flippedAt, length: 1 });
       await repair("sdk");
       await assert.rejects(file.read({ position: 5 * MiB, length: 1 }), { code: "corrupt", message: /open the file/ });
-      assert.ok(Buffer.concat(await Array.fromAsync(file.stream())).equals(bytes));
+      assert.ok((await buffer(file.stream())).equals(bytes));
       assert.deepEqual([...(await file.read({ position: flippedAt, length: 1 }))], [bytes[flippedAt]]);
     });
 
