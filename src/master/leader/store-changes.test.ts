@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryUnderStore } from "../../testing/under-stores/memory.ts";
-import { removeFile, removeTree, renameFile } from "./store-changes.ts";
+import { removeFile, removeTree, renameDirectory, renameFile } from "./store-changes.ts";
 
 /** The namespace knows the first version of `d/file`, and the store has a second. */
 function replaced(attempt: { readonly isFresh: boolean; readonly isDeposed?: boolean }) {
@@ -38,4 +39,12 @@ test("a deposed leader does not touch a version that it finds in the store", asy
   await assert.rejects(renameFile(change, "d/file", "moved", known), /deposed/);
   await assert.rejects(removeTree(change, "d", 4), /deposed/);
   assert.equal(store.peek("d/file")?.length, 5);
+});
+
+test("a repeated directory rename is done only when nothing is left under the old name", async () => {
+  const { store, change } = replaced({ isFresh: false });
+  store.put("moved/other", Buffer.from("moved by the first attempt"));
+  store.rename = () => Promise.reject(new HeadpondError("not-found", "one object has gone"));
+  await assert.rejects(renameDirectory(change, "d", "moved"), { code: "unavailable", retryable: true });
+  await renameDirectory(change, "absent", "moved");
 });

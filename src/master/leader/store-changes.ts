@@ -6,7 +6,7 @@
  * path then. That holds for the namespace's etag, and for one from the store if `fence` passes after it was read.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
 
@@ -101,6 +101,8 @@ export async function renameDirectory(change: StoreChange, key: string, toKey: s
     // An earlier attempt may have succeeded.
     if (isFresh || !isHeadpondError(error, "not-found")) throw error;
     if ((await store.head(toKey, { signal }))?.kind !== "directory") throw error;
+    if ((await store.head(key, { signal })) === undefined) return;
+    throw new HeadpondError("unavailable", `${key} has not been moved completely: ${error.message}`, { cause: error });
   }
 }
 

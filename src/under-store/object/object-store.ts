@@ -314,11 +314,14 @@ export class ObjectUnderStore implements UnderStore {
       wasThere ||= files.length + directories.length > 0;
       if (wasThere && from === to) return;
       await fence?.();
+      let movedCount = 0;
       for (let first = 0; first < files.length; first += movesActiveMax) {
         const batch = files.slice(first, first + movesActiveMax);
-        await Promise.all(batch.map((file) => this.#move(file, targetOf(file.objectKey), signal)));
+        const moves = batch.map((file) => this.#moveIfPresent(file, targetOf(file.objectKey), signal));
+        // No move outlives a failed attempt, where it would race the next one.
+        await Promise.allSettled(moves);
+        movedCount += (await Promise.all(moves)).filter(Boolean).length;
       }
-      let movedCount = files.length;
       // Deepest first: some stores refuse to remove a directory that is not empty.
       for (const directory of directories.toReversed()) {
         await this.#protocol.makeDirectory(targetOf(directory), signal);
@@ -330,6 +333,18 @@ export class ObjectUnderStore implements UnderStore {
     }
     if (!wasThere) throw new HeadpondError("not-found", `${from} is not in ${this.uri}`);
     if (hasMarker) await this.#protocol.removeDirectory(source, signal);
+  }
+
+  /** False if the object has gone since it was listed, for example by a late request of an earlier attempt. */
+  async #moveIfPresent(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<boolean> {
+    try {
+      await this.#move(source, targetKey, signal);
+      return true;
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found", "version-mismatch")) throw error;
+      if ((await this.#protocol.head(source.objectKey, signal)) !== undefined) throw error;
+      return false;
+    }
   }
 
   async #move(source: ListedKey, targetKey: string, signal: AbortSignal | undefined): Promise<void> {

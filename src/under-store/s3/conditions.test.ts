@@ -70,6 +70,22 @@ test("a rename does not delete a source that was replaced during the copy", asyn
   assert.deepEqual(deletes(), [ifEtag]);
 });
 
+test("a directory rename goes on when an earlier attempt has moved a listed object", async (context) => {
+  const { server, store } = await open(context);
+  const listing = (...keys: readonly string[]): ScriptedAnswer => {
+    const fields = `<Size>3</Size><ETag>${ifEtag}</ETag><LastModified>2026-01-01T00:00:00Z</LastModified>`;
+    const objects = keys.map((key) => `<Contents><Key>${key}</Key>${fields}</Contents>`).join("");
+    return { status: 200, body: `<ListBucketResult><IsTruncated>false</IsTruncated>${objects}</ListBucketResult>` };
+  };
+  const absent = { status: 404 };
+  server.answer(absent, listing("from/gone"), refuses(404, "NoSuchKey"), absent);
+  await store.rename("from", "to");
+  assert.deepEqual(
+    server.asked.map(({ method }) => method),
+    ["HEAD", "GET", "PUT", "HEAD"],
+  );
+});
+
 for (const [status, code] of [
   [501, "NotImplemented"],
   [400, "InvalidArgument"],
