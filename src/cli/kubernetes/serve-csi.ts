@@ -98,7 +98,7 @@ async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts)
       ? undefined
       : new LazyMounts({ linux: await requireLinux(), disk: privateDisk, mounts, directory: keeperDirectory });
   return Volumes.open({
-    access: new ModelAccess({ node, connectAs, worker, hubRoot: parsePath(config["gateways.hubRoot"]), clock }),
+    access: new ModelAccess({ node, connectAs, worker, hubRoot: parsePath(config["gateways.hubRoot"]), clock, logger }),
     leases: node.leases,
     workerAddress: formatAddress({ host: advertisedHost(host, undefined), port }),
     mounts: new VolumeMounts({ disk, links: new NodeLinks(), mounts, lazy, store, cacheDirectories }),

@@ -15,6 +15,7 @@ import type { Wait } from "../../base/status/waits.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/hub-mount.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";
 import type { AdmittedModel, ExportedModel, PinnedCommit } from "./volume-store.ts";
 
@@ -40,6 +41,7 @@ type Dependencies = {
   readonly worker: () => Promise<WorkerId>;
   readonly hubRoot: Path;
   readonly clock: Clock;
+  readonly logger: Logger;
 };
 
 export class ModelAccess {
@@ -111,7 +113,7 @@ export class ModelAccess {
    * `pod` waits for it, so that `why` finds the pod by its name.
    */
   async explain(job: JobId, pod: string | undefined, signal: AbortSignal): Promise<Wait | undefined> {
-    const { node, worker } = this.#deps;
+    const { node, worker, logger } = this.#deps;
     const options = {
       job,
       signal,
@@ -120,7 +122,9 @@ export class ModelAccess {
     };
     try {
       return (await node.why({ ...options, worker: await worker() }))[0];
-    } catch {
+    } catch (error) {
+      if (isHeadpondError(error, "denied", "unauthenticated"))
+        logger.warn("the masters refuse to say why a load waits: pod events will have no cause", { error });
       return undefined;
     }
   }

@@ -74,6 +74,23 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
   assert.deepEqual(callable({ name: "old", isPart: true }), names);
 });
 
+test("a worker certificate may ask why a load waits on its own worker only", () => {
+  const handlers = { attachWorker: () => {}, why: () => "called" } as unknown as Handlers<MasterMethods>;
+  const { attachWorker, why } = limitWorkerCertificates(handlers, {
+    access: { policy: { isOn: false } as never, isPart: () => true },
+    registry: { get: () => undefined },
+    hub,
+    masters: () => [],
+  }) as unknown as Record<"attachWorker" | "why", (request: object, context: Partial<RequestContext>) => string>;
+  const as = (name: string) => ({ certificate: { name, isPart: true, limitedTo: "worker" } }) as const;
+  attachWorker({ address: { id: "w1" } }, as("gpu-1"));
+  attachWorker({ address: { id: "w2" } }, as("gpu-2"));
+  assert.equal(why({ job: 1, worker: "w1" }, as("gpu-1")), "called");
+  for (const request of [{ job: 1, worker: "w2" }, { job: 1 }, { worker: "w1" }, {}]) {
+    assert.throws(() => why(request, as("gpu-1")), denied);
+  }
+});
+
 test("a worker certificate is no administrator, with access control on or off, unless a user adds a token", async (context) => {
   const { master, as } = await start(context);
   const refusesAdministration = async (client: RpcClient): Promise<void> => {

@@ -24,7 +24,7 @@ export type WorkerCertificateDependencies = {
   readonly masters: () => readonly string[];
 };
 
-type Permission<Request> = boolean | "hub-mount" | { readonly worker: (request: Request) => WorkerId };
+type Permission<Request> = boolean | "hub-mount" | "own-waits" | { readonly worker: (request: Request) => WorkerId };
 type Handler = (request: never, context: RequestContext) => unknown;
 
 /** More than the registry accepts. */
@@ -94,7 +94,8 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   modelSummaries: false,
   activity: false,
   mountHealth: false,
-  why: false,
+  // The CSI driver asks why a pod's load waits.
+  why: "own-waits",
   load: true,
   jobs: true,
   job: true,
@@ -183,6 +184,7 @@ class WorkerLimits {
     if (typeof permission === "object")
       return this.#speakFor(permission.worker(request), certificate, method === "attachWorker");
     if (certificate.limitedTo !== "worker" || this.#hasUserToken(context)) return;
+    if (permission === "own-waits" && this.#asksOfOwnLoad(request, certificate)) return;
     const { hub, masters } = this.#deps;
     const mount = permission === "hub-mount" ? (request as RequestOf<MasterMethods["mount"]>) : undefined;
     if (mount !== undefined && hub !== undefined && isMirrorMount(mount, hub)) return;
@@ -194,6 +196,10 @@ class WorkerLimits {
       "denied",
       `${certificate.name} has a worker certificate, which may not call ${method}: ${remedy}`,
     );
+  }
+
+  #asksOfOwnLoad({ job, worker = "" }: RequestOf<MasterMethods["why"]>, { name }: PeerCertificate): boolean {
+    return job !== undefined && this.#owners.get(worker as WorkerId)?.name === name;
   }
 
   /** A user's token takes precedence, and the access rules verify it. A node's token does not lift the limits. */
