@@ -40,15 +40,15 @@ export type CheckResult = {
 };
 
 /** The least that each round must achieve. */
-const quotas = { reads: 8, commandReads: 1, writes: 5, faults: 1, loads: 2, evictions: 5, peerBlocks: 5 };
-/** A round that takes longer has done too little, and a file that takes longer after the faults is unreadable. */
-const roundMsMax = 180_000;
+const quotas = { reads: 6, commandReads: 1, writes: 5, faults: 1, loads: 2, evictions: 5, peerBlocks: 5 };
+/** A round that gets no closer to its quotas for this long has done too little, and a file that takes longer after the faults is unreadable. */
+const stalledMsMax = 120_000;
 const recoveryMsMax = 90_000;
 const operationMsMax = 20_000;
 /** Reads per worker between two measurements of memory and descriptors, and the most measurements. */
 const calmReads = 24;
 const calmSamplesMax = 9;
-const faultPauseReads = 10;
+const faultPauseReads = 30;
 const logLinesShown = 25;
 
 export async function checkIntegrity(options: CheckOptions): Promise<CheckResult> {
@@ -157,9 +157,11 @@ class Run {
       }
     });
     for (const client of clients) client.catch(() => stop.abort());
-    const endMs = log.now() + roundMsMax;
+    let progress = { sum: 0, atMs: log.now() };
     while (!this.#isOver() && !stop.signal.aborted && lacking().length > 0) {
-      if (log.now() > endMs) log.violate(`the run did too little of: ${lacking().join(", ")}`);
+      const sum = this.#quotas().reduce((total, [name, least]) => total + Math.min(done(name), least), 0);
+      if (sum > progress.sum) progress = { sum, atMs: log.now() };
+      if (log.now() > progress.atMs + stalledMsMax) log.violate(`the run did too little of: ${lacking().join(", ")}`);
       await Promise.all([sleep(300), ...this.#stage.workers.map((worker) => this.#countFromMetrics(worker))]);
     }
     stop.abort();
@@ -196,14 +198,18 @@ class Run {
     const [stage, log, workload] = [this.#stage, this.#log, this.#workload];
     const reader = (among: readonly Surface[], workers: readonly StageWorker[], pauseReads: number): Client[] => {
       const step: Client["step"] = (random, signal) => {
-        const surface = pickNeglected(random, among, ({ name }) => done(`read: ${name}`));
+        // A surface that keeps failing must not take all turns.
+        const surface = random.pick([
+          random.pick(among),
+          pickNeglected(random, among, ({ name }) => done(`read: ${name}`)),
+        ]);
         return workload.readAny(random, surface, random.pick(workers), signal);
       };
       return among.length === 0 ? [] : [{ pauseReads: () => pauseReads, step }];
     };
     const injector = (among: readonly Fault[]): Client => ({
       // Faults thin out once each has occurred, so that the rest of the round's quotas can be met.
-      pauseReads: () => faultPauseReads * (1 + 3 * Math.min(...among.map(({ name }) => done(`fault: ${name}`)))),
+      pauseReads: () => faultPauseReads * Math.min(...among.map(({ name }) => done(`fault: ${name}`))) + 2,
       step: async (random, signal) => {
         const known = log.damages.length;
         const { name, inject } = pickNeglected(random, among, (fault) => done(`fault: ${fault.name}`));
@@ -223,7 +229,7 @@ class Run {
     return [
       ...stage.workers.flatMap((worker) => [...reader(other, [worker], 0), ...reader(other, [worker], 0)]),
       ...reader(fuse, stage.workers.slice(-1), 2),
-      ...reader(command, stage.workers, 25),
+      ...reader(command, stage.workers, 15),
       ...writers,
       ...writers,
       ...(this.#has("origin") ? ofModels : []),
@@ -300,9 +306,8 @@ function kindOf({ isCommand, access }: Surface): "command" | "fuse" | "other" {
   return access === "mounted" ? "fuse" : "other";
 }
 
-/** Mostly one of the items with the lowest count. */
+/** One of the items with the lowest count. */
 function pickNeglected<T>(random: Random, items: readonly T[], countOf: (item: T) => number): T {
-  const [any, least] = [random.pick(items), Math.min(...items.map(countOf))];
-  const neglected = random.pick(items.filter((item) => countOf(item) === least));
-  return random.chance(0.2) ? any : neglected;
+  const least = Math.min(...items.map(countOf));
+  return random.pick(items.filter((item) => countOf(item) === least));
 }

@@ -24,7 +24,7 @@ export type FaultContext = {
 export type Fault = {
   readonly name: string;
   /** One fault of each group is active at a time. */
-  readonly group: "process" | "network" | "transfer" | "disk";
+  readonly group: "process" | "network" | "origin body" | "origin request" | "link" | "disk";
   /** Whether it needs caches on file systems of their own. */
   readonly needsMounts?: true;
   /** Returns whether the fault took effect. */
@@ -43,12 +43,12 @@ export const faults: readonly Fault[] = [
   { name: "master paused", group: "process", inject: (context) => pause(context, context.stage.cluster.master) },
   { name: "cut off from the master", group: "network", inject: (context) => partition(context, "masterLink") },
   { name: "cut off from peers", group: "network", inject: (context) => partition(context, "dataLink") },
-  { name: "origin flips a bit", group: "transfer", inject: flipFromOrigin },
-  { name: "origin cuts a response", group: "transfer", inject: cutFromOrigin },
-  { name: "origin fails", group: "transfer", inject: failOrigin },
-  { name: "origin delays a HEAD", group: "transfer", inject: delayHead },
-  { name: "Hub flips a bit", group: "transfer", inject: flipFromHub },
-  { name: "peer flips a bit", group: "transfer", inject: flipFromPeer },
+  { name: "origin flips a bit", group: "origin body", inject: flipFromOrigin },
+  { name: "origin cuts a response", group: "origin body", inject: cutFromOrigin },
+  { name: "origin fails", group: "origin request", inject: failOrigin },
+  { name: "origin delays a HEAD", group: "origin request", inject: delayHead },
+  { name: "Hub flips a bit", group: "link", inject: flipFromHub },
+  { name: "peer flips a bit", group: "link", inject: flipFromPeer },
   { name: "disk flips a bit", group: "disk", inject: (context) => damage(context, "flip") },
   { name: "disk flips a bit silently", group: "disk", needsMounts: true, inject: (c) => damage(c, "silent flip") },
   { name: "file truncated", group: "disk", inject: (context) => damage(context, "truncation") },
