@@ -27,6 +27,8 @@ export class WorkerMetrics {
   readonly readBytes: (bytes: number, hit: boolean) => void;
   readonly filled: (source: "origin" | "peer" | "region") => void;
   readonly evicted: () => void;
+  readonly changedOnDisk: (change: "modified" | "lost") => void;
+  readonly repairEnded: (result: "repaired" | "abandoned") => void;
   readonly damaged: (where: "disk" | "peer" | "file") => void;
   readonly digestChecked: (method: "computed" | "peer") => void;
   readonly readRefused: () => void;
@@ -88,6 +90,20 @@ export class WorkerMetrics {
     this.evicted = () => evictions();
     for (const where of ["disk", "peer", "file"]) damaged(0, { where });
     for (const result of ["hit", "miss"]) read(0, { result });
+    const changed = metrics.counter(
+      name("foreign_changes_total"),
+      "Cached files that another program has modified, or that were lost because they vanished or became inaccessible.",
+      ["change"],
+    );
+    for (const change of ["modified", "lost"]) changed(0, { change });
+    this.changedOnDisk = (change) => changed(1, { change });
+    const repairs = metrics.counter(
+      name("repairs_total"),
+      "Modified, damaged or lost files that are intact again, or whose repair was abandoned.",
+      ["result"],
+    );
+    for (const result of ["repaired", "abandoned"]) repairs(0, { result });
+    this.repairEnded = (result) => repairs(1, { result });
     this.damaged = (where) => {
       this.damagedBlocks++;
       damaged(1, { where });

@@ -156,6 +156,9 @@ export class DataServer {
     if (kind === "blocks" && method === "GET" && first !== undefined && second !== undefined) {
       return peers.serveBlock(request, response, first, second);
     }
+    if (kind === "damaged" && method === "POST" && first !== undefined && second !== undefined) {
+      return peers.serveDamaged(response, first, second);
+    }
     const { plainBlocks } = this.#options;
     if (kind === "plain-token" && method === "GET" && first === undefined && plainBlocks !== undefined) {
       return plainBlocks.serveToken(request, response);

@@ -140,7 +140,7 @@ class HeldFile {
   async read(target: Uint8Array, position: number, reader: string): Promise<boolean> {
     const file = this.#file;
     const block = this.#blockAt(position);
-    if (!file.hasDataFile || !file.has(block)) return false;
+    if (!file.hasDataFile || !file.has(block) || file.verifiesEveryRead) return false;
     // The reader would read and verify the block a second time. But it is faster for a block that is still in memory.
     if (!this.#deps.fetcher.isReady(file, block)) await this.#check(block);
     if (!this.#admit(reader, position, target.length)) return false;
@@ -158,7 +158,7 @@ class HeldFile {
     const next = (current + 1) as BlockIndex;
     // Blocks are written past the page cache, so this also reads them from the disk, several at once.
     for (let block = next; block < end && this.#checking.size < aheadBlocks; block++)
-      if (file.has(block) && !file.isChecked(block)) void this.#check(block);
+      if (file.has(block) && !file.isVerified(block)) void this.#check(block);
     const isSequential = current > 0 && file.has((current - 1) as BlockIndex);
     if (!isSequential || file.isFull || current < this.#blockAt(file.heldBytes) + farAheadBlocks) return;
     for (let block = next; block < end; block++)
@@ -168,7 +168,7 @@ class HeldFile {
   async withCompleteFile<T>(use: (descriptor: number) => Promise<T>): Promise<T | undefined> {
     const file = this.#file;
     const { guard, clock } = this.#deps;
-    if (!file.hasDataFile || !guard.isReady(file)) return undefined;
+    if (!guard.allowsPassthrough(file)) return undefined;
     await file.inspect();
     if (!guard.mayExpose(file)) {
       const late = new AbortController();

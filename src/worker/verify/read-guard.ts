@@ -216,39 +216,40 @@ export class ReadGuard {
     response.empty(204);
   }
 
-  /** Whether the file is complete and has matched its digest. READY depends on this. */
+  /** Whether the file is complete, has matched its digest, and is not suspected of damage. READY depends on this. */
   isReady(file: CachedFile): boolean {
-    return file.isComplete && !file.isGone && !this.#deps.digests.isPending(file);
+    return file.isComplete && !file.isGone && !file.isSuspect && !this.#deps.digests.isPending(file);
   }
 
-  /** Whether the file may be handed to a program that reads it by itself: `files/`, volumes, FUSE passthrough. */
-  mayExpose(file: CachedFile): boolean {
-    if (!this.isReady(file)) return false;
-    for (let block = 0 as BlockIndex; block < file.blockCount; block++) if (!file.isChecked(block)) return false;
-    return true;
+  /**
+   * Whether the file may be handed to a program that reads it by itself: `files/`, volumes, FUSE passthrough. With
+   * `sinceMs`, only block checks after that monotonic time count.
+   */
+  mayExpose(file: CachedFile, sinceMs?: number): boolean {
+    return this.isReady(file) && file.isWhollyVerified(sinceMs);
+  }
+
+  /** Whether the kernel may serve a mount's reads from the data file, provided that `mayExpose` holds. */
+  allowsPassthrough(file: CachedFile): boolean {
+    return file.hasDataFile && this.isReady(file) && !file.verifiesEveryRead;
   }
 
   /**
    * Verifies the blocks that are not checked, fetches missing and damaged ones, and waits for the digest. Resolves when
-   * `mayExpose` holds. Throws `corrupt`, `unavailable`, or what a fetch threw.
+   * `mayExpose` holds. Throws `corrupt`, `unavailable`, or what a fetch threw. It does not keep the file from eviction.
    */
-  async verifyWhole(file: CachedFile, signal?: AbortSignal): Promise<void> {
-    file.protect();
-    try {
-      await file.inspect();
-      for (let pass = 0; !this.mayExpose(file); pass++) {
-        if (file.isGone) throw file.goneError();
-        if (pass === passesMax) {
-          const message = `${file.descriptor.path}: ${file.dataPath} keeps changing while it is verified: check the disk, and stop programs that write to it`;
-          throw new HeadpondError("unavailable", message);
-        }
-        if (file.isComplete) await this.#checkBlocks(file, signal);
-        await this.#fetchMissing(file, signal);
-        await file.flush();
-        await this.#deps.digests.verify(file, signal);
+  async verifyWhole(file: CachedFile, signal?: AbortSignal, sinceMs?: number): Promise<void> {
+    await file.inspect();
+    for (let pass = 0; !this.mayExpose(file, sinceMs); pass++) {
+      if (file.isGone) throw file.goneError();
+      if (pass === passesMax) {
+        const message = `${file.descriptor.path}: ${file.dataPath} keeps changing while it is verified: check the disk, and stop programs that write to it`;
+        throw new HeadpondError("unavailable", message);
       }
-    } finally {
-      file.unprotect();
+      if (file.isComplete) await this.#checkBlocks(file, signal, sinceMs);
+      await this.#fetchMissing(file, signal);
+      await file.flush();
+      await this.#deps.digests.verify(file, signal);
     }
   }
 
@@ -333,8 +334,9 @@ export class ReadGuard {
   }
 
   /** Drops the blocks that are damaged. */
-  async #checkBlocks(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
-    const isDue = (block: number): boolean => file.has(block as BlockIndex) && !file.isChecked(block as BlockIndex);
+  async #checkBlocks(file: CachedFile, signal: AbortSignal | undefined, sinceMs: number | undefined): Promise<void> {
+    const isDue = (block: number): boolean =>
+      file.has(block as BlockIndex) && !file.isVerified(block as BlockIndex, sinceMs);
     for (let first = 0 as BlockIndex; first < file.blockCount; first++) {
       if (!isDue(first)) continue;
       signal?.throwIfAborted();
@@ -349,7 +351,7 @@ export class ReadGuard {
   async #fetchMissing(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
     let next = 0;
     const fetchNext = async (): Promise<void> => {
-      while (next < file.blockCount) {
+      while (next < file.blockCount && !file.isGone) {
         const block = next++ as BlockIndex;
         if (!file.has(block)) await this.#fill(file, block, signal);
       }
