@@ -51,6 +51,7 @@ export type ByteRange = {
   readonly patienceMs?: number | undefined;
   /** Default: this handle. */
   readonly reader?: string | undefined;
+  readonly onGone?: (() => void) | undefined;
 };
 
 const idleTimeoutMsDefault = 20_000;
@@ -248,6 +249,7 @@ class Attempts {
   readonly #parts: FileSourceParts;
   readonly #known: KnownLocations;
   readonly #signal: AbortSignal | undefined;
+  readonly #onGone: ByteRange["onGone"];
   readonly #idleTimeoutMs: number;
   #queue: WorkerAddress[];
   /** Only the preferred worker is queued so far. Most reads need no other, so ranking is deferred. */
@@ -264,6 +266,7 @@ class Attempts {
     this.#parts = parts;
     this.#known = known;
     this.#signal = range.signal;
+    this.#onGone = range.onGone;
     this.#idleTimeoutMs = range.patienceMs ?? parts.patienceMs ?? idleTimeoutMsDefault;
     const { preferred, health } = parts;
     this.#isPreferredOnly = preferred !== undefined && !health.isAvoided(preferred.id);
@@ -316,7 +319,8 @@ class Attempts {
     const isStoreSilent = failure.details?.["storeSilent"] === true;
     if (isStoreSilent || isHeadpondError(failure, "invalid", "denied", "unauthenticated", "cancelled")) throw failure;
     this.#originFailures.note(failure);
-    if (!isGone(failure)) this.#parts.health.failed(worker.id);
+    if (isGone(failure)) this.#onGone?.();
+    else this.#parts.health.failed(worker.id);
     this.#errors.push(failure);
   }
 

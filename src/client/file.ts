@@ -28,6 +28,11 @@ export type StreamRequest = {
    * @internal
    */
   readonly reader?: string;
+  /**
+   * Called when a worker reports that the version is gone, some time before the read may fail with `compacted`.
+   * @internal
+   */
+  readonly onGone?: () => void;
 };
 
 /**
@@ -95,7 +100,14 @@ export class HeadpondFile implements AsyncDisposable {
 
   #range(request: StreamRequest): ByteRange {
     const { position, length } = this.#clip(request.position ?? 0, request.length ?? Number.MAX_SAFE_INTEGER);
-    return { position, length, signal: request.signal, patienceMs: request.patienceMs, reader: request.reader };
+    return {
+      position,
+      length,
+      signal: request.signal,
+      patienceMs: request.patienceMs,
+      reader: request.reader,
+      onGone: request.onGone,
+    };
   }
 
   #clip(position: number, length: number): { position: number; length: number } {

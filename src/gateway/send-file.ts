@@ -74,6 +74,8 @@ export async function sendFile(request: HttpRequest, response: HttpResponse, bod
       length,
       signal: limit?.signal ?? request.connectionSignal,
       patienceMs: idleTimeoutMs,
+      // Once the headers are out, the request can no longer get the new version.
+      onGone: () => late?.clear(),
       reader: hostReader(request.remote),
     });
     if (limit !== undefined) await limit.wait(sending, clock, firstBytesMs as number, file.descriptor.path);

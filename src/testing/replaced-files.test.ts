@@ -58,6 +58,24 @@ describe("a read that has sent nothing opens the new version", () => {
     });
   }
 
+  test("S3 sends no early headers for a version that a worker has found gone", async (context) => {
+    const path = "/models/acme/slow-sync/file";
+    const { cluster, client } = world;
+    const store = cluster.store("/models");
+    const [read, sync] = [store.read.bind(store), client.sync.bind(client)];
+    cluster.put(path, "old");
+    context.mock.method(store, "read").mock.mockImplementationOnce((...call: Parameters<typeof read>) => {
+      cluster.put(path, "newer");
+      return read(...call);
+    });
+    // Longer than the gateway waits before it sends the headers.
+    context.mock.method(client, "sync", async function* (...call: Parameters<typeof sync>) {
+      await sleep(600);
+      yield* sync(...call);
+    });
+    assert.equal(await (await fetch(world.s3 + path)).text(), "newer");
+  });
+
   test("an S3 copy", async (context) => {
     const headers = { "x-amz-copy-source": racing(context, "source") };
     assert.equal((await fetch(`${world.s3}/models/copy`, { method: "PUT", headers })).status, 200);
