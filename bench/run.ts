@@ -14,6 +14,7 @@ import { filesOpen } from "./files-open.ts";
 import { filesRead } from "./files-read.ts";
 import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
+import { fullCache } from "./full-cache.ts";
 import { fuse } from "./fuse.ts";
 import { hub } from "./hub.ts";
 import { hubListing } from "./hub-listing.ts";
@@ -57,6 +58,7 @@ const benchmarks: readonly Benchmark[] = [
   webConsole,
   estimate,
   loadSmall,
+  fullCache,
   loadUnshaped,
   distribute,
   fleetMasters,

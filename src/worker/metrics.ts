@@ -172,6 +172,21 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
     () => cache.usage().capacityBytes,
   );
   metrics.gauge(name("files"), "File versions that are fully or partly cached.", () => cache.usage().files);
+  metrics.total(
+    name("pass_through_reads_total"),
+    "Reads that were served without caching, because there was no space that they could take.",
+    () => cache.reads.passThrough.reads,
+  );
+  metrics.gauge(
+    name("pass_through_blocks"),
+    "Blocks in memory for reads that are served without caching.",
+    () => cache.reads.passThrough.blocks,
+  );
+  metrics.gauge(
+    name("pass_through_waiting_reads"),
+    "Reads that are served without caching and wait for memory.",
+    () => cache.reads.passThrough.waiting,
+  );
   metrics.gauge(
     name("shown_models"),
     "Model commits that are exported as ordinary files.",

@@ -81,6 +81,7 @@ import { leaseHandlers } from "./serve/lease-handlers.ts";
 import { ObjectRoutes } from "./serve/object-routes.ts";
 import { PeerRoutes } from "./serve/peer-routes.ts";
 import { Reader } from "./serve/reader.ts";
+import { readerPriority } from "./slots.ts";
 import { addStateGauges } from "./state-gauges.ts";
 import { WorkerStatus } from "./status.ts";
 import { BackgroundScrub } from "./verify/background-scrub.ts";
@@ -554,7 +555,8 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       isOriginAhead: (file) => fetcher.isOriginAhead(file),
     },
   });
-  const readerLoads = new ReaderLoads({ clock, limits: limits.readerLoads, claims, scheduler });
+  const reserve = (file: CachedFile): Promise<boolean> => cache.reads.reserveAhead(file.descriptor);
+  const readerLoads = new ReaderLoads({ clock, limits: limits.readerLoads, claims, scheduler, reserve });
   const loads = new LoadRunner({
     cache,
     fetcher,
@@ -624,6 +626,7 @@ function makeBuffers({ cache, clock, limits, threads }: Given): FillBuffers {
     // At least half of the buffers stay available for fills.
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
     surge: { countMax: limits.surgeBlocksMax + limits.fetcher.reservedBuffers, clock },
+    retainedMax: cache.limits.passingBlocksMax,
     isShared: threads.countMax > 0,
   });
 }
@@ -821,6 +824,7 @@ function listenToCache(
       history.evicted(file, bytes);
     },
     onDiscarded: (id) => links.noteChange(id, { gone: true }),
+    onStorable: (file, block) => void fetcher.start(file, block, { priority: readerPriority }),
     withdraw: () => links.reported(),
     isNowhereElse: (file) => isNowhereElse(file, stores),
   });

@@ -30,6 +30,17 @@ export function marksModel(name: string): boolean {
   return isWeightsName(name) || name === "model_index.json";
 }
 
+/**
+ * What a file's name means to `modelRoots`, as a set of flags; 0 if nothing. Files with the same role in one directory
+ * are interchangeable, so one of them can stand for all.
+ */
+export function roleOf(file: Path): number {
+  const name = baseName(file);
+  return (
+    (marksModel(name) ? 1 : 0) | (isModelWeights(name) || manifests.has(name) ? 2 : 0) | (isConfiguration(name) ? 4 : 0)
+  );
+}
+
 /** Whether versions in a directory have been published or aliased. Only masters know this. */
 export type IsSeries = (directory: Path) => boolean;
 

@@ -154,7 +154,9 @@ for (const passthrough of ["on", "off"]) {
           ]);
           assert.equal(origin.sentBytes - before, 24 * MiB);
           assert.ok(origin.reads.length - requestsBefore <= 6, "96 jumps cost at most one request per block");
-          // The rest of a file comes after one jump, without waiting for further ones.
+          // The rest of a file comes after one jump, without waiting for further ones, if that evicts no model.
+          await allClosed();
+          await client.free("/models/acme/jumps");
           stage.putFile("one-jump", 24 * MiB);
           await reader.call("map_file", join(live, "one-jump"), false, "MADV_RANDOM");
           await reader.call("touch", join(live, "one-jump"), 17 * MiB);
@@ -410,5 +412,24 @@ test("must hold 2: eight ranks on each of eight mounts that map a cold model cos
         assert.ok(stage.origin.sentBytes - before <= 1.05 * model.bytes, `${stage.origin.sentBytes - before}`);
       });
     }
+  }),
+);
+
+test("reading the header and the footer of a file evicts no model, and reading all of it does", options, () =>
+  MountStage.with(1, smallCache, async (stage) => {
+    const { client, origin } = stage;
+    const served = `/models/acme/served/${stage.putModel("acme/served", 1, 60 * MiB).shards[0]}`;
+    const other = stage.putModel("acme/other", 1, 48 * MiB);
+    await (await client.load("/models/acme/served")).done();
+    const path = join((await stage.mount("acme/other")).directory, other.shards[0] ?? "");
+    const reader = stage.reader();
+    const before = origin.sentBytes;
+    await reader.call("head", path, 8);
+    await reader.call("map_file", path, false, "MADV_RANDOM");
+    await reader.call("touch", path, 48 * MiB - 1);
+    assert.ok(origin.sentBytes - before <= 12 * MiB, `${origin.sentBytes - before}`);
+    assert.equal((await client.stat(served)).cachedBytes, 60 * MiB);
+    assert.equal(await reader.call("read", path), other.digests[0]);
+    await until("the old model is evicted", async () => (await client.stat(served)).cachedBytes === 0);
   }),
 );

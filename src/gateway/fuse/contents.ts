@@ -6,7 +6,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import { newHandleReader } from "../../base/reader-id.ts";
-import { KiB } from "../../base/units.ts";
+import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Commit } from "./commit-tree.ts";
@@ -49,6 +49,8 @@ export const contentLimits = {
   spareBuffersMax: 16,
   /** How often a file that did not fit into the cache is tried again. */
   holdRetryMs: 10_000,
+  /** A handle that has read this much, or half of its file, may evict models to make space for the whole file. */
+  bulkBytes: 32 * MiB,
 } as const;
 
 export class Contents implements ContentSource {
@@ -91,6 +93,10 @@ class FileContent implements Content {
   #remote: ReturnType<VersionSource["openVersion"]> | undefined;
   /** Created on demand, since most opens never need it. */
   #closing: AbortController | undefined;
+  #readBytes = 0;
+  #wouldEvictModel: boolean | undefined;
+  /** The cache has reserved space for all of `#held`. */
+  #isReserved = false;
   #isPrefetched = false;
   #isClosed = false;
 
@@ -132,8 +138,8 @@ class FileContent implements Content {
       : (spare.pop() ?? Buffer.allocUnsafeSlow(replyHeaderBytes + transferBytesMax));
     const reply = buffer.subarray(0, replyHeaderBytes + length);
     const target = reply.subarray(replyHeaderBytes);
-    // A read in the first block may be for the header alone.
-    if (position >= this.#file.blockSizeBytes) this.#prefetch();
+    this.#readBytes += length;
+    if (!this.#isPrefetched && this.#readsBody(position)) this.#prefetch();
     // The kernel sends large reads only to a reader that moves on, or that maps the file.
     if (this.#isPrefetched && !isSmall && prefetcher !== undefined) this.#held?.readAhead(position);
     const after = (): void => {
@@ -152,7 +158,7 @@ class FileContent implements Content {
     if (this.#held?.isFull === true && !this.#held.isGone) return;
     try {
       await (this.#holding ??= this.#hold().finally(() => (this.#holding = undefined)));
-      await this.#held?.fetch(0, AbortSignal.any([signal, this.#closedSignal()]));
+      if (this.#isReserved) await this.#held?.fetch(0, AbortSignal.any([signal, this.#closedSignal()]));
     } catch {
       // A later read of the missing bytes reports it.
     }
@@ -168,6 +174,16 @@ class FileContent implements Content {
     this.#held?.release();
     this.#held = undefined;
     if (this.#remote !== undefined) window.drop(this.#reader);
+  }
+
+  get #isBulk(): boolean {
+    return this.#readBytes >= Math.min(contentLimits.bulkBytes, this.#file.sizeBytes / 2);
+  }
+
+  /** A read in the first block may be for the header alone. Only a bulk read may evict a model to prefetch. */
+  #readsBody(position: number): boolean {
+    if (position < this.#file.blockSizeBytes) return false;
+    return this.#isBulk || !(this.#wouldEvictModel ??= this.#shared.holds?.wouldEvictModel(this.#file) === true);
   }
 
   #prefetch(): void {
@@ -192,9 +208,16 @@ class FileContent implements Content {
   }
 
   async #readMissing(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
+    const { holds, prefetcher } = this.#shared;
+    if (holds !== undefined && !this.#isBulk && !(this.#isPrefetched && prefetcher !== undefined)) {
+      // The worker reserves only the blocks of this read.
+      await this.#readRange(target, position, signal);
+      if (!this.#isClosed) this.#held ??= holds.find(this.#file);
+      return;
+    }
     await (this.#holding ??= this.#hold().finally(() => (this.#holding = undefined)));
-    if (this.#held === undefined) {
-      const readsAhead = this.#shared.prefetcher !== undefined;
+    if (!this.#isReserved) {
+      const readsAhead = prefetcher !== undefined;
       return this.#shared.window.read(this.#file, target, position, {
         reader: this.#reader,
         read: this.#readRange,
@@ -207,12 +230,15 @@ class FileContent implements Content {
 
   async #hold(): Promise<void> {
     const { holds, clock, prefetcher } = this.#shared;
-    if (holds === undefined || this.#held?.isGone === false || clock.monotonicMs() < this.#holdAgainMs) return;
-    this.#held?.release();
-    this.#held = undefined;
+    this.#isReserved &&= this.#held?.isGone === false;
+    if (holds === undefined || this.#isReserved || clock.monotonicMs() < this.#holdAgainMs) return;
     const held = await holds.hold(this.#file, "read");
     if (this.#isClosed) return held?.release();
-    this.#held = held;
+    if (held !== undefined) {
+      this.#held?.release();
+      this.#held = held;
+      this.#isReserved = true;
+    }
     if (held === undefined) this.#holdAgainMs = clock.monotonicMs() + contentLimits.holdRetryMs;
     // The first prefetch may have found no space.
     else if (this.#isPrefetched) prefetcher?.start(this.#path, this.#file, this.#closedSignal());

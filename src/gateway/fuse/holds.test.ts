@@ -37,6 +37,7 @@ function stage() {
       listener = added;
       return () => (listener = undefined);
     },
+    wouldEvictModel: () => false,
     space: () => ({ totalBytes: 0, freeBytes: 0 }),
   };
   const clock = new ManualClock();

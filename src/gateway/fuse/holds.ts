@@ -61,6 +61,10 @@ export class Holds {
     return held?.isFull === true;
   }
 
+  wouldEvictModel(file: FileDescriptor): boolean {
+    return this.#cache.wouldEvictModel(file);
+  }
+
   /** Undefined if the file does not fit. A prefetch never displaces a shard that will be read before this one. */
   async hold(file: FileDescriptor, purpose: "read" | "prefetch"): Promise<HeldFile | undefined> {
     let held = await this.#cache.hold(file);

@@ -36,5 +36,7 @@ export type LocalCache = {
   onMismatch(listener: (id: FileVersionId) => void): () => void;
   /** Reserves the file's space, evicting others. `no-space` may change when files are released. */
   hold(file: FileDescriptor): Promise<HeldFile | "no-space" | "too-large">;
+  /** Whether `hold` would evict a model. */
+  wouldEvictModel(file: FileDescriptor): boolean;
   space(): { readonly totalBytes: number; readonly freeBytes: number };
 };

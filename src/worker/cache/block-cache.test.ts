@@ -4,6 +4,7 @@ import { blockRange } from "../../base/blocks.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { type Disk, replaceFile } from "../../io/disk/disk.ts";
@@ -254,33 +255,65 @@ test("eviction takes the least recently read whole files, never pinned, open or 
   await cache.close();
 });
 
-test("what goes is withdrawn first, and its bytes are still there until that is heard", async () => {
+test("a model is reported gone before its bytes go, and no admission waits for the masters' answer", async () => {
   const disk = await newDisk();
   const cache = await open(disk, { capacityBytes: 4 * blockBytes });
-  const file = await cache.open(describe(1, 4));
-  await commitAll(file);
+  const weights = (inode: number): FileDescriptor => ({ ...describe(inode, 4), path: `/m${inode}/model.gguf` as Path });
+  await commitAll(await cache.open(weights(1)));
   const events: string[] = [];
   const heard = Promise.withResolvers<void>();
   cache.listen({
     onChange: (changed, change) => void ("gone" in change && events.push(`gone ${changed.id}`)),
-    withdraw: async (files) => {
-      const there = (await disk.list("/c/versions")).includes("1-1.data");
-      events.push(`withdraw ${files.map(({ id }) => id).join()}, ${there ? "there" : "away"}`);
-      await heard.promise;
+    withdraw: (files) => {
+      events.push(`withdraw ${files.map(({ id }) => id).join()}`);
+      return heard.promise;
     },
   });
-  const freed = cache.free([file.id]);
-  const again = cache.open(describe(1, 4));
-  await clock.sleep(20);
-  assert.deepEqual(events, ["gone 1-1", "withdraw 1-1, there"]);
-  assert.ok((await disk.list("/c/versions")).includes("1-1.data"));
+  const file = await cache.open(weights(2));
+  await commitAll(file);
+  let isFreed = false;
+  const freed = cache.free([file.id]).then(() => (isFreed = true));
+  const again = await cache.open(weights(2));
+  assert.deepEqual(events, ["gone 1-1", "withdraw 1-1", "gone 2-1", "withdraw 2-1"]);
+  assert.deepEqual(await disk.list("/c/versions"), []);
+  assert.equal(isFreed, false, "`free` answers when the masters know");
   heard.resolve();
   await freed;
-  const anew = await again;
-  assert.notEqual(anew, file);
-  assert.equal(anew.heldBytes, 0, "the same version, admitted again, finds nothing of the old file");
-  await commitAll(anew);
+  await commitAll(again);
   assert.equal(await assertAllRight(cache), 4);
+  await cache.close();
+});
+
+test("after a restart a partial file takes only the space of its durable blocks", async () => {
+  const disk = await newDisk();
+  const first = await open(disk);
+  const file = await first.open(describe(1, 100));
+  await commit(file, 7 as BlockIndex);
+  await first.close();
+  // Blocks that a killed worker had written but not yet recorded.
+  const data = await disk.open(file.dataPath, "write");
+  await data.write(Buffer.alloc(6 * blockBytes, 1), 0);
+  const second = await open(disk);
+  assert.equal(second.usage().reservedBytes, blockBytes);
+  const bytes = Buffer.alloc(6 * blockBytes);
+  await data.read(bytes, 0);
+  assert.ok(
+    bytes.every((byte) => byte === 0),
+    "they were freed",
+  );
+  assert.equal(await assertAllRight(second), 1);
+  await data.close();
+  await second.close();
+});
+
+test("a partial file that cannot grow in its directory starts again in another", async () => {
+  const disk = await newDisk(["/a", "/b"]);
+  const cache = await open(disk, { paths: ["/a", "/b"], capacityBytes: 10 * blockBytes });
+  const header = await cache.reads.begin(describe(1, 8), { position: 0, length: 8 });
+  await commit(header.file, 0 as BlockIndex);
+  header.end();
+  header.file.directory.reserve(5 * blockBytes);
+  assert.notEqual((await cache.open(describe(1, 8))).directory, header.file.directory);
   await cache.close();
 });
 

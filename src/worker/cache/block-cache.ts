@@ -1,11 +1,13 @@
 /**
  * The worker's block cache, spread over several cache directories. A file version lives entirely in one directory, and
- * its space is reserved before the first byte is written. After a restart the cache holds what recovery could verify.
+ * space is reserved for each block before it is written. After a restart the cache holds what recovery could verify.
  *
- * Eviction is in space.ts, writes in progress in staging.ts, fetching in `fetch/` and reading in `serve/`.
+ * Reservations and eviction are in admission.ts and space.ts, space for reads in cache-reads.ts, writes in progress in
+ * staging.ts, fetching in `fetch/` and reading in `serve/`.
  */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { present } from "../../base/assert.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
@@ -14,28 +16,30 @@ import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
-import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
+import { Admission } from "./admission.ts";
 import { emptyIndexState, type IndexState } from "./block-index.ts";
 import { CacheDirectory, type CacheDirectoryOptions } from "./cache-directory.ts";
+import { CacheReads } from "./cache-reads.ts";
 import { CachedFile, type CachedFileLimits, type FileChange } from "./cached-file.ts";
 import { bindDirectories, dropSuperseded, type KnowsContent, reconcile, refusalOf } from "./former-cluster.ts";
 import type { IndexFilePosition } from "./index-file.ts";
+import { wholePages } from "./pack-format.ts";
 import type { PackPlace } from "./packs.ts";
-import { PassingFile } from "./passing-file.ts";
+import { type PassingLimits, passingLimits } from "./passing-blocks.ts";
 import { recoverDirectory } from "./recovery.ts";
+import type { Reservation } from "./reservation.ts";
 import { SharedSpace } from "./shared-space.ts";
 import { type CacheExports, CacheSpace } from "./space.ts";
 import { Staging, type StagingLimits } from "./staging.ts";
 import { UploadCacheSpace } from "./upload-space.ts";
 
 export type BlockCacheLimits = CachedFileLimits &
+  PassingLimits &
   StagingLimits & {
     /** Largest accepted block size; fill buffers have this size. */
     readonly blockSizeBytesMax: number;
     /** Data files that stay open without a reader. */
     readonly idleOpenFilesMax: number;
-    /** Concurrent pass-through reads of files that do not fit; each needs a few blocks in memory. */
-    readonly passingFilesMax: number;
   };
 
 export const blockCacheLimits: BlockCacheLimits = {
@@ -45,7 +49,7 @@ export const blockCacheLimits: BlockCacheLimits = {
   verifiedForMs: 24 * 3_600_000,
   blockSizeBytesMax: 4 * 1024 * 1024,
   idleOpenFilesMax: 256,
-  passingFilesMax: 4,
+  ...passingLimits,
   writtenAtOnceMax: 8,
   copiedAtOnceMax: 8,
   keptAtOnceMax: 8,
@@ -83,9 +87,11 @@ export type CacheEvents = {
   readonly onEvicted: (file: CachedFile, bytes: number) => void;
   /** A staged write of this version was discarded. */
   readonly onDiscarded: (id: FileVersionId) => void;
+  /** See `CacheReads`: the block is in pass-through memory, and the file has space for it now. */
+  readonly onStorable: (file: CachedFile, block: BlockIndex) => void;
   /**
-   * Called after versions were reported as gone and before their bytes are deleted. Resolves when the masters, which
-   * may have called them READY here, have received the report or cannot be waited for. Must not reject.
+   * Called after versions that may have been READY were reported as gone, to send that report at once. Resolves when
+   * the masters have received it or cannot be waited for. Eviction does not wait for that. Must not reject.
    */
   readonly withdraw: (files: readonly CachedFile[]) => Promise<void>;
   /** Whether the file is known to have no under store to fetch it from. */
@@ -99,9 +105,13 @@ const noListener: CacheEvents = {
   onLost: () => {},
   onEvicted: () => {},
   onDiscarded: () => {},
+  onStorable: () => {},
   withdraw: () => Promise.resolve(),
   isNowhereElse: () => false,
 };
+
+/** A file that has left the cache, and whose bytes are still on disk. */
+type Forgotten = { readonly file: CachedFile; readonly reservation: Reservation | undefined };
 
 export type CacheUsage = {
   readonly capacityBytes: number;
@@ -114,6 +124,7 @@ export class BlockCache {
   readonly limits: BlockCacheLimits;
   readonly staging: Staging;
   readonly uploads: UploadCacheSpace;
+  readonly reads: CacheReads;
   readonly #clock: Clock;
   readonly #logger: Logger;
   readonly #directories: readonly CacheDirectory[];
@@ -127,8 +138,7 @@ export class BlockCache {
   readonly #idle = new Set<CachedFile>();
   /** To be freed when the last reader leaves. */
   readonly #freedWhenIdle = new Set<CachedFile>();
-  /** Pass-through files: being read, but not cached. */
-  readonly #passing = new Map<FileVersionId, PassingFile>();
+  readonly #admissions: Admission;
   readonly #space: CacheSpace;
   #exports: CacheExports | undefined;
   #usedBytes = 0;
@@ -152,12 +162,10 @@ export class BlockCache {
       logger: options.logger,
       hubRoot: options.hubRoot,
       directories: this.#directories,
-      files: this.#files,
       exports: () => this.#exports,
       // If the directory turns out to belong to another cluster, a new file there would be mistaken for one of its own.
       takesNewFiles: (directory) => !this.#unclaimed.has(directory) || directory.identity.clusterId === undefined,
-      stagedBytes: (directory) => this.staging.reservedBytes(directory) + this.uploads.reservedBytes(directory),
-      evict: (victims) => this.#evict(victims),
+      evict: (victims, hasModel) => this.#evict(victims, hasModel),
     });
     this.uploads = new UploadCacheSpace({
       directories: this.#directories,
@@ -175,6 +183,26 @@ export class BlockCache {
       remove: (file) => this.#remove([file]),
       onDiscarded: (id) => this.#events.onDiscarded(id),
     });
+    this.#admissions = new Admission({
+      lock: this.#admission,
+      space: this.#space,
+      blockSizeBytesMax: this.limits.blockSizeBytesMax,
+      known: (descriptor) => this.#known(descriptor),
+      promote: (descriptor) => this.staging.promote(descriptor),
+      add: (directory, descriptor) => this.#add(directory, emptyIndexState(descriptor)),
+      evict: (files) => this.#evict(files, false),
+    });
+    this.reads = new CacheReads({
+      clock: options.clock,
+      logger: options.logger,
+      limits: this.limits,
+      directory: present(this.#directories[0], "a cache directory"),
+      admission: this.#admissions,
+      space: this.#space,
+      cached: (id) => this.get(id),
+      known: (descriptor) => this.#known(descriptor),
+      onStorable: (file, block) => this.#events.onStorable(file, block),
+    });
   }
 
   /** Opens and recovers all directories. Throws `unavailable` if none is in service. */
@@ -187,6 +215,7 @@ export class BlockCache {
         if (directory.state !== "failed") await directory.joinSharedSpace();
       }
       cache.#exports = await options.openExports?.(cache);
+      cache.#space.noteExports();
       await cache.#space.shrinkToFit();
       cache.#scheduleSpaceCheck(spaceCheckMs);
       if (cache.#directories.every((directory) => directory.state === "failed")) {
@@ -222,9 +251,9 @@ export class BlockCache {
     return file === undefined || this.#unconfirmed.has(file) ? undefined : file;
   }
 
-  /** The pass-through file of this version, while it is being read. */
+  /** The pass-through file of this version, if there is one. */
   passing(id: FileVersionId): CachedFile | undefined {
-    return this.#passing.get(id);
+    return this.reads.passing(id);
   }
 
   list(): IterableIterator<CachedFile> {
@@ -258,53 +287,8 @@ export class BlockCache {
    * `no-space`, or `version-mismatch` if the id is cached with different content. A caller that uses the file must call
    * `acquire` or `protect` in the same event-loop tick.
    */
-  async open(descriptor: FileDescriptor): Promise<CachedFile> {
-    const known = this.#known(descriptor);
-    if (known !== undefined) return known;
-    const { blockSizeBytes } = descriptor;
-    if (blockSizeBytes === 0 || blockSizeBytes % directAlignmentBytes !== 0) {
-      throw new HeadpondError(
-        "invalid",
-        `${descriptor.path}: the block size (${blockSizeBytes} bytes) is not a multiple of 4096`,
-      );
-    }
-    if (blockSizeBytes > this.limits.blockSizeBytesMax) {
-      throw new HeadpondError(
-        "invalid",
-        `${descriptor.path}: the block size (${blockSizeBytes} bytes) exceeds this worker's limit (${this.limits.blockSizeBytesMax})`,
-      );
-    }
-    const file = await this.#admission.run(() => this.#known(descriptor) ?? this.#admit(descriptor));
-    await file.completeWhole();
-    return file;
-  }
-
-  /** Like `open`, but falls back to a pass-through file. Throws `no-space` beyond `passingFilesMax` of those. */
-  async openOrPass(descriptor: FileDescriptor): Promise<CachedFile> {
-    try {
-      return await this.open(descriptor);
-    } catch (error) {
-      if (!isHeadpondError(error, "no-space") || descriptor.sizeBytes === 0) throw error;
-      const known = this.#passing.get(descriptor.id);
-      if (known !== undefined) return known;
-      const [directory] = this.#directories;
-      if (directory === undefined || this.#passing.size >= this.limits.passingFilesMax) throw error;
-      const file: PassingFile = new PassingFile(descriptor, {
-        directory,
-        clock: this.#clock,
-        logger: this.#logger,
-        limits: this.limits,
-        onIdle: () => {
-          if (this.#passing.get(descriptor.id) === file) this.#passing.delete(descriptor.id);
-        },
-      });
-      this.#passing.set(descriptor.id, file);
-      this.#logger.info("no cache space for a file: serving it without caching", {
-        id: descriptor.id,
-        path: descriptor.path,
-      });
-      return file;
-    }
+  open(descriptor: FileDescriptor): Promise<CachedFile> {
+    return this.#admissions.reserve(descriptor, { evicts: "models" });
   }
 
   /**
@@ -312,6 +296,7 @@ export class BlockCache {
    * Returns the bytes freed immediately.
    */
   async free(ids: readonly FileVersionId[]): Promise<number> {
+    for (const id of ids) this.reads.forget(id);
     const wanted = ids.flatMap((id) => this.#files.get(id) ?? []).filter((file) => !file.isPinned && !file.isProtected);
     const kept =
       this.#exports &&
@@ -334,8 +319,9 @@ export class BlockCache {
     return bytes;
   }
 
-  /** Retries the deferred frees of files that are no longer in use. */
+  /** Call when the use of exported files may have changed. Retries the deferred frees of those no longer in use. */
   freeAgain(): void {
+    this.#space.noteExports();
     const idle = [...this.#freedWhenIdle].filter((file) => !file.isOpen && !this.#exports?.isHeld(file.id));
     // A failing disk takes its directory out of service by itself.
     if (idle.length > 0) this.free(idle.map(({ id }) => id)).catch(() => {});
@@ -373,6 +359,7 @@ export class BlockCache {
   async bindCluster(clusterId: string, knows: KnowsContent): Promise<void> {
     const refusal = this.refusal(clusterId);
     if (refusal !== undefined) throw new HeadpondError("invalid", refusal);
+    if (clusterId !== this.clusterId) this.reads.clear();
     await this.#reconcile(clusterId, knows);
     await bindDirectories(this.#directories, clusterId);
     this.#unconfirmed = new Set();
@@ -404,9 +391,11 @@ export class BlockCache {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#spaceCheckTimer?.clear();
+    this.reads.close();
     await this.staging.close();
     await Promise.all([...this.#files.values()].map((file) => file.close()));
     await Promise.all(this.#directories.map((directory) => directory.close()));
+    this.#space.close();
   }
 
   #known(descriptor: FileDescriptor): CachedFile | undefined {
@@ -430,13 +419,6 @@ export class BlockCache {
     return file;
   }
 
-  async #admit(descriptor: FileDescriptor): Promise<CachedFile> {
-    const written = await this.staging.promote(descriptor);
-    if (written !== undefined) return written;
-    const state = emptyIndexState(descriptor);
-    return this.#add(await this.#space.makeSpace(descriptor.path, descriptor.sizeBytes), state);
-  }
-
   #addStaged(directory: CacheDirectory, state: IndexState): CachedFile {
     const file = this.#add(directory, state);
     // A complete file is reported when its index is written.
@@ -447,12 +429,14 @@ export class BlockCache {
     return file;
   }
 
-  async #evict(victims: readonly CachedFile[]): Promise<void> {
+  async #evict(victims: readonly CachedFile[], hasModel: boolean): Promise<void> {
     for (const victim of victims) {
       this.#logger.info("evicted", { id: victim.id, path: victim.descriptor.path, bytes: victim.heldBytes });
     }
     const sizes = victims.map((victim) => [victim, victim.heldBytes] as const);
-    await this.#withdrawAndErase(this.#forget(victims));
+    const forgotten = this.#forget(victims);
+    if (hasModel) void this.#events.withdraw(victims);
+    for (const each of forgotten) await this.#erase(each);
     for (const [victim, bytes] of sizes) this.#events.onEvicted(victim, bytes);
   }
 
@@ -469,7 +453,6 @@ export class BlockCache {
   }
 
   #add(directory: CacheDirectory, state: IndexState, indexEnd?: IndexFilePosition, place?: PackPlace): CachedFile {
-    directory.reserve(state.descriptor.sizeBytes);
     const file = new CachedFile(
       {
         directory,
@@ -480,6 +463,7 @@ export class BlockCache {
           if (this.#files.get(changed.id) !== changed) return;
           if (change.added !== undefined) this.#hold(changed, changed.blockLength(change.added));
           if (change.removed !== undefined) this.#hold(changed, -changed.blockLength(change.removed));
+          this.#space.noteChange(changed, change.added);
           this.#events.onChange(changed, change);
         },
         onDamaged: (changed, block) => {
@@ -506,7 +490,7 @@ export class BlockCache {
           this.#events.onLost(lost);
           this.#remove([lost]).catch(() => {});
         },
-        onUse: () => {},
+        onUse: (used) => this.#space.noteUse(used),
         onIdle: (idle) => this.#noteIdle(idle),
       },
       state,
@@ -515,58 +499,55 @@ export class BlockCache {
     );
     this.#files.set(file.id, file);
     this.#hold(file, file.heldBytes);
-    this.#space.noteAdded(file);
+    this.#space.add(file);
     return file;
   }
 
   #hold({ directory }: CachedFile, bytes: number): void {
     this.#usedBytes += bytes;
-    directory.hold(bytes);
+    directory.hold(Math.sign(bytes) * wholePages(Math.abs(bytes)));
   }
 
-  /** Forgets the files now and deletes them under the admission lock, so that no admission finds the old file. */
-  #remove(files: readonly CachedFile[]): Promise<void> {
+  /**
+   * Forgets the files now and deletes them under the admission lock, so that no admission finds the old file. Resolves
+   * when the masters know it, too.
+   */
+  async #remove(files: readonly CachedFile[]): Promise<void> {
     const forgotten = this.#forget(files);
-    if (forgotten.length === 0) return Promise.resolve();
-    return this.#admission.run(() => this.#withdrawAndErase(forgotten));
+    if (forgotten.length === 0) return;
+    const erased = this.#admission.run(async () => {
+      for (const each of forgotten) await this.#erase(each);
+    });
+    await Promise.all([erased, this.#events.withdraw(forgotten.map(({ file }) => file))]);
   }
 
-  #forget(files: readonly CachedFile[]): readonly CachedFile[] {
+  #forget(files: readonly CachedFile[]): readonly Forgotten[] {
     const held = files.filter((file) => this.#files.get(file.id) === file);
-    for (const file of held) {
+    return held.map((file) => {
       this.#files.delete(file.id);
       this.#idle.delete(file);
       this.#freedWhenIdle.delete(file);
+      this.reads.forget(file.id);
       this.#usedBytes -= file.heldBytes;
-      file.directory.noteDeleted(file.heldBytes);
+      file.directory.noteDeleted(wholePages(file.heldBytes));
+      const reservation = this.#space.remove(file);
       this.#events.onChange(file, { gone: true });
-    }
-    return held;
+      return { file, reservation };
+    });
   }
 
-  async #withdrawAndErase(forgotten: readonly CachedFile[]): Promise<void> {
-    await this.#events.withdraw(forgotten);
-    for (const file of forgotten) await this.#erase(file);
-  }
-
-  async #erase(file: CachedFile): Promise<void> {
+  async #erase({ file, reservation }: Forgotten): Promise<void> {
     try {
       await file.remove();
     } catch (error) {
       file.directory.fail(error);
     }
-    file.directory.release(file.descriptor.sizeBytes);
+    reservation?.release();
   }
 
   /** Takes the files of a failed directory out of service and reports them as gone. */
   #onDirectoryFailed(directory: CacheDirectory): void {
-    for (const file of [...this.#files.values()]) {
-      if (file.directory !== directory) continue;
-      this.#files.delete(file.id);
-      this.#idle.delete(file);
-      this.#usedBytes -= file.heldBytes;
-      this.#events.onChange(file, { gone: true });
-    }
+    this.#forget([...this.#files.values()].filter((file) => file.directory === directory));
   }
 
   /** Directories of the current cluster first: one that was offline during a restore has files of the former one. */

@@ -9,7 +9,7 @@
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { formatBytes, MiB } from "../../base/units.ts";
+import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -25,6 +25,11 @@ const fullFreeBytes = 16 * MiB;
 const shortShare = 0.9;
 /** Read errors before the disk counts as failed. A single error only costs its block. */
 const readErrorsMax = 3;
+
+/** Indexes and pack tables up to this size do not count against the capacity, so that data can fill it exactly. */
+const metadataAllowanceBytes = 256 * KiB;
+/** A pack's tables are freed only with its last file, so one pack takes at most this share of the capacity. */
+const packShare = 1 / 16;
 
 export type CacheIdentity = {
   readonly format: 1;
@@ -68,6 +73,7 @@ export class CacheDirectory implements Tenant {
   #excessBytes = 0;
   #reservedBytes = 0;
   #heldBytes = 0;
+  #indexBytes = 0;
   /** Bytes released since the last space check, and in the interval before it. */
   #left: readonly [number, number] = [0, 0];
   #failure: string | undefined;
@@ -96,6 +102,7 @@ export class CacheDirectory implements Tenant {
       disk,
       path: `${this.path}/packs`,
       clusterId: () => this.#nextClusterId ?? this.#identity.clusterId,
+      packBytesMax: () => Math.min(GiB, Math.max(metadataAllowanceBytes, this.#capacityBytes * packShare)),
       onFailed: (error) => this.fail(error),
     });
     this.#room = room;
@@ -148,7 +155,12 @@ export class CacheDirectory implements Tenant {
   }
 
   get diskBytes(): number {
-    return this.#heldBytes + this.#left[0] + this.#left[1];
+    return this.#heldBytes + this.#indexBytes + this.packs.tableBytes + this.#left[0] + this.#left[1];
+  }
+
+  /** Index files and pack tables, also those of deleted files, as far as they count against the capacity. */
+  get metadataBytes(): number {
+    return Math.max(0, this.#indexBytes + this.packs.tableBytes - metadataAllowanceBytes);
   }
 
   /** Space reserved for file versions, written or not. */
@@ -168,6 +180,10 @@ export class CacheDirectory implements Tenant {
   /** Counts bytes written to disk. */
   hold(bytes: number): void {
     this.#heldBytes += bytes;
+  }
+
+  countIndex(bytes: number): void {
+    this.#indexBytes += bytes;
   }
 
   /** Counts bytes that are about to be deleted. */

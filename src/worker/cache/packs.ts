@@ -4,7 +4,7 @@
  * never appended to. On disks that cannot punch holes, small files are stored like all others.
  */
 
-import { GiB, MiB } from "../../base/units.ts";
+import { MiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { ChangeDetector } from "./change-detector.ts";
@@ -25,8 +25,6 @@ import {
   wholePages,
 } from "./pack-format.ts";
 
-/** A pack beyond this size takes no more files. */
-const packBytesMax = GiB;
 const groupFilesMax = 1024;
 const groupBytesMax = 8 * MiB;
 /** Recently written files stay in memory, because peers request them soon. */
@@ -44,6 +42,8 @@ export type PacksDependencies = {
   readonly disk: Disk;
   readonly path: string;
   readonly clusterId: () => string | undefined;
+  /** A pack beyond this size takes no more files. */
+  readonly packBytesMax: () => number;
   /** Called when a disk error prevents freeing space. */
   readonly onFailed: (error: unknown) => void;
 };
@@ -60,6 +60,13 @@ export class Packs {
 
   constructor(dependencies: PacksDependencies) {
     this.#deps = dependencies;
+  }
+
+  /** Space that is no file's content, and stays in use until its pack is deleted. */
+  get tableBytes(): number {
+    let bytes = 0;
+    for (const pack of this.#packs) bytes += pack.tableBytes;
+    return bytes;
   }
 
   /** Durable when it resolves. Undefined if this disk does not support packs. Throws disk errors. */
@@ -206,6 +213,8 @@ export class PackPlace {
 
 class Pack {
   readonly path: string;
+  /** The pages with the headers and tables of its groups. */
+  tableBytes = 0;
   readonly #deps: PacksDependencies;
   readonly #onGone: (pack: Pack) => void;
   #opened: Promise<DiskFile> | undefined;
@@ -235,7 +244,7 @@ class Pack {
   }
 
   get takesMore(): boolean {
-    return this.#isWritten && this.#end < packBytesMax;
+    return this.#isWritten && this.#end < this.#deps.packBytesMax();
   }
 
   get isEmpty(): boolean {
@@ -274,8 +283,7 @@ class Pack {
       const group = head.length === lengthBytes ? decodeGroup(head, this.#end, this.#chain) : undefined;
       if (group === undefined) break;
       groups.push(group);
-      this.#end = group.end;
-      this.#chain = group.chain;
+      this.#append(group);
     }
     const last = groups.pop();
     if (last === undefined) return { groups, finding: sizeBytes === 0 ? undefined : "it has no complete group" };
@@ -326,12 +334,17 @@ class Pack {
       throw error;
     }
     await file.datasync();
-    this.#end = group.end;
-    this.#chain = group.chain;
+    this.#append(group);
     this.#recent.unshift({ at, bytes });
     let recentBytes = 0;
     this.#recent = this.#recent.filter((group) => (recentBytes += group.bytes.length) <= recentBytesMax);
     return group.files.map((packed) => this.hold(packed));
+  }
+
+  #append({ files, end, chain }: PackGroup): void {
+    this.tableBytes += (files[0]?.bytesAt ?? end) - this.#end;
+    this.#end = end;
+    this.#chain = chain;
   }
 
   recent(position: number, lengthBytes: number): Uint8Array | undefined {

@@ -1,17 +1,22 @@
 /**
  * A pass-through file: a version that does not fit in the cache. Its blocks are fetched as usual, once for all
- * concurrent readers, but are served from memory and never stored.
+ * concurrent readers, but are served from memory (passing-blocks.ts) and never stored.
  */
 
 import type { FileDescriptor } from "../../base/file.ts";
+import type { BlockIndex } from "../../base/ids.ts";
 import { emptyIndexState } from "./block-index.ts";
 import { CachedFile, type CachedFileDependencies } from "./cached-file.ts";
 
+export type PassingFileDependencies = Pick<CachedFileDependencies, "directory" | "clock" | "logger" | "limits"> & {
+  readonly retain: PassingFile["retain"];
+};
+
 export class PassingFile extends CachedFile {
-  constructor(
-    descriptor: FileDescriptor,
-    dependencies: Pick<CachedFileDependencies, "directory" | "clock" | "logger" | "limits" | "onIdle">,
-  ) {
+  /** A block has arrived. If this returns true, the caller keeps its buffer until `free` is called. */
+  readonly retain: (block: BlockIndex, free: () => void) => boolean;
+
+  constructor(descriptor: FileDescriptor, { retain, ...dependencies }: PassingFileDependencies) {
     super(
       {
         ...dependencies,
@@ -21,10 +26,12 @@ export class PassingFile extends CachedFile {
         isNowhereElse: () => false,
         onUnusable: () => {},
         onUse: () => {},
+        onIdle: () => {},
       },
       emptyIndexState(descriptor),
       undefined,
     );
+    this.retain = retain;
   }
 
   override get isPassing(): boolean {

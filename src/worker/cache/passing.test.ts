@@ -1,4 +1,4 @@
-/** Files for which a worker has no room. */
+/** Reads of files for which a worker has no space. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -6,8 +6,8 @@ import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cl
 import type { Worker } from "../worker.ts";
 
 /** A worker whose cache is full of a pinned file. */
-async function fullWorker(cluster: TestCluster, name: string, passingFilesMax = 4): Promise<Worker> {
-  const limits = { cache: { ...testLimits.cache, passingFilesMax } };
+async function fullWorker(cluster: TestCluster, name: string, passingBlocksMax = 64): Promise<Worker> {
+  const limits = { cache: { ...testLimits.cache, passingBlocksMax } };
   const worker = await cluster.addWorker(name, { capacityBytes: 10 * testBlockBytes, limits });
   const { file } = cluster.addFile(9 * testBlockBytes, { pinned: true });
   await cluster.getBytes(worker, file.id);
@@ -20,16 +20,12 @@ test("64 readers of a file without room share each fetch, and get the right byte
   await withCluster(async (cluster) => {
     const worker = await fullWorker(cluster, "w1");
     const { file, bytes } = cluster.addFile(6 * testBlockBytes + 11, { digest: true });
-    // Some reader is there all the time, however late the others come; its few blocks have room in memory.
-    const passing = await worker.cache.openOrPass(file);
-    passing.acquire();
     const bodies = await Promise.all(Array.from({ length: 64 }, () => cluster.getBytes(worker, file.id)));
     for (const body of bodies) assert.ok(body.equals(bytes));
     assert.equal(cluster.origin.originBytes(file.key), bytes.length, "each byte was fetched once");
     const part = await cluster.getBytes(worker, file.id, { range: "bytes=70000-140000" });
     assert.ok(part.equals(bytes.subarray(70_000, 140_001)));
     assert.equal(cluster.origin.originBytes(file.key), bytes.length);
-    passing.release();
     assert.equal(worker.cache.get(file.id), undefined);
     assert.equal(worker.cache.usage().files, 1);
   });
@@ -65,17 +61,47 @@ test("a full worker asks others first, who keep what it asks for", async () => {
   });
 });
 
-test("too many files at once without room are refused with no-space", async () => {
+test("more files than the memory has blocks are streamed at once, each byte fetched once", async () => {
   await withCluster(async (cluster) => {
-    const worker = await fullWorker(cluster, "w1", 1);
-    // More than the sockets on the way take up while its reader reads nothing.
-    const [first, second] = [cluster.addFile(500 * testBlockBytes), cluster.addFile(3 * testBlockBytes)];
-    const reading = await cluster.get(worker, first.file.id);
-    const refused = await cluster.get(worker, second.file.id);
-    assert.equal(refused.status, 507);
-    refused.destroy();
-    assert.ok((await reading.bytes(2 ** 30)).equals(first.bytes));
-    await cluster.until("it has passed", () => worker.fetcher.activeFills === 0 && worker.status().openStreams === 0);
-    assert.ok((await cluster.getBytes(worker, second.file.id)).equals(second.bytes));
+    const worker = await fullWorker(cluster, "w1", 4);
+    const files = Array.from({ length: 16 }, () => cluster.addFile(8 * testBlockBytes + 1, { digest: true }));
+    await Promise.all(
+      files.map(async ({ file, bytes }) => {
+        assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+        assert.equal(cluster.origin.originBytes(file.key), bytes.length);
+        assert.ok(worker.cache.reads.passThrough.blocks <= 4);
+      }),
+    );
+  });
+});
+
+test("small ranges in separate requests fetch each block once, for interleaved files", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await fullWorker(cluster, "w1");
+    const files = [1, 2, 3].map(() => cluster.addFile(12 * testBlockBytes));
+    const step = testBlockBytes / 4;
+    for (let at = 0; at < 12 * testBlockBytes; at += step) {
+      for (const { file, bytes } of files) {
+        const part = await cluster.getBytes(worker, file.id, { range: `bytes=${at}-${at + step - 1}` });
+        assert.ok(part.equals(bytes.subarray(at, at + step)));
+      }
+    }
+    for (const { file, bytes } of files) assert.equal(cluster.origin.originBytes(file.key), bytes.length);
+  });
+});
+
+test("workers that are all full still share each fetch", async () => {
+  await withCluster(async (cluster) => {
+    const workers = [];
+    for (const name of ["w1", "w2", "w3"]) workers.push(await fullWorker(cluster, name));
+    const { list } = cluster.master;
+    await cluster.until("all know each other", () =>
+      cluster.workers.every(({ members }) => members.version === list.version),
+    );
+    const { file, bytes } = cluster.addFile(20 * testBlockBytes);
+    for (const body of await Promise.all(workers.map((worker) => cluster.getBytes(worker, file.id)))) {
+      assert.ok(body.equals(bytes));
+    }
+    assert.equal(cluster.origin.originBytes(file.key), bytes.length);
   });
 });

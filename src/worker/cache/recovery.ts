@@ -123,7 +123,10 @@ async function recoverFile(
     }
   }
   if (state.durable.count === 0 && state.durable.length > 0 && !state.pinned) return drop("no block of it is trusted");
-  if (!state.durable.isFull) state.digestVerified = false;
+  if (!state.durable.isFull) {
+    state.digestVerified = false;
+    await freeUntrusted(disk, directory.dataPath(id), state).catch(() => {});
+  }
   return { state, indexEnd: damaged ? await rewritten(directory, state) : { bytes: validBytes, chain } };
 }
 
@@ -135,6 +138,22 @@ async function rewritten(directory: CacheDirectory, state: IndexState): Promise<
   // On a full disk the next change writes it.
   await index.change(state, async () => [{ kind: "complete" }]).catch(() => {});
   return index.end;
+}
+
+/** Blocks that were written but never became durable would use disk space that no reservation covers. */
+async function freeUntrusted(disk: Disk, path: string, { descriptor, durable }: IndexState): Promise<void> {
+  const { blockSizeBytes } = descriptor;
+  const file = await disk.open(path, "write", { punches: true });
+  try {
+    for (let first = 0; first < durable.length; first++) {
+      let end = first;
+      while (end < durable.length && !durable.has(end as BlockIndex)) end++;
+      if (end > first) file.punch?.(first * blockSizeBytes, (end - first) * blockSizeBytes);
+      first = end;
+    }
+  } finally {
+    await file.close();
+  }
 }
 
 async function cut(disk: Disk, path: string, sizeBytes: number): Promise<void> {

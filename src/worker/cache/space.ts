@@ -1,27 +1,38 @@
 /**
- * Space management of the block cache: chooses the directory for a new file, evicts to make space, and shrinks the
- * cache when its capacity drops. eviction.ts selects the victims. Methods that evict must run under the cache's
- * admission lock.
+ * Space management of the block cache: keeps the files' reservations, chooses the directory for a new file, evicts to
+ * make space, and shrinks the cache when its capacity drops. eviction.ts selects the victims. Methods that evict must
+ * run under the cache's admission lock.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { FileVersionId } from "../../base/ids.ts";
-import { modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
+import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { repositoryOf } from "../../base/models/model-roots.ts";
 import { type Path, parentPath } from "../../base/path.ts";
 import { tooLarge } from "../../base/status/space-remedies.ts";
-import { formatBytes } from "../../base/units.ts";
-import type { Clock } from "../../io/clock.ts";
+import { formatBytes, KiB } from "../../base/units.ts";
+import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
-import { chooseEvictions, type EvictionCandidate, isEvictable, unevictableBytes } from "./eviction.ts";
+import { EvictionOrder, type EvictionState } from "./eviction.ts";
+import { wholePages } from "./pack-format.ts";
+import { Reservation } from "./reservation.ts";
 
 /** Folders whose cache directory is remembered. */
 const homesMax = 100_000;
 
 /** `unevictableBytes` reuses its result for this multiple of the time that it took to compute. */
 const rememberedPerCost = 100;
+
+/** An incomplete file that was read this recently is not evicted for an incidental read: the two would take turns. */
+const recentMs = 10_000;
+
+/** Evicted for indexes and pack tables per admission, beyond the admitted bytes: more than one small file adds. */
+const metadataStepBytes = 8 * KiB;
+
+/** What may be evicted for new data: anything unused, only files that are no part of a model, or nothing. */
+export type Evicts = "models" | "files" | "nothing";
 
 /** Hard links through which other programs open cached files (`files/model-files.ts`). */
 export interface CacheExports {
@@ -41,78 +52,183 @@ type Dependencies = {
   readonly logger: Logger;
   readonly hubRoot: Path | undefined;
   readonly directories: readonly CacheDirectory[];
-  readonly files: ReadonlyMap<FileVersionId, CachedFile>;
   readonly exports: () => CacheExports | undefined;
   readonly takesNewFiles: (directory: CacheDirectory) => boolean;
-  /** Reserved for staged writes, in one directory or in all. */
-  readonly stagedBytes: (directory?: CacheDirectory) => number;
-  /** Removes the files from the cache and from disk. */
-  readonly evict: (victims: readonly CachedFile[]) => Promise<void>;
+  /** Removes the files from the cache and from disk. `hasModel`: a model may have been READY with them. */
+  readonly evict: (victims: readonly CachedFile[], hasModel: boolean) => Promise<void>;
 };
 
 export class CacheSpace {
   readonly #deps: Dependencies;
   /** The directory that received the last file of each repository or folder: hard links cannot cross file systems. */
   readonly #homes = new BoundedMap<Path, CacheDirectory>({ entriesMax: homesMax });
+  readonly #reservations = new Map<CachedFile, Reservation>();
+  readonly #order: EvictionOrder<CachedFile>;
+  /** Files whose last user has left. Their unwritten blocks are given back in the next turn of the event loop. */
+  readonly #released = new Set<CachedFile>();
+  #releaseTimer: Timer | undefined;
   #unevictable = { bytes: 0, untilMs: 0 };
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
+    this.#order = new EvictionOrder((file) => this.#stateOf(file), dependencies.hubRoot);
   }
 
-  noteAdded({ descriptor, directory }: CachedFile): void {
-    if (this.#deps.directories.length > 1) this.#homes.set(this.#folderOf(descriptor.path), directory);
+  /** Reserves the blocks that the file has, or all of a pinned one. */
+  add(file: CachedFile): void {
+    const reservation = new Reservation(file);
+    if (file.isPinned) reservation.extend();
+    this.#reservations.set(file, reservation);
+    this.#order.noteChange(file);
+    if (this.#deps.directories.length > 1) this.#homes.set(this.#folderOf(file.descriptor.path), file.directory);
   }
 
-  /** Reserved space that eviction cannot free now, without the `except`ed files. May be slightly stale in a large cache. */
+  /** The file has left the cache. The caller releases its reservation when its bytes are deleted. */
+  remove(file: CachedFile): Reservation | undefined {
+    const reservation = this.#reservations.get(file);
+    this.#reservations.delete(file);
+    this.#order.noteChange(file);
+    return reservation;
+  }
+
+  /** The further space that these blocks need; by default, all blocks. */
+  bytesLacking(file: CachedFile, blocks?: Iterable<BlockIndex>): number {
+    return this.#reservations.get(file)?.bytesLacking(blocks) ?? 0;
+  }
+
+  /** Call after the space was made. */
+  extend(
+    file: CachedFile,
+    request: { readonly blocks?: Iterable<BlockIndex> | undefined; readonly evicts: Evicts },
+  ): void {
+    const reservation = this.#reservations.get(file);
+    if (reservation === undefined) return;
+    if (request.evicts === "models") reservation.isIncidental = false;
+    else if (file.heldBytes === 0 && !reservation.hasSurplus) reservation.isIncidental = true;
+    reservation.extend(request.blocks);
+    this.#released.delete(file);
+    this.#order.noteChange(file);
+  }
+
+  /** Call when a file's blocks, pin or users have changed. */
+  noteChange(file: CachedFile, written?: BlockIndex): void {
+    const reservation = this.#reservations.get(file);
+    if (reservation === undefined) return;
+    if (written !== undefined) reservation.noteWritten(written);
+    this.#order.noteChange(file);
+  }
+
+  /** Call when a file was acquired, protected or pinned, or the reverse. */
+  noteUse(file: CachedFile): void {
+    this.noteChange(file);
+    if (isUsed(file) || this.#reservations.get(file)?.hasSurplus !== true) return;
+    this.#released.add(file);
+    this.#releaseTimer ??= this.#deps.clock.timer(0, () => this.#releaseSurplus());
+  }
+
+  /** Call when exports may have been leased, opened or closed. They do not report which. */
+  noteExports(): void {
+    const exports = this.#deps.exports();
+    for (const file of this.#reservations.keys()) {
+      const isHeld = exports?.isHeld(file.id) === true;
+      if (isHeld || (this.#order.isInUse(file) && !isUsed(file))) this.#order.noteChange(file);
+    }
+  }
+
+  close(): void {
+    this.#releaseTimer?.clear();
+  }
+
+  /** Reserved space that eviction cannot free now, without the `except`ed files in use. May be slightly stale. */
   unevictableBytes(except: (file: CachedFile) => boolean): number {
-    const nowMs = this.#deps.clock.monotonicMs();
+    const { clock, directories } = this.#deps;
+    const inUse = this.#order.inUse();
+    const nowMs = clock.monotonicMs();
     if (nowMs < this.#unevictable.untilMs) return this.#unevictable.bytes;
-    const files = this.#candidates((file) => file.directory.state !== "failed" && !except(file));
-    const bytes = unevictableBytes(files) + this.#deps.stagedBytes();
-    const doneMs = this.#deps.clock.monotonicMs();
+    let bytes = 0;
+    for (const directory of directories) if (directory.state !== "failed") bytes += this.unevictableBytesIn(directory);
+    for (const file of inUse) if (except(file)) bytes -= this.#reservations.get(file)?.bytes ?? 0;
+    const doneMs = clock.monotonicMs();
     this.#unevictable = { bytes, untilMs: doneMs + (doneMs - nowMs) * rememberedPerCost };
     return bytes;
   }
 
   unevictableBytesIn(directory: CacheDirectory): number {
-    return (
-      unevictableBytes(this.#candidates((file) => file.directory === directory)) + this.#deps.stagedBytes(directory)
+    return directory.reservedBytes - this.#order.evictableBytes(directory);
+  }
+
+  /** Whether eviction could make space for all of a cached file, or for a new one of this size. */
+  couldFit(file: CachedFile | number): boolean {
+    const fitsAnew = (bytes: number): boolean => this.#healthy().some((each) => this.#canHold(each, bytes));
+    if (typeof file === "number") return fitsAnew(file);
+    const lacking = this.bytesLacking(file);
+    // Its own blocks do not count as evictable while it is protected.
+    file.protect();
+    const fitsHere = lacking === 0 || this.#canHold(file.directory, lacking);
+    file.unprotect();
+    return fitsHere || (this.canMove(file) && fitsAnew(file.descriptor.sizeBytes));
+  }
+
+  /** Whether making space for `bytes` may evict a model; by default, in the directory that a new file would go to. */
+  wouldEvictModel(bytes: number, directory?: CacheDirectory): boolean {
+    if (bytes === 0) return false;
+    const directories = directory === undefined ? this.#healthy() : [directory];
+    if (directories.some((each) => each.shortageFor(bytes) === 0)) return false;
+    return directories.some((each) =>
+      this.#victims(each, each.shortageFor(bytes), "models")?.some((file) => this.#order.isOfModel(file)),
     );
   }
 
-  /** Returns a directory with `needed` bytes free, evicting if necessary. Throws `no-space`. */
-  async makeSpace(path: string, needed: number): Promise<CacheDirectory> {
-    const healthy = this.#deps.directories.filter(
-      (directory) => directory.state === "healthy" && this.#deps.takesNewFiles(directory),
-    );
+  /** Whether an incomplete file may be dropped, to start again in another directory. */
+  canMove(file: CachedFile): boolean {
+    return !this.#isInUse(file) && this.#healthy().some((directory) => directory !== file.directory);
+  }
+
+  /**
+   * Returns a directory with `needed` bytes free, evicting if necessary. It prefers one that is large enough for
+   * `wholeBytes`, the size that the file may grow to. Throws `no-space`.
+   */
+  async makeSpace(
+    path: string,
+    needed: number,
+    evicts: Evicts = "models",
+    wholeBytes = needed,
+  ): Promise<CacheDirectory> {
+    const large = this.#healthy().filter(({ capacityBytes }) => capacityBytes >= wholeBytes);
+    const healthy = large.length > 0 ? large : this.#healthy();
     const folder = this.#folderOf(path);
     const home = this.#deps.exports() && this.#homes.get(folder);
     if (home !== undefined && healthy.length > 1 && healthy.includes(home)) {
       await this.#deps.clock.nextTurn();
       // A model larger than its directory spills into the next one: its files must not evict each other.
       const isSameModel = ({ descriptor }: CachedFile): boolean => this.#folderOf(descriptor.path) === folder;
-      const isTooLarge = this.#victims(home, home.shortageFor(needed))?.some(isSameModel) === true;
-      if (!isTooLarge && (await this.evictFor(home, () => home.shortageFor(needed)))) return home;
+      const isTooLarge = this.#victims(home, home.shortageFor(wholeBytes), "models")?.some(isSameModel) !== false;
+      if (!isTooLarge && (await this.evictFor(home, () => needed, evicts))) return home;
     }
     const emptiest = healthy.toSorted((a, b) => b.freeBytes - a.freeBytes)[0];
-    if (emptiest !== undefined && emptiest.freeBytes >= needed) return emptiest;
-    // Let callers that just opened a file acquire it first; until then it looks unused.
-    await this.#deps.clock.nextTurn();
-    for (const directory of healthy) {
-      if (await this.evictFor(directory, () => directory.shortageFor(needed))) return directory;
+    const hasSpace = emptiest !== undefined && emptiest.freeBytes >= needed;
+    const ordered = healthy.toSorted(
+      (a, b) => Number(this.#canHold(b, wholeBytes)) - Number(this.#canHold(a, wholeBytes)),
+    );
+    for (const directory of hasSpace ? [emptiest] : ordered) {
+      if (await this.evictFor(directory, () => needed, evicts)) return directory;
     }
+    throw this.noSpace(path, needed, this.#healthy());
+  }
+
+  /** The error for `needed` bytes that do not fit into any of these directories. */
+  noSpace(path: string, needed: number, directories: readonly CacheDirectory[]): HeadpondError {
     const largestBytes = Math.max(0, ...this.#deps.directories.map(({ capacityBytes }) => capacityBytes));
-    if (healthy.length > 0 && needed > largestBytes) {
+    if (directories.length > 0 && needed > largestBytes) {
       const sizes = `${formatBytes(needed)}, and the largest cache directory has ${formatBytes(largestBytes)}`;
-      throw new HeadpondError("no-space", `${path} needs ${sizes}: ${tooLarge.file}`);
+      return new HeadpondError("no-space", `${path} needs ${sizes}: ${tooLarge.file}`);
     }
     const why =
-      healthy.length === 0
+      directories.length === 0
         ? this.#deps.directories.flatMap(({ problem }) => problem ?? []).join("; ") ||
           "nothing is cached until a master of the cache's cluster has answered"
-        : `the cache has ${healthy.map((d) => `${formatBytes(d.freeBytes)} free in ${d.path}`).join(", ")} and nothing more may be evicted`;
-    throw new HeadpondError("no-space", `${path} needs ${formatBytes(needed)}: ${why}`);
+        : `the cache has ${directories.map((d) => `${formatBytes(d.freeBytes)} free in ${d.path}`).join(", ")} and nothing more may be evicted`;
+    return new HeadpondError("no-space", `${path} needs ${formatBytes(needed)}: ${why}`);
   }
 
   /** The unit that should share one directory: a repository, or else a folder. */
@@ -121,33 +237,24 @@ export class CacheSpace {
     return repositoryOf(folder, this.#deps.hubRoot) ?? folder;
   }
 
-  /** Evicts the requested bytes. False if not enough is evictable. */
-  async evictFor(directory: CacheDirectory, bytesNeeded: () => number): Promise<boolean> {
-    for (;;) {
-      const victims = this.#victims(directory, bytesNeeded());
-      if (victims === undefined) return false;
-      const exports = this.#deps.exports();
-      if (exports === undefined || victims.length === 0) {
-        await this.#deps.evict(victims);
-        return true;
-      }
-      const inUse = await exports.release(victims, "evict");
-      // A reader may have opened one meanwhile.
-      const going = victims.filter((file) => isEvictable(this.#candidate(file)) && !inUse.has(file.id));
-      await this.#deps.evict(going);
-      if (going.length === victims.length) return true;
-    }
+  /** Makes space for `bytesNeeded` more bytes in the directory. False if not enough is evictable. */
+  async evictFor(directory: CacheDirectory, bytesNeeded: () => number, evicts: Evicts = "models"): Promise<boolean> {
+    if (directory.shortageFor(bytesNeeded() + directory.metadataBytes) === 0) return true;
+    // Let callers that just opened a file acquire it first; until then it looks unused.
+    await this.#deps.clock.nextTurn();
+    if (!(await this.#evict(directory, () => directory.shortageFor(bytesNeeded()), evicts))) return false;
+    // Metadata displaces other files bit by bit, but never a model, and never makes a load fail.
+    const excessBytes = directory.shortageFor(bytesNeeded() + directory.metadataBytes);
+    const leftBytes = directory.reservedBytes - Math.min(excessBytes, bytesNeeded() + metadataStepBytes);
+    await this.#evict(directory, () => directory.reservedBytes - leftBytes, evicts === "models" ? "files" : evicts);
+    return true;
   }
 
   /** Evicts the excess, as far as possible, after other programs filled the disk or the capacity was lowered. */
   async shrinkToFit(): Promise<void> {
     for (const directory of this.#deps.directories) {
       if (directory.state === "failed" || directory.excessBytes === 0) continue;
-      const candidates = this.#candidates((file) => file.directory === directory);
-      const bytes = Math.min(
-        directory.excessBytes,
-        directory.reservedBytes - unevictableBytes(candidates) - this.#deps.stagedBytes(directory),
-      );
+      const bytes = Math.min(directory.excessBytes, this.#order.evictableBytes(directory));
       if (bytes <= 0) continue;
       this.#deps.logger.warn("the cache exceeds its capacity: evicting files", {
         directory: directory.path,
@@ -155,38 +262,79 @@ export class CacheSpace {
         excess: formatBytes(directory.excessBytes),
       });
       const leftBytes = directory.reservedBytes - bytes;
-      await this.evictFor(directory, () => directory.reservedBytes - leftBytes);
+      await this.#evict(directory, () => directory.reservedBytes - leftBytes, "models");
     }
   }
 
-  /** Files in other directories are evicted with their model, but free no space here. */
-  #victims(directory: CacheDirectory, bytesNeeded: number): readonly CachedFile[] | undefined {
-    const ids = chooseEvictions(
-      this.#candidates((file) => file.directory === directory),
-      bytesNeeded,
+  /** Evicts until nothing is short. False if not enough is evictable. */
+  async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
+    for (;;) {
+      const victims = this.#victims(directory, shortage(), evicts);
+      if (victims === undefined) return false;
+      if (victims.length === 0) return true;
+      const hasModel = victims.some((file) => this.#order.isOfModel(file));
+      const exports = this.#deps.exports();
+      const kept = exports && (await exports.release(victims, "evict"));
+      // A reader may have opened one meanwhile.
+      const going = victims.filter((file) => !this.#isInUse(file) && kept?.has(file.id) !== true);
+      await this.#deps.evict(going, hasModel);
+      if (going.length === victims.length) return true;
+      for (const file of victims) this.#order.noteChange(file);
+      this.noteExports();
+    }
+  }
+
+  #victims(directory: CacheDirectory, bytes: number, evicts: Evicts): readonly CachedFile[] | undefined {
+    if (evicts === "nothing") return bytes > 0 ? undefined : [];
+    const recentFromMs = this.#deps.clock.monotonicMs() - recentMs;
+    return this.#order.choose(
+      directory,
+      bytes,
+      evicts === "models" ? { models: true } : { models: false, recentFromMs },
     );
-    return ids?.flatMap((id) => this.#deps.files.get(id) ?? []);
   }
 
-  #candidates(counts: (file: CachedFile) => boolean): EvictionCandidate[] {
-    const files = [...this.#deps.files.values()];
-    const paths = files.map(({ descriptor }) => descriptor.path);
-    const roots = modelRoots(paths, this.#deps.hubRoot);
-    const exports = this.#deps.exports();
-    // A pin or a lease does not protect the other commits or weight formats at the same path.
-    const isAlone = (file: CachedFile): boolean => file.isPinned || file.isSpare || exports?.isLeased(file.id) === true;
-    return files.map((file) => ({
-      id: file.id,
-      model: isAlone(file) ? undefined : modelOf(file.descriptor.path, roots),
-      reservedBytes: counts(file) ? file.descriptor.sizeBytes : 0,
-      lastAccessMs: file.lastAccessMs,
-      complete: file.isComplete,
-      ...this.#candidate(file),
-    }));
+  #canHold(directory: CacheDirectory, bytes: number): boolean {
+    return directory.shortageFor(wholePages(bytes)) <= this.#order.evictableBytes(directory);
   }
 
-  #candidate(file: CachedFile): Pick<EvictionCandidate, "pinned" | "open" | "protected"> {
-    const isHeld = file.isOpen || this.#deps.exports()?.isHeld(file.id) === true;
-    return { pinned: file.isPinned, open: isHeld, protected: file.isProtected };
+  #healthy(): readonly CacheDirectory[] {
+    return this.#deps.directories.filter((each) => each.state === "healthy" && this.#deps.takesNewFiles(each));
   }
+
+  #releaseSurplus(): void {
+    this.#releaseTimer = undefined;
+    for (const file of this.#released) {
+      if (isUsed(file)) continue;
+      this.#reservations.get(file)?.releaseSurplus();
+      this.#order.noteChange(file);
+    }
+    this.#released.clear();
+  }
+
+  #isInUse(file: CachedFile): boolean {
+    return isUsed(file) || this.#deps.exports()?.isHeld(file.id) === true;
+  }
+
+  #stateOf(file: CachedFile): EvictionState | undefined {
+    const reservation = this.#reservations.get(file);
+    if (reservation === undefined) return undefined;
+    const { id, descriptor, directory, lastAccessMs, isComplete } = file;
+    return {
+      id,
+      path: descriptor.path,
+      directory,
+      bytes: reservation.bytes,
+      lastAccessMs,
+      isComplete,
+      isInUse: this.#isInUse(file),
+      // A pin or a lease does not protect the other commits or weight formats at the same path.
+      isAlone: file.isPinned || file.isSpare || this.#deps.exports()?.isLeased(id) === true,
+      isFragment: reservation.isIncidental && !file.isFull,
+    };
+  }
+}
+
+function isUsed(file: CachedFile): boolean {
+  return file.isPinned || file.isOpen || file.isProtected;
 }

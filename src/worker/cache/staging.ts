@@ -162,7 +162,7 @@ export class Staging {
     return Spool.take(id, body, (bytes, same) =>
       admission.run(async () => {
         const directory = same ?? (await space.makeSpace(path, bytes));
-        if (same !== undefined && !(await space.evictFor(same, () => same.shortageFor(bytes)))) {
+        if (same !== undefined && !(await space.evictFor(same, () => bytes))) {
           throw new HeadpondError("no-space", `${path}: ${same.path} has no space for the rest of the upload`);
         }
         directory.reserve(bytes);
@@ -213,15 +213,6 @@ export class Staging {
     await this.#deps.admission.run(async () => {
       if (this.#written.get(file.id) === file) await this.#drop(file);
     });
-  }
-
-  /** Space reserved for staged files, in one directory or in all. */
-  reservedBytes(directory?: CacheDirectory): number {
-    let bytes = 0;
-    for (const file of this.#written.values()) {
-      if (directory === undefined || file.directory === directory) bytes += file.sizeBytes;
-    }
-    return bytes;
   }
 
   /** Moves a matching staged file into the cache and drops a mismatching one. Requires the admission lock. */

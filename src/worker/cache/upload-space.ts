@@ -19,7 +19,6 @@ type Dependencies = {
 
 export class UploadCacheSpace {
   readonly #deps: Dependencies;
-  #reservedBytes = 0;
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -29,23 +28,17 @@ export class UploadCacheSpace {
     return present(this.#deps.directories[0], "a cache directory");
   }
 
-  /** In one directory or in all. */
-  reservedBytes(directory = this.#directory): number {
-    return directory === this.#directory ? this.#reservedBytes : 0;
-  }
-
   /** Evicts cached files if necessary. Throws `no-space`. */
   reserve(bytes: number, purpose = "a multipart upload"): Promise<void> {
     const { admission, space } = this.#deps;
     const directory = this.#directory;
     return admission.run(async () => {
-      const shortage = (): number => directory.shortageFor(bytes);
-      if (directory.state === "failed" || (shortage() > 0 && !(await space.evictFor(directory, shortage)))) {
+      if (directory.state === "failed" || !(await space.evictFor(directory, () => bytes))) {
         const why = `the cache has ${formatBytes(directory.freeBytes)} free, and nothing more may be evicted`;
         const message = `no space for ${formatBytes(bytes)} of ${purpose}: ${directory.problem ?? why}`;
         throw new HeadpondError("no-space", message);
       }
-      this.#take(bytes);
+      directory.reserve(bytes);
     });
   }
 
@@ -63,7 +56,6 @@ export class UploadCacheSpace {
   }
 
   release(reservedBytes: number, writtenBytes: number): void {
-    this.#reservedBytes -= reservedBytes;
     this.#directory.noteDeleted(writtenBytes);
     this.#directory.release(reservedBytes);
   }
@@ -71,13 +63,8 @@ export class UploadCacheSpace {
   /** Accounts for parts that a previous process wrote. Until now they counted as files of another program. */
   async recover(bytes: number): Promise<void> {
     if (bytes === 0) return;
-    this.#take(bytes);
+    this.#directory.reserve(bytes);
     this.noteWritten(bytes);
     await this.#directory.refreshCapacity();
-  }
-
-  #take(bytes: number): void {
-    this.#reservedBytes += bytes;
-    this.#directory.reserve(bytes);
   }
 }

@@ -131,6 +131,8 @@ export type FetchOptions = {
   readonly after?: ReadonlySet<WorkerId>;
   /** Other regions that wait for the block. */
   readonly waiting?: readonly string[];
+  /** A peer has asked this worker as the block's owner. */
+  readonly isForPeer?: boolean;
 };
 
 /** A block of a run has either arrived with it and is being stored, or is fetched alone, first skipping `passOver`. */
@@ -151,6 +153,8 @@ export class Fetcher {
   readonly #sources: BlockSources;
   readonly #owned: OwnedFetch;
   readonly #groups: GroupFetch;
+  /** Fills of pass-through files whose bytes were copied to the cache. */
+  readonly #copied = new WeakSet<Fill>();
   readonly #originOnly = new Set<CachedFile>();
   /** Files that another region says are being loaded here, and the deadline for their order. */
   readonly #awaitedLoads = new WeakMap<CachedFile, number>();
@@ -172,7 +176,7 @@ export class Fetcher {
     this.#groups = new GroupFetch({
       ...dependencies,
       holders: dependencies.holdersOf,
-      comesAlone: (file) => this.#originOnly.has(file) || this.#fills.has(warmKey(file.id, 0)),
+      comesAlone: (file) => this.#originOnly.has(file) || this.#fills.has(warmKey(file, 0)),
       onBlock: dependencies.events.onGrouped,
       signal: this.#closing.signal,
     });
@@ -231,8 +235,9 @@ export class Fetcher {
 
   /** The block on its way in, or just stored and still in memory. */
   current(file: CachedFile, block: BlockIndex): Fill | undefined {
-    const warm = this.#deps.buffers.warm(file.id, block);
-    return this.#fills.get(warmKey(file.id, block)) ?? (warm?.file === file ? warm : undefined);
+    const running = this.#fills.get(warmKey(file, block));
+    const fill = running?.file === file ? running : this.#deps.buffers.warm(file, block);
+    return fill?.file === file ? fill : undefined;
   }
 
   /** Whether blocks of the file are being fetched, so that a reader may have to wait. */
@@ -282,7 +287,7 @@ export class Fetcher {
 
   /** `work` is called for a fill that did not run, and never rejects. */
   #begin(file: CachedFile, block: BlockIndex, options: FetchOptions, bringIn: (fill: Fill) => Promise<void>): Fill {
-    const key = warmKey(file.id, block);
+    const key = warmKey(file, block);
     const running = this.#fills.get(key);
     // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
     if (running?.file === file && (running.phase !== "stored" || running.isReadable)) {
@@ -296,6 +301,7 @@ export class Fetcher {
       priority: options.priority,
       ...(options.after ? { after: options.after } : {}),
     });
+    fill.isForPeer = options.isForPeer === true;
     fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
     if (this.#closing.signal.aborted) {
       fill.fail(this.#closing.signal.reason);
@@ -356,7 +362,7 @@ export class Fetcher {
 
   /** The bytes of a block are not to be trusted: gone from disk and memory. */
   discard(file: CachedFile, block: BlockIndex): void {
-    this.#deps.buffers.forget(file.id, block);
+    this.#deps.buffers.forget(file, block);
     file.drop(block);
   }
 
@@ -417,7 +423,7 @@ export class Fetcher {
    * waiting for this worker.
    */
   isClaimUnderWay(file: CachedFile, block: BlockIndex): boolean {
-    const fill = this.#fills.get(warmKey(file.id, block));
+    const fill = this.#fills.get(warmKey(file, block));
     if (fill?.file !== file) return false;
     // The claim has moved here, and others wait for the block.
     if (this.#waiting.get(fill)?.isOwn === false) this.#stopWaiting(fill);
@@ -476,6 +482,7 @@ export class Fetcher {
     await this.#groups.underWay(fill.file);
     try {
       if (fill.file.has(fill.block) && (await this.#fromDisk(resources))) return;
+      if (await this.#fromPassThrough(resources)) return;
       await this.#fromSources(resources, passOver);
     } finally {
       resources.giveUp();
@@ -577,6 +584,25 @@ export class Fetcher {
       return false;
     }
     resources.keep(Uint8Array.from(file.checksum(block)));
+    return true;
+  }
+
+  /** Copies a block that was fetched for a pass-through read of the same version. False if there is none. */
+  async #fromPassThrough(resources: FillResources): Promise<boolean> {
+    const { file, block } = resources.fill;
+    const key = { id: file.id, isPassing: true };
+    const passed = this.#fills.get(warmKey(key, block)) ?? this.#deps.buffers.warm(key, block);
+    // One that waits for a peer is not awaited: the peer may be waiting for this fill.
+    if (file.isPassing || passed === undefined || !(passed.isReadable || passed.readsOrigin)) return false;
+    // A block that is needed a second time may have failed its file's digest.
+    if (this.#copied.has(passed) || this.#originOnly.has(file)) return false;
+    this.#copied.add(passed);
+    await passed.verified.catch(() => {});
+    if (!passed.isReadable) return false;
+    const isCopied = passed.copyTo(await resources.takeBuffer(), 0) !== undefined;
+    if (!isCopied || passed.checksum === undefined) return false;
+    resources.fill.setFilled(passed.checksum);
+    await resources.store(passed.checksum);
     return true;
   }
 

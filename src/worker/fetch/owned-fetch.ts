@@ -47,6 +47,11 @@ export type OwnedFetchDependencies = {
   readonly signal: AbortSignal;
 };
 
+/** An owner without space lets the next worker fetch a block for its own readers: that one may be able to keep it. */
+export function defersToNext({ file, block, isForPeer }: Fill, members: Members): boolean {
+  return file.isPassing && !isForPeer && members.order(file.id, block)[0] === members.self;
+}
+
 export class OwnedFetch {
   readonly #deps: OwnedFetchDependencies;
 
@@ -61,12 +66,13 @@ export class OwnedFetch {
     const { file, block } = fill;
     const failed = new Set<WorkerId>();
     const originFailures = new OriginFailures();
+    const asksOthers = defersToNext(fill, members);
     let lastError: unknown;
     for (let tries = 0; tries < limits.sourcesMax; tries++) {
       if (file.isGone) throw file.goneError();
-      const avoid = new Set([...failed, ...members.suspected(), ...(file.isPassing ? [members.self] : [])]);
+      const avoid = new Set([...failed, ...members.suspected(), ...(asksOthers ? [members.self] : [])]);
       const choice = chooseSource({
-        self: file.isPassing ? undefined : members.self,
+        self: asksOthers ? undefined : members.self,
         order: members.order(file.id, block),
         avoid,
         originOnly: originOnly(file),

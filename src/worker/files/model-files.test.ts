@@ -18,6 +18,7 @@ import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { systemCalls } from "../../io/system/system-calls.ts";
+import { wholePages } from "../cache/pack-format.ts";
 import { withCluster } from "../cluster.test-support.ts";
 import { modelFilesLimits } from "./model-files.ts";
 import {
@@ -36,6 +37,9 @@ import {
 
 const hasLeases = (await systemCalls()) !== undefined;
 const needsLeases = { skip: !hasLeases && "needs Linux and koffi" };
+/** The pages that the large file takes on disk, and those of its model. */
+const largeBytes = wholePages(sizeBytes);
+const modelBytes = largeBytes + wholePages(100);
 
 test("what is freed leaves the disk at once, with all names that it had", async () => {
   await withCluster(async (cluster) => {
@@ -67,7 +71,7 @@ function filesBelow(directory: string): string[] {
 
 test("what a program has open is neither evicted nor freed, and goes when it is closed", needsLeases, async () => {
   await withCluster(async (cluster) => {
-    const capacityBytes = 2 * sizeBytes + 1000;
+    const capacityBytes = 2 * modelBytes;
     const directories = [{ path: `${cluster.directory}/w1`, capacityBytes }];
     const worker = await cluster.addWorker("w1", { ...quick, directories });
     const catalogue = new Catalogue();
@@ -292,7 +296,7 @@ test("the files of a repository go to one cache directory, however much room the
 test("a commit that was replaced stays for who has begun to read it, but not when its room is needed", async () => {
   await withCluster(async (cluster) => {
     const limits = { files: { ...modelFilesLimits, settleMs: 1, lookMs: 20, followMs: 0 } };
-    const directories = [{ path: `${cluster.directory}/w1`, capacityBytes: sizeBytes + 1000 }];
+    const directories = [{ path: `${cluster.directory}/w1`, capacityBytes: modelBytes }];
     const worker = await cluster.addWorker("w1", { ...quick, limits, directories });
     const catalogue = new Catalogue();
     const old = addModel(cluster, "/models/org/name");
@@ -322,7 +326,7 @@ class LinksOfTwoDisks extends NodeLinks {
 
 test("a model that is larger than one disk is one directory all the same, whole or not there", async () => {
   await withCluster(async (cluster) => {
-    const capacityBytes = 2 * sizeBytes;
+    const capacityBytes = 2 * largeBytes;
     const directories = ["disk-a", "disk-b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes }));
     const options = { ...quick, directories, links: new LinksOfTwoDisks() };
     const worker = await cluster.addWorker("w1", options);
@@ -403,7 +407,7 @@ test("a leased commit outlasts its replacement, free, eviction and a restart, an
   await withCluster(async (cluster) => {
     const options = {
       ...quick,
-      directories: [{ path: `${cluster.directory}/w1`, capacityBytes: 2 * sizeBytes + 1000 }],
+      directories: [{ path: `${cluster.directory}/w1`, capacityBytes: 2 * modelBytes }],
     };
     const catalogue = new Catalogue();
     const first = await cluster.startWorker("w1", options);

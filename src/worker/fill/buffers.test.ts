@@ -46,7 +46,7 @@ test("a fill that ends while it is lent gives its buffer up, and the borrower ke
   const buffers = new FillBuffers({ bufferBytes, countMax: 2, lentMax: 1 });
   const fill = await warmFill(buffers, 7);
   const loan = buffers.lend(fill, 0, bufferBytes) ?? assert.fail();
-  buffers.forget("1-1", 7);
+  buffers.forget(file, 7);
   assert.equal(fill.bytes(), undefined);
   assert.equal(buffers.lend(fill, 0, 1), undefined, "no longer in memory");
   const [one] = [await buffers.take()];

@@ -2,13 +2,16 @@
  * Memory for fills: a fixed number of page-aligned buffers, plus temporary ones while a disk lags behind a reader.
  * Buffers of stored blocks stay readable ("warm") until they are needed, which saves waiting readers a disk read. A
  * bounded number is lent to sockets for zero-copy sends, and is reused only after the send. Small files have their own
- * small buffers, so that many can be in flight.
+ * small buffers, so that many can be in flight. Blocks of pass-through files stay until their file frees them, in
+ * buffers beyond those of the fills.
  */
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/clock.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
 import { smallBytes } from "../cache/index-file.ts";
+import { PassingFile } from "../cache/passing-file.ts";
 import { readerPriority } from "../slots.ts";
 import type { Fill } from "./fill.ts";
 
@@ -21,6 +24,7 @@ export const smallCountMax = 256;
 /** Blocks of loads stay warm only for peers that are slightly late, so a load leaves most buffers untouched. */
 const warmOfLoadsMax = 2;
 
+type FileKey = Pick<CachedFile, "id" | "isPassing">;
 type Warm = Map<string, { readonly fill: Fill; readonly buffer: Buffer }>;
 
 export class FillBuffers {
@@ -29,8 +33,13 @@ export class FillBuffers {
   readonly #pool: BufferPool;
   readonly #lentMax: number;
   readonly #warm: Warm = new Map();
-  readonly #smallPool = new BufferPool({ bufferBytes: smallBytes, countMax: smallCountMax });
+  readonly #smallPool: BufferPool;
   readonly #smallWarm: Warm = new Map();
+  /** Blocks that a pass-through file has retained. */
+  readonly #retained: Warm = new Map();
+  readonly #retainedMax: number;
+  /** Those of them with a large buffer. */
+  #retainedCount = 0;
   /** Loans of each buffer that has any. */
   readonly #lent = new Map<Buffer, number>();
   /** Buffers that become free when their loans end. */
@@ -45,14 +54,18 @@ export class FillBuffers {
     readonly countMax: number;
     readonly lentMax?: number;
     readonly surge?: { readonly countMax: number; readonly clock: Clock };
+    /** Further buffers for the blocks that pass-through files retain. */
+    readonly retainedMax?: number;
     /** Whether threads fill them. */
     readonly isShared?: boolean;
   }) {
-    const { bufferBytes, countMax, surge } = options;
+    const { bufferBytes, countMax, surge, retainedMax = 0 } = options;
     this.countMax = countMax;
+    this.#retainedMax = retainedMax;
+    this.#smallPool = new BufferPool({ bufferBytes: smallBytes, countMax: smallCountMax + retainedMax });
     this.#pool = new BufferPool({
       bufferBytes,
-      countMax: countMax + (surge?.countMax ?? 0),
+      countMax: countMax + (surge?.countMax ?? 0) + retainedMax,
       isShared: options.isShared ?? false,
       ...(surge === undefined ? {} : { keptMax: { count: countMax, clock: surge.clock } }),
     });
@@ -61,11 +74,11 @@ export class FillBuffers {
 
   /** With those for a slow disk. */
   get surgeCountMax(): number {
-    return this.#pool.countMax;
+    return this.#pool.countMax - this.#retainedMax;
   }
 
   get takenCount(): number {
-    return this.#pool.takenCount - this.#warm.size;
+    return this.#pool.takenCount - this.#retainedCount - this.#warm.size;
   }
 
   get lentCount(): number {
@@ -78,14 +91,14 @@ export class FillBuffers {
       if (this.#smallPool.takenCount >= smallCountMax) this.#retireOldest(this.#smallWarm);
       return this.#smallPool.take(signal);
     }
-    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm);
+    if (this.#pool.takenCount - this.#retainedCount >= this.countMax) this.#retireOldest(this.#warm);
     return this.#pool.take(signal);
   }
 
   /** A further buffer for a ring, if fewer than `share` of the permanent ones are in use. */
   tryTake(share: number): Buffer | undefined {
     if (this.takenCount >= this.countMax * share) return undefined;
-    if (this.#pool.takenCount >= this.countMax) this.#retireOldest(this.#warm);
+    if (this.#pool.takenCount - this.#retainedCount >= this.countMax) this.#retireOldest(this.#warm);
     return this.#pool.tryTake();
   }
 
@@ -109,25 +122,32 @@ export class FillBuffers {
 
   /** The fill has ended; its buffer stays readable for a while. */
   keepWarm(fill: Fill, buffer: Buffer): void {
-    const key = warmKey(fill.file.id, fill.block);
+    const key = warmKey(fill.file, fill.block);
     this.#retire(key);
     const pool = this.#poolOf(buffer);
+    const free = (): void => void (this.#retained.get(key)?.fill === fill && this.#retire(key));
+    if (fill.file instanceof PassingFile && fill.file.retain(fill.block, free)) {
+      this.#retained.set(key, { fill, buffer });
+      if (pool === this.#pool) this.#retainedCount++;
+      return;
+    }
     const warm = pool === this.#pool ? this.#warm : this.#smallWarm;
     warm.set(key, { fill, buffer });
-    if (pool.waiterCount > 0 || (pool === this.#pool && pool.takenCount > this.countMax)) this.#retireOldest(warm);
+    const isSurge = pool === this.#pool && pool.takenCount - this.#retainedCount > this.countMax;
+    if (pool.waiterCount > 0 || isSurge) this.#retireOldest(warm);
     if (warm !== this.#warm || fill.priority === readerPriority) return;
     const ofLoads = [...warm].filter(([, entry]) => entry.fill.priority !== readerPriority);
     for (const [oldest] of ofLoads.slice(0, -warmOfLoadsMax)) this.#retire(oldest);
   }
 
-  warm(id: string, block: number): Fill | undefined {
-    const key = warmKey(id, block);
-    return (this.#warm.get(key) ?? this.#smallWarm.get(key))?.fill;
+  warm(file: FileKey, block: number): Fill | undefined {
+    const key = warmKey(file, block);
+    return (this.#warm.get(key) ?? this.#smallWarm.get(key) ?? this.#retained.get(key))?.fill;
   }
 
   /** Drops a block whose bytes are no longer trusted. */
-  forget(id: string, block: number): void {
-    this.#retire(warmKey(id, block));
+  forget(file: FileKey, block: number): void {
+    this.#retire(warmKey(file, block));
   }
 
   #takeBack(buffer: Buffer): void {
@@ -155,14 +175,16 @@ export class FillBuffers {
   }
 
   #retire(key: string): void {
-    const warm = this.#warm.has(key) ? this.#warm : this.#smallWarm;
+    const warm = this.#warm.has(key) ? this.#warm : this.#retained.has(key) ? this.#retained : this.#smallWarm;
     const entry = warm.get(key);
     if (entry === undefined) return;
     warm.delete(key);
+    if (warm === this.#retained && this.#poolOf(entry.buffer) === this.#pool) this.#retainedCount--;
     this.give(entry.buffer, entry.fill.detach());
   }
 }
 
-export function warmKey(id: string, block: number): string {
-  return `${id}/${block}`;
+/** A version can be partly cached and pass through at the same time; the two have their own fills. */
+export function warmKey({ id, isPassing }: FileKey, block: number): string {
+  return `${id}${isPassing ? "~" : "/"}${block}`;
 }

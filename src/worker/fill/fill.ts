@@ -32,6 +32,8 @@ export class Fill {
   readonly waits = new DomainWaits();
   /** The block comes from outside the region, usually from the under store. */
   readsOrigin = false;
+  /** A peer has asked this worker as the block's owner. */
+  isForPeer = false;
   /** Set during an origin read for readers: hands the rest of the fetch over to another worker. */
   handOver: ((to: WorkerId) => void) | undefined;
   /** Resolves when readers may use the bytes; rejects if the fetch fails. */

@@ -41,6 +41,8 @@ export type ReaderLoadsDependencies = {
   readonly limits: ReaderLoadsLimits;
   readonly claims: Pick<Claims, "areFor">;
   readonly scheduler: Scheduler<CachedFile>;
+  /** Reserves the rest of the file. False if there is no space for prefetching. */
+  readonly reserve: (file: CachedFile) => Promise<boolean>;
 };
 
 export type BulkRead = {
@@ -102,8 +104,14 @@ export class ReaderLoads {
     if (release === undefined) return;
     demand.load = new AbortController();
     file.protect();
-    const load = this.#deps.scheduler
-      .fetch(file, { ...readersPosition, signal: demand.load.signal })
+    const { signal } = demand.load;
+    const { reserve, scheduler } = this.#deps;
+    const load = reserve(file)
+      .then(async (hasSpace) => {
+        if (hasSpace) await scheduler.fetch(file, { ...readersPosition, signal });
+        // The next read tries again.
+        else delete demand.load;
+      })
       .catch(() => {})
       .finally(() => {
         file.unprotect();

@@ -13,7 +13,8 @@ import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import { type DigestCheck, digestStateHeader, readerHeader } from "../../rpc/worker-service.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { Redact } from "./admission.ts";
-import type { ByteSink, Reader } from "./reader.ts";
+import type { ByteSink } from "./read-request.ts";
+import type { Reader } from "./reader.ts";
 
 /** Streams that each mount may have, even if those of other mounts have reached the limit. */
 const streamsPerMount = 64;

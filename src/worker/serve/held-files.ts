@@ -86,6 +86,10 @@ export class HeldFiles {
     }
   }
 
+  wouldEvictModel(descriptor: FileDescriptor): boolean {
+    return this.#deps.cache.reads.wouldEvictModel(descriptor, { position: 0, length: descriptor.sizeBytes });
+  }
+
   space(): { readonly totalBytes: number; readonly freeBytes: number } {
     const { capacityBytes, reservedBytes } = this.#deps.cache.usage();
     return { totalBytes: capacityBytes, freeBytes: Math.max(0, capacityBytes - reservedBytes) };

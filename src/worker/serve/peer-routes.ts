@@ -5,7 +5,7 @@
  * `HEAD /v1/alive` is the liveness probe.
  */
 
-import { BlockBitmap } from "../../base/blocks.ts";
+import { BlockBitmap, blockCount } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { type Release, Slots } from "../../base/slots.ts";
@@ -26,8 +26,10 @@ import {
   workersHeader,
 } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
+import { readOf } from "../cache/cache-reads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
+import { defersToNext } from "../fetch/owned-fetch.ts";
 import { groupBytesMax, groupFilesMax, paceHeader } from "../fetch/peer-client.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
@@ -199,10 +201,11 @@ export class PeerRoutes {
     }
     const held = await this.#held(id);
     if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
-    const file = held ?? (await cache.open(await descriptors.find(id, request.headers[descriptorHeader])));
-    if (block >= file.blockCount) {
-      throw new HeadpondError("invalid", `${id} has ${file.blockCount} blocks: ${block} is not one of them`);
-    }
+    const descriptor = held?.descriptor ?? (await descriptors.find(id, request.headers[descriptorHeader]));
+    const count = blockCount(descriptor.sizeBytes, descriptor.blockSizeBytes);
+    if (block >= count) throw new HeadpondError("invalid", `${id} has ${count} blocks: ${block} is not one of them`);
+    const read = held !== undefined && asked.heldOnly ? readOf(held) : await cache.reads.beginBlock(descriptor, block);
+    const { file } = read;
     let turn: Turn | undefined;
     const takeTurn = (gives: boolean): void => {
       if (asked.by === undefined || !asked.passesOn) return;
@@ -213,10 +216,11 @@ export class PeerRoutes {
       onSentOn();
       throw sentOn(file.id, block, turn.from);
     };
-    const release = this.#takeStream(file, asked);
-    file.acquire();
+    let release: Release | undefined;
     try {
-      if (asked.run > 1 && (await this.#serveRun(request, response, file, asked))) return;
+      release = this.#takeStream(file, asked);
+      await read.reach(block, request.signal);
+      if (asked.run > 1 && !file.isPassing && (await this.#serveRun(request, response, file, asked))) return;
       if (asked.from >= file.blockLength(block)) {
         throw new HeadpondError("invalid", `block ${block} of ${id} has no bytes from ${asked.from} on`);
       }
@@ -227,10 +231,13 @@ export class PeerRoutes {
       }
       const running = fetcher.current(file, block);
       if (running !== undefined && running.phase !== "failed" && isToJoin(running, asked)) {
+        if (defersToNext(running, members) && !running.readsOrigin) throw noSpace(idText, block);
         // With different worker lists, two workers may each take the other for the owner: refuse to wait in a cycle.
         // Between regions, one of the two backs off when it learns which regions wait.
         const isCircle = running.asking !== undefined && running.asking === asked.by;
-        if (isCircle && asked.waiting === undefined) throw notOwner(idText, block);
+        // A requester that has skipped itself refuses this worker's request.
+        const defers = asked.by !== undefined && asked.skipped.has(asked.by);
+        if (isCircle && !defers && asked.waiting === undefined) throw notOwner(idText, block);
         // A requester that resumes mid-block has already received what is available.
         takeTurn(asked.from === 0 && running.filledBytes > 0);
         running.waits.add(asked.waiting ?? [], members.domain);
@@ -246,11 +253,13 @@ export class PeerRoutes {
       }
       takeTurn(false);
       const { priority, waiting = [] } = asked;
-      await this.#sendGrowing(request, response, fetcher.start(file, block, { priority, waiting }), asked);
+      const fill = fetcher.start(file, block, { priority, waiting, isForPeer: true });
+      if (defersToNext(fill, members)) throw noSpace(idText, block);
+      await this.#sendGrowing(request, response, fill, asked);
     } finally {
       turn?.end();
-      file.release();
-      release();
+      read.end();
+      release?.();
     }
   }
 
@@ -460,6 +469,10 @@ function slowHere({ block, file }: Fill): HeadpondError {
 
 function notHeld(id: string, block: BlockIndex): HeadpondError {
   return new HeadpondError("not-found", `block ${block} of ${id} is not held here`);
+}
+
+function noSpace(id: string, block: BlockIndex): HeadpondError {
+  return new HeadpondError("no-space", `this worker has no space for block ${block} of ${id}, and asks others for it`);
 }
 
 function notOwner(id: string, block: BlockIndex): HeadpondError {

@@ -14,6 +14,7 @@ import type { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { isShared } from "../../io/system/shared-buffers.ts";
 import type { DigestCheck } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
+import type { CacheRead } from "../cache/cache-reads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FillBuffers, Loan } from "../fill/buffers.ts";
@@ -21,6 +22,8 @@ import type { ReaderLoads } from "../loads/reader-loads.ts";
 import { readerPriority } from "../slots.ts";
 import type { GuardedRead, ReadGuard } from "../verify/read-guard.ts";
 import { PiecesUnderWay } from "./pieces.ts";
+import type { ByteSink, ReadRequest } from "./read-request.ts";
+import { readWithTrial, trialBlocks } from "./trial-read.ts";
 
 export type ReaderLimits = {
   /** Initial prefetch window per reader, and the size that it may grow to while that raises throughput. */
@@ -44,38 +47,10 @@ export const readerLimits: ReaderLimits = {
 
 /** A reader that gets no pooled buffer allocates a small one, so slow readers cannot starve others. */
 const privatePieceBytes = 64 * 1024;
-/** Prefetch window of a pass-through file: small, because its blocks must stay in memory until they are read. */
-const passingBlocks = 4;
 /** How often a read may continue in another directory after one failed. */
 const reopensMax = 3;
 /** How often in a row a piece is read again because the guard did not admit it. */
 const rereadsMax = 8;
-
-export type ByteSink = {
-  /** Resolves when the buffer may be reused. May be called before earlier writes have resolved. */
-  write(bytes: Uint8Array): Promise<void>;
-  /**
-   * Sends a file range by descriptor, after all writes have resolved. Resolves with the bytes sent, which are fewer
-   * than requested if the file was short. Absent if the sink only takes bytes.
-   */
-  readonly sendFile?: (range: FileRange, onSent: (bytes: number) => void) => Promise<number>;
-  /**
-   * Like `write`, on a thread, for a shared buffer (`io/system/shared-buffers.ts`). No other write may be in flight.
-   */
-  readonly sendShared?: (bytes: Uint8Array) => Promise<void>;
-};
-
-export type FileRange = { readonly descriptor: number; readonly position: number; readonly lengthBytes: number };
-
-export type ReadRequest = {
-  readonly position: number;
-  readonly length: number;
-  readonly signal?: AbortSignal | undefined;
-  /** Given by a client that can continue a whole read in another request. */
-  readonly check?: DigestCheck | undefined;
-  /** See `base/reader-id.ts`. Requests without one count as a single reader. */
-  readonly reader?: string | undefined;
-};
 
 export type ReaderDependencies = {
   readonly clock: Clock;
@@ -111,6 +86,17 @@ export class Reader {
       const range = `${position} + ${length}`;
       throw new HeadpondError("invalid", `${descriptor.path} has ${descriptor.sizeBytes} bytes, not ${range}`);
     }
+    const { cache, guard } = this.#deps;
+    const isLong = length > trialBlocks * descriptor.blockSizeBytes;
+    if (isLong && !guard.needsWholeFile(descriptor) && cache.reads.wouldEvictModel(descriptor, request)) {
+      return readWithTrial(descriptor, request, sink, (...part) => this.#read(descriptor, ...part));
+    }
+    return this.#read(descriptor, request, sink, false);
+  }
+
+  async #read(descriptor: FileDescriptor, request: ReadRequest, sink: ByteSink, isTrial: boolean): Promise<void> {
+    const { cache, guard } = this.#deps;
+    const { position, length } = request;
     const isWhole = request.check !== undefined || (position === 0 && length === descriptor.sizeBytes);
     const fail = (error: unknown): never => {
       this.#deps.onFailure(descriptor, error);
@@ -118,13 +104,16 @@ export class Reader {
     };
     let at = position;
     for (let reopens = 0; ; reopens++) {
-      const file = await this.#deps.cache.openOrPass(descriptor).catch(fail);
-      file.acquire();
+      const range = guard.needsWholeFile(descriptor)
+        ? { position: 0, length: descriptor.sizeBytes }
+        : { position: at, length: position + length - at };
+      const space = await cache.reads.begin(descriptor, range, isTrial).catch(fail);
+      const { file } = space;
       try {
         const { reader = "", check } = request;
-        const isVerifiedOnly = check !== undefined && this.#deps.guard.isVerified(file);
+        const isVerifiedOnly = check !== undefined && guard.isVerified(file);
         const read = { file, descriptor, reader, position: at, end: position + length, isWhole, isVerifiedOnly };
-        await this.#pump(read, request, sink, (sent) => {
+        await this.#pump(read, space, request, sink, (sent) => {
           at = sent;
         });
         return;
@@ -134,13 +123,14 @@ export class Reader {
         const isChecked = descriptor.digest !== undefined && isWhole;
         if (!directoryFailed || reopens >= reopensMax || (isChecked && at > position)) fail(error);
       } finally {
-        file.release();
+        space.end();
       }
     }
   }
 
   async #pump(
     read: GuardedRead,
+    space: CacheRead,
     { signal, check }: ReadRequest,
     sink: ByteSink,
     onSent: (at: number) => void,
@@ -168,16 +158,18 @@ export class Reader {
         signal?.throwIfAborted();
         const block = Math.floor(at / blockSizeBytes) as BlockIndex;
         const blockEnd = Math.min((block + 1) * blockSizeBytes, end);
+        const waiting = space.reach(block, signal);
+        if (waiting !== undefined) await waiting;
         ahead.look(block - first, last - prefetched, clock.monotonicMs());
         const window = bulk.isScheduled() ? 1 : ahead.atOnce;
-        prefetched = this.#prefetch(file, Math.max(prefetched, block), block, end, window, missed);
+        prefetched = this.#prefetch(space, Math.max(prefetched, block), block, end, window, missed);
         if (guard.mustWait(read, block)) await guard.wait(read, signal);
         if (sink.sendFile !== undefined) {
           const onDisk = this.#bytesOnDisk(file, at, end);
           if (onDisk >= limits.sendFileBytesMin) {
             const lastOnDisk = Math.floor((at + onDisk - 1) / blockSizeBytes) as BlockIndex;
             const next = Math.max(prefetched, lastOnDisk);
-            prefetched = this.#prefetch(file, next, lastOnDisk, end, window, missed);
+            prefetched = this.#prefetch(space, next, lastOnDisk, end, window, missed);
             await pieces.all();
             const admitted = pieces.hasFailed ? 0 : guard.admit(read, at, onDisk);
             for (let each = block; checksumsTo !== undefined && each * blockSizeBytes < at + admitted; each++) {
@@ -310,19 +302,19 @@ export class Reader {
 
   /** The reader's prefetch window, in blocks. */
   #ahead(file: CachedFile): AdaptiveConcurrency {
-    if (file.isPassing) return new AdaptiveConcurrency(passingBlocks, passingBlocks);
     const { prefetchBytes, prefetchBytesMax } = this.#deps.limits;
     const blocks = (bytes: number): number => Math.max(2, Math.floor(bytes / file.descriptor.blockSizeBytes));
     return new AdaptiveConcurrency(blocks(prefetchBytes), blocks(prefetchBytesMax));
   }
 
   /** Starts fills for the blocks ahead and records misses. Returns the first block that it did not examine. */
-  #prefetch(file: CachedFile, from: number, current: number, end: number, window: number, missed: Set<number>): number {
+  #prefetch(space: CacheRead, from: number, current: number, end: number, window: number, missed: Set<number>): number {
+    const { file } = space;
     const { fetcher } = this.#deps;
     const { blockSizeBytes } = file.descriptor;
     const stop = Math.min(current + window, Math.ceil(end / blockSizeBytes));
     let block = from;
-    for (; block < stop; block++) {
+    for (; block < stop && space.mayPrefetch(block as BlockIndex); block++) {
       // Cached but unverified blocks are read only one ahead: the disk is fast.
       if (file.has(block as BlockIndex) && block > current + 1) break;
       if (!fetcher.isReady(file, block as BlockIndex)) {

@@ -49,7 +49,7 @@ const repairsAtOnce = 8;
 
 export type ReadGuardDependencies = {
   readonly clock: Clock;
-  readonly cache: Pick<BlockCache, "get">;
+  readonly cache: Pick<BlockCache, "get" | "open">;
   readonly digests: FileDigests;
   readonly fetcher: Pick<Fetcher, "start" | "current">;
   readonly threads: IoThreads;
@@ -91,6 +91,11 @@ export class ReadGuard {
   /** Whether the file's bytes are covered by its digest, or it has none. */
   isVerified(file: CachedFile): boolean {
     return !this.#deps.digests.isPending(file);
+  }
+
+  /** Whether a read of any part must first fetch all of the file. */
+  needsWholeFile({ digest, mountId }: FileDescriptor): boolean {
+    return digest !== undefined && this.#deps.verifiesBeforeRead(mountId);
   }
 
   /** Call before the first byte of a request. A host that asks for bytes again replaces those that it had. */
@@ -257,6 +262,8 @@ export class ReadGuard {
     const { digests, fetchAll } = this.#deps;
     const { sizeBytes, blockSizeBytes } = file.descriptor;
     digests.throwIfRefused(file);
+    // The read has reserved only its own blocks.
+    if (!file.isPassing && !file.isFull && !file.isGone) await this.#deps.cache.open(file.descriptor);
     // The check by itself fetches one block at a time, and reports the failures.
     const isFar = !file.isPassing && sizeBytes - file.heldBytes > 2 * blockSizeBytes;
     const done = new AbortController();

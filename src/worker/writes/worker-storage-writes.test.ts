@@ -10,6 +10,7 @@ import { Random } from "../../base/random.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
+import { wholePages } from "../cache/pack-format.ts";
 import { keptMountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
@@ -132,13 +133,13 @@ test("bodies of unknown length, and empty ones, are kept as others", async () =>
     assert.deepEqual(keptBy(cluster), ["w1", "w2"]);
     complete(cluster, bytes);
     assert.ok((await cluster.getBytes(writer, id)).equals(bytes));
-    assert.equal(reservedBytes(writer), sizeBytes, "what it waited in is free again");
+    assert.equal(reservedBytes(writer), wholePages(sizeBytes), "what it waited in is free again");
     for (const length of [0, false]) {
       const answer = await put(cluster, writer, pieces(new Uint8Array(0)), { file: "901-1", length });
       assert.equal(answer.status, 200);
       assert.equal(answer.etag, digestHex("sha256", ""));
     }
-    assert.equal(reservedBytes(writer), sizeBytes);
+    assert.equal(reservedBytes(writer), wholePages(sizeBytes));
   });
 });
 

@@ -1,0 +1,156 @@
+/** The space that reads take, and what they may evict for it. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { FileDescriptor } from "../../base/file.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import type { Worker } from "../worker.ts";
+
+const header = { range: "bytes=0-7" };
+
+function addModel(cluster: TestCluster, name: string, blocks: number): ReturnType<TestCluster["addFile"]> {
+  return cluster.addFile(blocks * testBlockBytes, { path: `/m/${name}/model.safetensors`, digest: true });
+}
+
+/** A worker with a complete, unused model of 10 blocks, and `freeBlocks` beside it. */
+async function withModel(cluster: TestCluster, freeBlocks: number): Promise<{ worker: Worker; isKept: () => boolean }> {
+  const worker = await cluster.addWorker("w1", { capacityBytes: (10 + freeBlocks) * testBlockBytes });
+  const { file } = addModel(cluster, "served", 10);
+  await cluster.getBytes(worker, file.id);
+  await untilComplete(cluster, worker, file);
+  return { worker, isKept: () => worker.cache.get(file.id)?.isComplete === true };
+}
+
+function untilComplete(cluster: TestCluster, { cache }: Worker, { id }: FileDescriptor): Promise<void> {
+  return cluster.until("the file is complete and unused", () => {
+    const file = cache.get(id);
+    return file?.isComplete === true && file.digestVerified && !file.isOpen && !file.isProtected;
+  });
+}
+
+test("a header read reserves its block, not its file", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 2);
+    await cluster.getBytes(worker, addModel(cluster, "other", 10).file.id, header);
+    assert.ok(isKept());
+    assert.equal(worker.cache.usage().reservedBytes, 11 * testBlockBytes);
+  });
+});
+
+test("no number of header and footer reads evicts a model, or makes a later read evict it", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 4);
+    const others = Array.from({ length: 12 }, (_, n) => addModel(cluster, `other${n}`, 2));
+    for (const range of ["bytes=0-7", "bytes=-8", "bytes=0-7"]) {
+      for (const { file } of others) assert.equal((await cluster.getBytes(worker, file.id, { range })).length, 8);
+    }
+    const { file } = addModel(cluster, "small", 4);
+    await cluster.getBytes(worker, file.id);
+    await untilComplete(cluster, worker, file);
+    assert.ok(isKept());
+  });
+});
+
+test("a file that cannot fit evicts nothing, whether it is read whole or in ranges", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 2);
+    const { file, bytes } = addModel(cluster, "huge", 16);
+    for (let at = 0; at < bytes.length; at += 2 * testBlockBytes) {
+      await cluster.getBytes(worker, file.id, { range: `bytes=${at}-${at + 2 * testBlockBytes - 1}` });
+    }
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    assert.ok(isKept());
+  });
+});
+
+for (const isParallel of [false, true]) {
+  test(`a download in ${isParallel ? "parallel" : "sequential"} ranges replaces an old model, and each byte is fetched once`, async () => {
+    await withCluster(async (cluster) => {
+      const { worker, isKept } = await withModel(cluster, 0);
+      const { file, bytes } = addModel(cluster, "new", 8);
+      const reads: Promise<Buffer>[] = [];
+      for (let at = 0; at < bytes.length; at += testBlockBytes) {
+        reads.push(cluster.getBytes(worker, file.id, { range: `bytes=${at}-${at + testBlockBytes - 1}` }));
+        if (!isParallel) await reads.at(-1);
+      }
+      assert.ok(Buffer.concat(await Promise.all(reads)).equals(bytes));
+      await untilComplete(cluster, worker, file);
+      assert.ok(!isKept());
+      assert.equal(cluster.origin.originBytes(file.key), bytes.length);
+    });
+  });
+}
+
+test("a client that asks for a whole file and takes only its header evicts no model", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 0);
+    const { file } = addModel(cluster, "other", 10);
+    const write = (): Promise<void> => Promise.reject(new Error("the client has left"));
+    await assert.rejects(worker.reader.read(file, { position: 0, length: file.sizeBytes }, { write }), /has left/);
+    assert.ok(isKept());
+  });
+});
+
+test("a client that takes the whole file replaces an old model, and each byte is fetched once", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 0);
+    const { file, bytes } = addModel(cluster, "new", 10);
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    await untilComplete(cluster, worker, file);
+    assert.ok(!isKept());
+    assert.equal(cluster.origin.originBytes(file.key), bytes.length);
+  });
+});
+
+test("damage in the blocks that were sent before the eviction fails the read", async () => {
+  await withCluster(async (cluster) => {
+    const { worker } = await withModel(cluster, 0);
+    const { file, bytes } = addModel(cluster, "new", 10);
+    cluster.origin.inject({ operation: "read", times: 1, fault: { kind: "flip", atByte: 5 } });
+    await assert.rejects(cluster.getBytes(worker, file.id));
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+  });
+});
+
+test("the owner of a block evicts no model for a peer", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 0);
+    const peer = await cluster.addWorker("w2");
+    await cluster.until("both know each other", () => worker.members.version === cluster.master.list.version);
+    const { file, bytes } = addModel(cluster, "other", 10);
+    assert.ok((await cluster.getBytes(peer, file.id)).equals(bytes));
+    assert.ok(worker.cache.reads.passThrough.reads > 0, "it owns some blocks");
+    assert.ok(isKept());
+    assert.equal(cluster.origin.originBytes(file.key), bytes.length);
+  });
+});
+
+test("a read that ends early gives back the space of the blocks that were not fetched", async () => {
+  await withCluster(async (cluster) => {
+    const { cache } = await cluster.addWorker("w1");
+    const { file } = cluster.addFile(50 * testBlockBytes);
+    const read = await cache.reads.begin(file, { position: 0, length: file.sizeBytes });
+    assert.equal(cache.usage().reservedBytes, file.sizeBytes);
+    read.end();
+    await cluster.until("the space is back", () => cache.usage().reservedBytes < testBlockBytes);
+  });
+});
+
+test("tiny files count with the pages and pack tables that they take on disk", async () => {
+  await withCluster(async (cluster) => {
+    const capacityBytes = 4 * testBlockBytes;
+    const worker = await cluster.addWorker("w1", { capacityBytes });
+    const { cache } = worker;
+    let diskBytesMax = 0;
+    for (let n = 0; n < 200; n++) {
+      const { file } = cluster.addFile(100);
+      await cluster.getBytes(worker, file.id);
+      await cluster.until("it is stored", () => worker.fetcher.activeFills === 0);
+      const tableBytes = cache.directories[0]?.packs.tableBytes ?? 0;
+      diskBytesMax = Math.max(diskBytesMax, cache.usage().files * 4096 + tableBytes);
+    }
+    // The allowance for metadata is as large as this cache.
+    assert.ok(diskBytesMax <= 2 * capacityBytes + 2 * 4096, `${diskBytesMax} bytes`);
+    assert.ok(cache.usage().files >= 16);
+  });
+});

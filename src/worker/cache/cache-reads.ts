@@ -1,0 +1,235 @@
+/**
+ * Finds space for reads. A read reserves only its own blocks. It may evict a model only if its file is read in bulk
+ * (read-demand.ts) and will fit as a whole. A read that gets no space passes through memory (passing-blocks.ts).
+ */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { isSameFile } from "../../base/file-system-etag.ts";
+import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Admission, SpaceRequest } from "./admission.ts";
+import type { CachedFile } from "./cached-file.ts";
+import { PassingBlocks, type PassingLimits } from "./passing-blocks.ts";
+import { PassingFile, type PassingFileDependencies } from "./passing-file.ts";
+import { type ByteRange, ReadDemand } from "./read-demand.ts";
+import type { CacheSpace } from "./space.ts";
+
+/** One read of a range. Its file is not evicted until `end`. */
+export type CacheRead = {
+  readonly file: CachedFile;
+  /** Call before each piece. A pass-through read may have to wait for memory. */
+  reach(block: BlockIndex, signal?: AbortSignal): Promise<void> | undefined;
+  /** Whether a later block of the range may be fetched now. */
+  mayPrefetch(block: BlockIndex): boolean;
+  end(): void;
+};
+
+type Dependencies = Pick<PassingFileDependencies, "directory" | "logger"> & {
+  readonly clock: Clock;
+  readonly limits: PassingLimits & PassingFileDependencies["limits"];
+  readonly admission: Admission;
+  readonly space: CacheSpace;
+  readonly cached: (id: FileVersionId) => CachedFile | undefined;
+  /** Like `cached`, but throws if the id names other content. */
+  readonly known: (descriptor: FileDescriptor) => CachedFile | undefined;
+  /** The cached file has space for a block that is in pass-through memory, or on its way there. */
+  readonly onStorable: (file: CachedFile, block: BlockIndex) => void;
+};
+
+export class CacheReads {
+  readonly #deps: Dependencies;
+  readonly #demand: ReadDemand;
+  readonly #blocks: PassingBlocks<CachedFile>;
+  readonly #passing = new Map<FileVersionId, PassingFile>();
+  /** The cached copies of pass-through files that turned out to be read in bulk. */
+  readonly #copies = new WeakMap<CachedFile, CachedFile>();
+  #passedCount = 0;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    this.#demand = new ReadDemand(dependencies.clock);
+    this.#blocks = new PassingBlocks(dependencies.clock, dependencies.limits, (file) => this.#retire(file));
+  }
+
+  /** Pass-through reads so far, their blocks in memory, and the readers that wait for memory. */
+  get passThrough(): { readonly reads: number; readonly blocks: number; readonly waiting: number } {
+    return { reads: this.#passedCount, blocks: this.#blocks.takenCount, waiting: this.#blocks.waiterCount };
+  }
+
+  /** The pass-through file of this version, while it has readers or blocks in memory. */
+  passing(id: FileVersionId): CachedFile | undefined {
+    return this.#passing.get(id);
+  }
+
+  /** Whether a read of this range, as a bulk read, would evict a model. */
+  wouldEvictModel(descriptor: FileDescriptor, range: ByteRange): boolean {
+    const { space, cached } = this.#deps;
+    const file = cached(descriptor.id);
+    if (file?.isFull === true || !space.couldFit(file ?? descriptor.sizeBytes)) return false;
+    if (file === undefined) return space.wouldEvictModel(range.length);
+    return space.wouldEvictModel(space.bytesLacking(file, blocksOf(descriptor, [range])), file.directory);
+  }
+
+  /**
+   * For a client. A trial does not count towards a bulk read. Throws `invalid` or `version-mismatch`, and `no-space`
+   * only for an empty file.
+   */
+  async begin(descriptor: FileDescriptor, range: ByteRange, isTrial = false): Promise<CacheRead> {
+    const cached = this.#deps.known(descriptor);
+    if (cached?.isFull === true) return readOf(cached);
+    const bulk = isTrial ? undefined : this.#demand.note(descriptor, range);
+    const couldFit = this.#deps.space.couldFit(cached ?? descriptor.sizeBytes);
+    // A digest is computed from the cached blocks or from those that pass through, so such a file is never split.
+    const isUnsplit = descriptor.digest !== undefined && descriptor.sizeBytes > 0;
+    if (!couldFit && isUnsplit && (this.#passing.has(descriptor.id) || !hasRange(cached, range))) {
+      return this.#pass(descriptor, range);
+    }
+    if (bulk === undefined) return this.#begin(descriptor, range, [range], "files");
+    // Evicting for a file that cannot fit would only flush the cache.
+    if (!couldFit) return this.#begin(descriptor, range, [range], "nothing");
+    // Earlier ranges that passed through are stored as well.
+    return this.#begin(descriptor, range, this.#passing.has(descriptor.id) ? bulk : [range], "models");
+  }
+
+  /** For a peer. The owner of a block gets only its share of the file, so it evicts no model. */
+  async beginBlock(descriptor: FileDescriptor, block: BlockIndex): Promise<CacheRead> {
+    const cached = this.#deps.known(descriptor);
+    if (cached?.has(block) === true) return readOf(cached);
+    const position = block * descriptor.blockSizeBytes;
+    const range = { position, length: Math.min(descriptor.blockSizeBytes, descriptor.sizeBytes - position) };
+    return this.#begin(descriptor, range, [range], "files");
+  }
+
+  /** Reserves the rest of a file for prefetching. False if that would evict a model. */
+  async reserveAhead(descriptor: FileDescriptor): Promise<boolean> {
+    return (await this.#tryReserve(descriptor, { evicts: "files" })) !== undefined;
+  }
+
+  /** Forgets what was read of a version that has left the cache, or is to be freed. */
+  forget(id: FileVersionId): void {
+    this.#demand.forget(id);
+    const file = this.#passing.get(id);
+    if (file?.isOpen === false) this.#blocks.discard(file);
+  }
+
+  /** Drops all pass-through files, because their ids may name other content now. */
+  clear(): void {
+    for (const file of this.#passing.values()) this.#blocks.discard(file);
+    this.#passing.clear();
+  }
+
+  close(): void {
+    this.#blocks.close();
+  }
+
+  async #begin(
+    descriptor: FileDescriptor,
+    range: ByteRange,
+    reserved: readonly ByteRange[],
+    evicts: SpaceRequest["evicts"],
+  ): Promise<CacheRead> {
+    const passing = this.#passing.get(descriptor.id);
+    const blocks = blocksOf(descriptor, reserved);
+    const isInMemory = passing !== undefined && [...blocks].every((block) => this.#blocks.has(passing, block));
+    const cached = this.#deps.known(descriptor);
+    if (cached !== undefined && hasRange(cached, range)) return readOf(cached);
+    if (isInMemory && evicts !== "models" && !this.#copies.has(passing)) return this.#pass(descriptor, range);
+    // The file system is full although the cache is not.
+    if (cached?.directory.state === "full") return this.#pass(descriptor, range);
+    const file = await this.#tryReserve(descriptor, { blocks, evicts });
+    if (file === undefined) return this.#pass(descriptor, range);
+    const read = readOf(file);
+    if (passing !== undefined && evicts === "models") {
+      this.#copies.set(passing, file);
+      for (const block of this.#blocks.blocksOf(passing)) this.#store(passing, block);
+    }
+    return read;
+  }
+
+  async #tryReserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile | undefined> {
+    try {
+      return await this.#deps.admission.reserve(descriptor, request);
+    } catch (error) {
+      if (!isHeadpondError(error, "no-space") || descriptor.sizeBytes === 0) throw error;
+      return undefined;
+    }
+  }
+
+  #store(passing: CachedFile, block: BlockIndex): void {
+    const copy = this.#copies.get(passing);
+    if (copy === undefined || copy.isGone || copy.has(block)) return;
+    if (this.#deps.space.bytesLacking(copy, [block]) === 0) this.#deps.onStorable(copy, block);
+  }
+
+  #pass(descriptor: FileDescriptor, { position, length }: ByteRange): CacheRead {
+    const { blockSizeBytes, sizeBytes } = descriptor;
+    const file = this.#passingFile(descriptor);
+    const end = position + length;
+    const cursor = this.#blocks.begin({
+      file,
+      block: Math.floor(position / blockSizeBytes) as BlockIndex,
+      endBlock: Math.ceil(end / blockSizeBytes),
+      endsMidBlock: end < sizeBytes && end % blockSizeBytes !== 0,
+    });
+    this.#passedCount++;
+    file.acquire();
+    return {
+      file,
+      reach: (block, signal) => {
+        const waiting = this.#blocks.reach(cursor, block);
+        return waiting && untilAborted(waiting, signal);
+      },
+      mayPrefetch: (block) => this.#blocks.tryAhead(cursor, block),
+      end: () => {
+        file.release();
+        this.#blocks.end(cursor);
+      },
+    };
+  }
+
+  #passingFile(descriptor: FileDescriptor): PassingFile {
+    const known = this.#passing.get(descriptor.id);
+    if (known !== undefined && isSameVersion(known.descriptor, descriptor)) return known;
+    const { directory, clock, logger, limits } = this.#deps;
+    const file: PassingFile = new PassingFile(descriptor, {
+      ...{ directory, clock, logger, limits },
+      retain: (block, free) => {
+        queueMicrotask(() => this.#store(file, block));
+        return this.#blocks.retain(file, block, free);
+      },
+    });
+    this.#passing.set(descriptor.id, file);
+    logger.info("no cache space for a file: serving it without caching", { id: descriptor.id, path: descriptor.path });
+    return file;
+  }
+
+  #retire(file: CachedFile): void {
+    if (this.#passing.get(file.id) === file) this.#passing.delete(file.id);
+  }
+}
+
+/** A read of blocks that the file has, or has reserved. */
+export function readOf(file: CachedFile): CacheRead {
+  file.acquire();
+  return { file, reach: () => undefined, mayPrefetch: () => true, end: () => file.release() };
+}
+
+function hasRange(file: CachedFile | undefined, range: ByteRange): boolean {
+  return file !== undefined && [...blocksOf(file.descriptor, [range])].every((block) => file.has(block));
+}
+
+function blocksOf({ blockSizeBytes }: FileDescriptor, ranges: readonly ByteRange[]): ReadonlySet<BlockIndex> {
+  const blocks = new Set<BlockIndex>();
+  for (const { position, length } of ranges) {
+    const end = length === 0 ? 0 : Math.ceil((position + length) / blockSizeBytes);
+    for (let block = Math.floor(position / blockSizeBytes); block < end; block++) blocks.add(block as BlockIndex);
+  }
+  return blocks;
+}
+
+/** A digest that has become known must apply to the next read. */
+function isSameVersion(a: FileDescriptor, b: FileDescriptor): boolean {
+  return isSameFile(a.etag, b.etag) && a.sizeBytes === b.sizeBytes && a.digest?.value === b.digest?.value;
+}
