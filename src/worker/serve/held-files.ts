@@ -5,6 +5,7 @@
 
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -223,5 +224,5 @@ class HeldFile {
 }
 
 function isSameContent(a: FileDescriptor, b: FileDescriptor): boolean {
-  return a.etag === b.etag || (b.digest?.algorithm === "sha256" && a.digest?.value === b.digest.value);
+  return isSameFile(a.etag, b.etag) || (b.digest?.algorithm === "sha256" && a.digest?.value === b.digest.value);
 }
