@@ -161,7 +161,7 @@ export const settings = {
   "worker.originConcurrency": integerOrAuto(
     1,
     1024,
-    "Maximum concurrent reads from each under store. Workers that load a file together start with fewer, and add more while throughput rises. `auto`: 8 per I/O thread, from 32 to 64. Above 64, also raise the mount's `requestsMax`.",
+    "Maximum concurrent reads from each under store. While loads have them all, readers get up to 8 more. Workers that load a file together start with fewer, and add more while throughput rises. `auto`: 8 per I/O thread, from 32 to 64. Above 64, also raise the mount's `requestsMax`.",
   ),
   "worker.peerConcurrency": integerOrAuto(
     1,
