@@ -15,11 +15,11 @@ export function whyNoRelease(commit: string): string | false {
 }
 
 /** Unpacks the release below `directory`, and returns the options with which `startConfiguredRole` runs it. */
-export async function unpackRelease(commit: string, directory: string): Promise<StartOptions> {
+export async function unpackRelease(commit: string, directory: string, node = process.execPath): Promise<StartOptions> {
   const target = join(directory, commit);
   await mkdir(target);
   execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', commit, target], { cwd: root });
   await symlink(join(root, "node_modules"), join(target, "node_modules"));
-  // Replaces the program in the command line: `node PROGRAM ARGS`.
-  return { prefix: ["bash", "-c", 'exec "$1" "$0" "${@:3}"', join(target, "bin", "headpond")] };
+  // Replaces the first two words of the command line: `node PROGRAM ARGS`.
+  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', node, join(target, "bin", "headpond")] };
 }
