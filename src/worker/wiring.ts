@@ -594,11 +594,11 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
 /** Notices and repairs what other programs or a failing disk do to cached files. */
 function makeDiskChecks(
   { cache, files, threads, clock, logger, limits }: Given,
-  _metrics: WorkerMetrics,
+  metrics: WorkerMetrics,
   guard: ReadGuard,
 ) {
   const shared = { cache, clock, logger, isExported: (id: FileVersionId) => files?.isExported(id) === true };
-  const repairs = new FileRepairs({ ...shared, guard, limits: limits.repairs, onEnded: () => {} });
+  const repairs = new FileRepairs({ ...shared, guard, limits: limits.repairs, onEnded: metrics.repairEnded });
   const onRestored = async ({ path }: { readonly path: string }): Promise<void> => files?.leases.restore(path);
   return { repairs, diskWatch: new DiskWatch({ ...shared, threads, limits: limits.diskWatch, onRestored }) };
 }
@@ -812,10 +812,12 @@ function listenToCache(
       links.hurry();
     },
     onTouched: (file) => {
+      metrics.changedOnDisk("modified");
       repairs.noteSuspect(file);
       links.hurry();
     },
     onLost: (file) => {
+      metrics.changedOnDisk("lost");
       damage.noteLost(file);
       repairs.noteLost(file);
     },
