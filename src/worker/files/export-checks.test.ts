@@ -4,10 +4,10 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { flipBit } from "../../testing/faults/cached-files.ts";
 import { CachedFile } from "../cache/cached-file.ts";
 import { ChangeDetector } from "../cache/change-detector.ts";
 import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../cluster.test-support.ts";
-import { flipBit } from "../verify/disk-damage.test-support.ts";
 import type { Worker } from "../worker.ts";
 import { modelFilesLimits } from "./model-files.ts";
 import { addModel, Catalogue, contentOf, exported, idsOf, quick, rightContent } from "./models.test-support.ts";
@@ -51,7 +51,7 @@ function has(directory: string, content: Record<string, string>): boolean {
 /** Holds up the verification of large files until the returned function is called. */
 function delayChecks(context: TestContext): () => void {
   const { promise, resolve } = Promise.withResolvers<void>();
-  const { checkBlocks } = CachedFile.prototype;
+  const checkBlocks = Reflect.get(CachedFile.prototype, "checkBlocks");
   context.mock.method(
     CachedFile.prototype,
     "checkBlocks",

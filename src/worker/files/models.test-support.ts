@@ -1,12 +1,11 @@
 /** Models, and the masters' view of them, for tests of exports. */
 
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { present } from "../../base/assert.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
+import { hexContents } from "../../testing/faults/cached-files.ts";
 import { type TestCluster, type TestWorkerOptions, testBlockBytes } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 import type { LeaseRequest } from "./lease-store.ts";
@@ -78,8 +77,7 @@ export async function load(cluster: TestCluster, worker: Worker, model: Version)
 }
 
 export function contentOf(directory: string): Record<string, string> {
-  const names = ["config.json", "empty", "onnx/model.safetensors"];
-  return Object.fromEntries(names.map((name) => [name, readFileSync(join(directory, name)).toString("hex")]));
+  return hexContents(directory, ["config.json", "empty", "onnx/model.safetensors"]);
 }
 
 export function rightContent(cluster: TestCluster, model: Version): Record<string, string> {

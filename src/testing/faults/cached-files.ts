@@ -1,4 +1,4 @@
-/** Damage to cached files, as a failing disk or another program causes it. */
+/** Reads and damages cached files behind the worker, as another program or a failing disk does. */
 
 import fs from "node:fs";
 
@@ -21,4 +21,9 @@ export function hasBytes(path: string, bytes: Uint8Array): boolean {
   } catch {
     return false;
   }
+}
+
+/** The content of each named file of a directory, in hexadecimal. */
+export function hexContents(directory: string, names: readonly string[]): Record<string, string> {
+  return Object.fromEntries(names.map((name) => [name, fs.readFileSync(`${directory}/${name}`).toString("hex")]));
 }
