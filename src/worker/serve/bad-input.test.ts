@@ -47,9 +47,9 @@ test("hostile ranges get the bytes that they name, all of them, or a refusal; th
       [`bytes=${size}-`, 416, 0, 0],
       [`bytes=${Number.MAX_SAFE_INTEGER}-`, 416, 0, 0],
       ["bytes=-0", 416, 0, 0],
+      ["bytes=0-99999999999999999999", 206, 0, size],
       // What makes no sense, or asks for several pieces, is not there.
       ["bytes=5-2", 200, 0, size],
-      ["bytes=0-99999999999999999999", 200, 0, size],
       ["bytes=a-b", 200, 0, size],
       ["bytes=--1", 200, 0, size],
       ["bytes=0x0-0x5", 200, 0, size],
