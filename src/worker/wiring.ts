@@ -161,6 +161,8 @@ export type WorkerOptions = {
   readonly partToken?: string | undefined;
   /** The masters were restored as a new cluster, which the worker joins after a restart. Absent: only logged. */
   readonly onRestored?: (error: HeadpondError) => void;
+  /** A cache directory has lost its files, including those that the caller has stored there. */
+  readonly onDirectoryEmptied?: () => void;
   /** The initial labels, by which operators select workers. */
   readonly labels?: Labels;
   /** Answers `headpond logs level` and `headpond report`. Absent: they are unsupported. */
@@ -593,13 +595,17 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
 
 /** Notices and repairs what other programs or a failing disk do to cached files. */
 function makeDiskChecks(
-  { cache, files, threads, clock, logger, limits }: Given,
+  { cache, files, threads, clock, logger, limits, access, onDirectoryEmptied }: Given,
   metrics: WorkerMetrics,
   guard: ReadGuard,
 ) {
   const shared = { cache, clock, logger, isExported: (id: FileVersionId) => files?.isExported(id) === true };
   const repairs = new FileRepairs({ ...shared, guard, limits: limits.repairs, onEnded: metrics.repairEnded });
-  const onRestored = async ({ path }: { readonly path: string }): Promise<void> => files?.leases.restore(path);
+  const onRestored = async ({ path }: { readonly path: string }): Promise<void> => {
+    access.saveAgain();
+    await files?.leases.restore(path);
+    onDirectoryEmptied?.();
+  };
   return { repairs, diskWatch: new DiskWatch({ ...shared, threads, limits: limits.diskWatch, onRestored }) };
 }
 

@@ -35,6 +35,7 @@ import { scaledLimits } from "../../worker/scaled-limits.ts";
 import type { WorkerOptions } from "../../worker/wiring.ts";
 import { Worker } from "../../worker/worker.ts";
 import { hubSettingsOf } from "../core/hub-path.ts";
+import { rememberTls } from "../core/stored-tls.ts";
 import { version } from "../version.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
@@ -205,6 +206,7 @@ async function startWorker(
     cardHosts: config["worker.cards"],
     gateways: parts.gateways,
     callerOf: parts.callerOf,
+    onDirectoryEmptied: () => rememberTls(config, "worker"),
     expectsAccess: config["access.tokenFile"] !== undefined,
     machine: new MachineMeter(),
     diagnostics: nodeDiagnostics(config, runtime, metrics),

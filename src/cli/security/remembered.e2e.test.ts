@@ -1,6 +1,7 @@
 /** Nodes that cannot know the cluster's security settings fail closed. */
 
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -46,6 +47,9 @@ test("with TLS, a worker without a master serves no client, and a restored maste
   const worker = await start("worker", workerConfig);
   assert.doesNotMatch(await askWorker(), /has not reached a master/);
   await ok("journal", "backup", "backup", "--config", "master.yaml", "--masters", rpc ?? "");
+  const records = ["access.json", "tls.json"].map((name) => join(directory, "cache", name));
+  await rm(join(directory, "cache"), { recursive: true });
+  while (!records.every((path) => existsSync(path))) await clock.sleep(100, t.signal);
   await worker.stop();
   await master.stop();
   await start("worker", workerConfig);

@@ -106,6 +106,14 @@ export class AccessState {
     if (isRefusal || this.#untried.size === 0) this.#endWaiting();
   }
 
+  /** Stores the setting again, after a cache directory was emptied. */
+  saveAgain(): void {
+    void this.#saving.run(() => {
+      this.#saved = undefined;
+      return this.#save();
+    });
+  }
+
   /** Resolves when the setting is on disk. */
   async close(): Promise<void> {
     this.#endWaiting();
