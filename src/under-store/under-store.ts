@@ -162,8 +162,6 @@ export type UnderStoreTraits = {
    * another. Absent: the whole store is one repository.
    */
   readonly repositoryDepth?: number;
-  /** Below this size `head` returns no more than `list`. Absent: no lower limit. */
-  readonly digestsByHeadBytesMin?: number;
   readonly listPageMax: number;
   /** The read size at which the store is efficient. */
   readonly readBytesPreferred: number;

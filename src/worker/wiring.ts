@@ -732,6 +732,7 @@ function makeServing(
     spans: given.tracer && fetching.spans && new DataSpans(given.tracer, fetching.spans, clock),
     files: new FileRoutes({ descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
     peers: new PeerRoutes({
+      digests,
       cache,
       fetcher,
       members,

@@ -102,7 +102,6 @@ export class HeadpondUnderStore implements UnderStore {
       rename: "copy",
       // The remote masters fetch the digest when a file larger than one block is opened.
       digestsByHead: true,
-      digestsByHeadBytesMin: blockSizeBytesDefault + 1,
       repositoryDepth,
       listPageMax,
       readBytesPreferred: blockSizeBytesDefault,
@@ -144,8 +143,7 @@ export class HeadpondUnderStore implements UnderStore {
       const status = await this.#find(key, options);
       if (status === undefined || status.kind === "directory") return status && { kind: "directory", key };
       const entry = entryOf(status, key);
-      const hasFinalInfo = status.digest !== undefined || status.sizeBytes <= blockSizeBytesDefault;
-      if (entry === undefined || hasFinalInfo) return entry;
+      if (entry === undefined || status.digest !== undefined) return entry;
       const { file } = await this.#client.location(status.path, options);
       return { kind: "file", info: infoOf(file, key) };
     });

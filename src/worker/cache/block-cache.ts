@@ -416,6 +416,7 @@ export class BlockCache {
         `${descriptor.path}: ${descriptor.id} is cached with ${held.sizeBytes} bytes and etag ${held.etag}, not ${descriptor.sizeBytes} and ${descriptor.etag}`,
       );
     }
+    file.adoptDigest(descriptor);
     return file;
   }
 

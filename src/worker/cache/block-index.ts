@@ -24,7 +24,7 @@ const recordType = { header: 1, blocks: 2, dropped: 3, complete: 4, digestVerifi
 const checkDescriptor = Compile(FileDescriptor);
 
 export type IndexState = {
-  readonly descriptor: FileDescriptor;
+  descriptor: FileDescriptor;
   /** Blocks whose bytes were durable before their record was written. */
   readonly durable: BlockBitmap;
   /** 8 bytes per block; valid for the blocks in `durable`. */

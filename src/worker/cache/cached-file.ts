@@ -589,10 +589,10 @@ export class CachedFile {
     this.#drops.set(block, (this.#drops.get(block) ?? 0) + 1);
     this.#verified.delete(block);
     this.#complete = false;
+    this.#state.digestVerified = false;
     this.#deps.onChange(this, { removed: block });
     if (this.#place !== undefined) {
       this.#state.durable.delete(block);
-      this.#state.digestVerified = false;
       this.#leavePack().catch((error: unknown) => this.directory.fail(error));
       return;
     }
@@ -600,15 +600,25 @@ export class CachedFile {
       // The block was fetched again, and an earlier queued mark has included it.
       if (this.#present.has(block) && !this.#unmarked.includes(block)) return [];
       if (!this.#state.durable.delete(block)) return [];
-      this.#state.digestVerified = false;
       return [{ kind: "dropped", blocks: [block] }];
     });
+  }
+
+  /** Takes a digest that became known after the file was cached. The file must then be verified. */
+  adoptDigest({ digest }: FileDescriptor): void {
+    if (digest === undefined || this.descriptor.digest !== undefined) return;
+    this.descriptor = { ...this.descriptor, digest };
+    this.#state.descriptor = { ...this.#state.descriptor, digest };
+    this.#state.digestVerified = false;
+    // This record rewrites the index with its descriptor. A packed file adopts the digest again after a restart.
+    this.#record(async () => (this.#state.durable.isFull ? [{ kind: "complete" }] : []));
+    this.#deps.onChange(this, {});
   }
 
   /** Durable when it resolves. */
   async setDigestVerified(): Promise<void> {
     await this.#change(async () => {
-      if (!this.#state.durable.isFull || this.#state.digestVerified) return [];
+      if (!this.#state.durable.isFull || !this.isFull || this.#state.digestVerified) return [];
       this.#state.digestVerified = true;
       return [{ kind: "digest-verified" }];
     });

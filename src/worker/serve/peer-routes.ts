@@ -38,12 +38,14 @@ import type { Members } from "../peers/members.ts";
 import type { Pace } from "../peers/pace.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import { type Priority, readerPriority } from "../slots.ts";
+import type { FileDigests } from "../verify/file-digest.ts";
 import { answerReadError } from "./file-routes.ts";
 import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
 
 export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
+  readonly digests: Pick<FileDigests, "isAwaited">;
   readonly members: Members;
   readonly pace: Pace;
   readonly descriptors: Descriptors;
@@ -124,13 +126,15 @@ export class PeerRoutes {
   }
 
   serveAlive(request: HttpRequest, response: HttpResponse): void {
-    const { cache, fetcher, pace } = this.#deps;
+    const { cache, fetcher, digests, pace } = this.#deps;
     const { bytesPerSecond, file } = pace.own;
     const asked = request.query.get("awaits");
-    const read = asked === null ? undefined : cache.get(parseFileVersionId(asked).id);
+    const id = asked === null ? undefined : parseFileVersionId(asked).id;
+    const read = id && cache.get(id);
+    const isAwaited = id !== undefined && (digests.isAwaited(id) || (read !== undefined && fetcher.isAwaited(read)));
     response.empty(204, {
       ...(file === undefined ? {} : { [paceHeader]: `${bytesPerSecond.toFixed()} ${file}` }),
-      ...(read !== undefined && fetcher.isAwaited(read) ? { [awaitsHeader]: "1" } : {}),
+      ...(isAwaited ? { [awaitsHeader]: "1" } : {}),
     });
   }
 

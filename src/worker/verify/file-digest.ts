@@ -72,6 +72,8 @@ export class FileDigests {
   readonly #dropCounts = new WeakMap<CachedFile, number>();
   /** CRCs that were computed as the blocks arrived. */
   readonly #crcs = new WeakMap<CachedFile, Map<BlockIndex, BlockCrc>>();
+  /** Callers of `verify`. */
+  readonly #waiters = new Map<FileVersionId, number>();
   readonly #closing = new AbortController();
 
   constructor(dependencies: FileDigestDependencies) {
@@ -85,9 +87,9 @@ export class FileDigests {
     return file.isPassing ? this.#passing.get(file.id)?.value !== digest.value : !file.digestVerified;
   }
 
-  /** Whether a caller of `verify` waits for this file. */
-  isAwaited(file: CachedFile): boolean {
-    return this.#tasks.get(file)?.demanded === true;
+  /** Whether a caller of `verify` waits for this version. */
+  isAwaited(id: FileVersionId): boolean {
+    return this.#waiters.has(id);
   }
 
   /** The checksum that the digest covers, or will cover. */
@@ -172,11 +174,19 @@ export class FileDigests {
   async verify(file: CachedFile, signal?: AbortSignal): Promise<void> {
     if (!this.isPending(file)) return;
     this.throwIfRefused(file);
-    if (file.isPassing) return this.#verifyPassing(file, signal);
-    const task = this.#tasks.get(file) ?? this.#start(file, true);
-    task.demanded = true;
-    task.wake();
-    await untilAborted(task.done, signal);
+    const { id } = file;
+    this.#waiters.set(id, (this.#waiters.get(id) ?? 0) + 1);
+    try {
+      if (file.isPassing) return await this.#verifyPassing(file, signal);
+      const task = this.#tasks.get(file) ?? this.#start(file, true);
+      task.demanded = true;
+      task.wake();
+      await untilAborted(task.done, signal);
+    } finally {
+      const others = (this.#waiters.get(id) ?? 1) - 1;
+      if (others > 0) this.#waiters.set(id, others);
+      else this.#waiters.delete(id);
+    }
   }
 
   /** Verifies, one at a time, the complete but unverified files of a previous run. Never rejects. */
@@ -242,6 +252,7 @@ export class FileDigests {
         throw this.#mismatch(file);
       }
       await file.setDigestVerified();
+      if (generation !== task.generation) continue;
       this.#mismatches.delete(file.id);
       this.#deps.fetcher.forgetFile(file);
       return this.#deps.onVerified(file, outcome.method);

@@ -44,7 +44,7 @@ export type ReadCausesDependencies = {
   readonly clock: Clock;
   readonly cache: Pick<BlockCache, "get" | "passing">;
   readonly fetcher: Pick<Fetcher, "current" | "isReady" | "underWay" | "waitsForDisk">;
-  readonly digests: Pick<FileDigests, "isPending">;
+  readonly digests: Pick<FileDigests, "isPending" | "isAwaited">;
   readonly origins: Pick<OriginShares, "of">;
   readonly failures: Pick<ReadFailures, "get">;
   readonly members: Pick<Members, "address">;
@@ -125,7 +125,7 @@ export class ReadCauses {
     if (file === undefined) return failures.get(id);
     const needed = block ?? firstUnderWay(fetcher, file);
     if (needed === undefined || needed >= file.blockCount || fetcher.isReady(file, needed)) {
-      const isWithheld = (needed ?? file.blockCount - 1) === file.blockCount - 1 && file.isFull;
+      const isWithheld = needed === undefined ? file.isFull : digests.isAwaited(id);
       return isWithheld && digests.isPending(file) ? { cause: "verifying" } : undefined;
     }
     const fill = fetcher.current(file, needed);
