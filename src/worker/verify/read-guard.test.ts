@@ -16,7 +16,7 @@ const caches = { cached: {}, "pass-through": { capacityBytes: testBlockBytes / 2
 /** A file whose first transfer of block 1 has a flipped bit. */
 function damagedOnce(cluster: TestCluster, times = 1) {
   const added = cluster.addFile(fileBytes, { digest: true });
-  const { read } = cluster.origin;
+  const read = cluster.origin.read.bind(cluster.origin);
   const flipped = testBlockBytes + 9;
   let left = times;
   cluster.origin.read = (key, options) => {
@@ -29,7 +29,7 @@ function damagedOnce(cluster: TestCluster, times = 1) {
         bytes[index] = ~(chunk[index] ?? 0);
       return options.onChunk(bytes);
     };
-    return read.call(cluster.origin, key, { ...options, onChunk });
+    return read(key, { ...options, onChunk });
   };
   const block = (index: number) =>
     Buffer.from(added.bytes.subarray(index * testBlockBytes, (index + 1) * testBlockBytes));
