@@ -78,6 +78,7 @@ export type IntentsDependencies = {
     | "stagedWrite"
     | "stagedWrites"
     | "get"
+    | "find"
     | "hasSession"
     | "mountWithSecrets"
   >;
@@ -351,7 +352,8 @@ export class Intents {
     const done = { outcome: "done", isCopied: store.traits.rename === "copy" } as const;
     if (intent.isDirectory) return renameDirectory(change, key, toKey).then(() => done);
     const known = this.#fileOf(intent);
-    const isKnownMoved = await renameFile(change, key, toKey, known);
+    const replaced = intent.toPath === undefined ? undefined : namespace.find(intent.toPath);
+    const isKnownMoved = await renameFile(change, key, toKey, known, replaced);
     if (!isKnownMoved || done.isCopied || namespace.featureLevel < changeTimesLevel) return done;
     // Without the new etag, the next sync would take the file for a new content and drop its cached data and digest.
     const info = await retagged(change, toKey, known);

@@ -48,3 +48,21 @@ test("a repeated directory rename is done only when nothing is left under the ol
   await assert.rejects(renameDirectory(change, "d", "moved"), { code: "unavailable", retryable: true });
   await renameDirectory(change, "absent", "moved");
 });
+
+test("a later attempt acts on a file of which only the change time differs, as after chmod", async () => {
+  const { store, change } = replaced({ isFresh: false });
+  const known = { etag: "1-3-t.a", sizeBytes: 3 };
+  for (const key of ["removed", "renamed"]) store.put(key, Buffer.from("new"), { etag: "1-3-t.b" });
+  store.put("target", Buffer.from("old"));
+  await removeFile(change, "removed", known);
+  await renameFile(change, "renamed", "target", known);
+  assert.deepEqual([store.peek("removed"), store.peek("renamed")], [undefined, undefined]);
+  assert.equal(Buffer.from(store.peek("target") ?? []).toString(), "new");
+});
+
+test("a later attempt does not take the file that it should replace for its own result", async () => {
+  const { store, change, known } = replaced({ isFresh: false });
+  const target = store.put("target", Buffer.from("one"));
+  await renameFile(change, "d/file", "target", known, target);
+  assert.deepEqual([store.peek("d/file"), store.peek("target")?.length], [undefined, 5]);
+});

@@ -25,14 +25,12 @@ export type KnownFile = { readonly etag?: string | undefined; readonly sizeBytes
 export async function removeFile(change: StoreChange, key: string, known: KnownFile | undefined): Promise<void> {
   const { store, signal, isFresh } = change;
   const remove = (ifEtag: string | undefined): Promise<void> => store.remove(key, { ifEtag, signal });
-  if (known?.etag) {
-    const isOther = await findsOtherVersion(remove(known.etag));
-    // After an earlier attempt, another version may be what another program has written since the removal.
-    if (!isOther || !isFresh) return;
-  }
+  if (known?.etag && !(await findsOtherVersion(remove(known.etag)))) return;
   const found = await lookUp(change, key);
+  // After an earlier attempt, another file may be what another program has written since the removal.
+  if (found === undefined || (!isFresh && known?.etag && !isKnown(found, known))) return;
   // If it changes once more, that write came after the removal.
-  if (found !== undefined) await findsOtherVersion(remove(found.etag));
+  await findsOtherVersion(remove(found.etag));
 }
 
 /** Pages are removed and listed again from the start, until the directory is empty: nothing depends on continuations. */
@@ -57,12 +55,13 @@ export async function removeTree(change: StoreChange, key: string, removalsAtOnc
   await store.removeDirectory(key, { signal });
 }
 
-/** Resolves with whether this attempt has moved the known version. */
+/** Resolves with whether this attempt has moved the known version. `replaced` is the file that is known at `toKey`. */
 export async function renameFile(
   change: StoreChange,
   key: string,
   toKey: string,
   known: KnownFile | undefined,
+  replaced?: KnownFile,
 ): Promise<boolean> {
   const { store, signal, isFresh } = change;
   const rename = (ifEtag: string | undefined): Promise<void> => store.rename(key, toKey, { ifEtag, signal });
@@ -71,10 +70,12 @@ export async function renameFile(
     return true;
   } catch (error) {
     if (!isHeadpondError(error, "not-found", "version-mismatch")) throw error;
-    // An earlier attempt may have succeeded.
-    const target = isFresh ? undefined : await store.head(toKey, { signal });
-    if (target?.kind === "file" && target.info.sizeBytes === (known ?? target.info).sizeBytes) return false;
     const found = error.code === "not-found" ? undefined : await lookUp(change, key);
+    const target = isFresh ? undefined : await store.head(toKey, { signal });
+    // An earlier attempt may have succeeded, but not if the source or the old target is still in its place.
+    if (target?.kind === "file" && target.info.sizeBytes === (known ?? target.info).sizeBytes) {
+      if (found === undefined || !(isKnown(found, known) || isKnown(target.info, replaced))) return false;
+    }
     if (found === undefined) throw error;
     await rename(found.etag);
     return false;
@@ -111,6 +112,11 @@ async function lookUp({ store, signal, fence }: StoreChange, key: string): Promi
   const entry = await store.head(key, { signal });
   await fence();
   return entry?.kind === "file" ? entry.info : undefined;
+}
+
+/** Ignores the change time, which `chmod` or a new hard link also sets. */
+function isKnown({ etag }: ObjectInfo, known: KnownFile | undefined): boolean {
+  return known?.etag !== undefined && isSameFile(etag, known.etag);
 }
 
 async function findsOtherVersion(request: Promise<void>): Promise<boolean> {
