@@ -9,6 +9,7 @@ import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { knownModelPath, modelPath } from "../core/hub-path.ts";
 import { namedPaths } from "../core/path-arguments.ts";
+import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { addFsLink } from "./links.ts";
 import { parseCount } from "./list.ts";
 
@@ -176,20 +177,24 @@ function addSync({ fs, signal }: Commands): void {
     .argument("<path>", "File or directory below a mount")
     .option("-R, --recursive", "Sync the whole tree")
     .run(signal, async (context, flags, word: string) => {
-      for await (const progress of context
-        .client()
-        .sync(parsePath(word), { recursive: flags["recursive"] === true, signal })) {
-        const { added, changed, removed, files, directories, skipped } = progress;
-        const leftOut =
-          skipped === 0 ? "" : `; ${skipped} objects are left out, by their names or as links out of the mount`;
-        if (progress.done || context.output.json) {
-          context.output.item(progress, () =>
-            context.output.line(
-              `${formatCount(files, "file")} and ${formatCount(directories, "directory", "directories")}: ${added} added, ${changed} changed, ${removed} removed${leftOut}`,
-            ),
-          );
-        } else if (context.output.interactive) context.output.transient(`\r${files} files seen`);
-      }
+      const subject = { what: `sync of ${word}`, remedy: "check that its under store responds" };
+      await waitWithDeadline(context, subject, async (stop, onProgress) => {
+        for await (const progress of context
+          .client()
+          .sync(parsePath(word), { recursive: flags["recursive"] === true, signal: stop })) {
+          const { added, changed, removed, files, directories, skipped } = progress;
+          onProgress(added, changed, removed, files, directories, skipped);
+          const leftOut =
+            skipped === 0 ? "" : `; ${skipped} objects are left out, by their names or as links out of the mount`;
+          if (progress.done || context.output.json) {
+            context.output.item(progress, () =>
+              context.output.line(
+                `${formatCount(files, "file")} and ${formatCount(directories, "directory", "directories")}: ${added} added, ${changed} changed, ${removed} removed${leftOut}`,
+              ),
+            );
+          } else if (context.output.interactive) context.output.transient(`\r${files} files seen`);
+        }
+      });
     });
 }
 

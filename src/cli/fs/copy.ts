@@ -18,6 +18,7 @@ import type { Context } from "../core/context.ts";
 import { localTree } from "../core/local-tree.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 import { ProgressBar } from "../core/progress.ts";
+import { type Pause, readWithDeadline, transferWithDeadline } from "../core/wait-deadline.ts";
 import { createLink, createLocalLink, printFile } from "./links.ts";
 
 export function addFsCopy({ fs, signal }: Commands): void {
@@ -54,6 +55,8 @@ const partlyDone = 5;
 
 /** Copies one file or creates one directory. The size is undefined for standard input. */
 type Step = { readonly sizeBytes: number | undefined; readonly run: () => Promise<unknown> };
+
+type Body = (signal: AbortSignal, pause: Pause) => AsyncIterable<Uint8Array>;
 
 class Copy {
   readonly #context: Context;
@@ -180,8 +183,8 @@ class Copy {
     const handle = await open(temporary, "w");
     try {
       // Unlike `write`, `appendFile` never writes only part of a chunk without an error, e.g. on a full disk.
-      for await (const chunk of this.#counted(file.stream({ signal: this.#context.signal })))
-        await handle.appendFile(chunk);
+      const chunks = (signal: AbortSignal): AsyncIterable<Uint8Array> => this.#counted(file.stream({ signal }));
+      await readWithDeadline(this.#context, file.descriptor.path, chunks, (chunk) => handle.appendFile(chunk));
       await handle.close();
       await rename(temporary, to);
     } catch (error) {
@@ -193,15 +196,15 @@ class Copy {
   }
 
   async #toStandardOutput(from: Path): Promise<void> {
-    await printFile(this.#context, from, (file) => {
+    await printFile(this.#context, from, (file, signal) => {
       this.#bytesTotal = file.sizeBytes;
-      return this.#counted(file.stream({ signal: this.#context.signal }));
+      return this.#counted(file.stream({ signal }));
     });
     this.#files++;
   }
 
   async #fromStandardInput(to: Path): Promise<void> {
-    await this.#client.write(to, this.#counted(process.stdin), this.#writeOptions());
+    await this.#write(to, (_signal, pause) => paused(process.stdin, pause));
     this.#files++;
   }
 
@@ -233,8 +236,8 @@ class Copy {
   }
 
   async #uploadFile(from: string, to: Path, sizeBytes: number): Promise<void> {
-    const body = this.#counted(createReadStream(from, { highWaterMark: 1024 * 1024 }));
-    await this.#client.write(to, body, { ...this.#writeOptions(), sizeBytes });
+    const chunks = createReadStream(from, { highWaterMark: 1024 * 1024 });
+    await this.#write(to, (_signal, pause) => paused(chunks, pause), { sizeBytes });
     this.#files++;
   }
 
@@ -262,8 +265,10 @@ class Copy {
   async #copyFile(from: Path, to: Path): Promise<void> {
     const { signal } = this.#context;
     const copy = async (file: HeadpondFile): Promise<void> => {
-      const options = { ...this.#writeOptions(), sizeBytes: file.sizeBytes };
-      await this.#client.write(to, this.#counted(file.stream({ signal })), options).catch((error: unknown) => {
+      const body: Body = async function* (stop, pause) {
+        for await (const chunk of file.stream({ signal: stop })) yield await pause(Promise.resolve(chunk));
+      };
+      await this.#write(to, body, { sizeBytes: file.sizeBytes }).catch((error: unknown) => {
         throw localHint(to, error);
       });
     };
@@ -283,8 +288,11 @@ class Copy {
     }
   }
 
-  #writeOptions(): { exclusive: boolean; signal: AbortSignal } {
-    return { exclusive: this.#options.exclusive, signal: this.#context.signal };
+  #write(to: Path, body: Body, size: { readonly sizeBytes?: number } = {}): Promise<unknown> {
+    const { exclusive } = this.#options;
+    return transferWithDeadline(this.#context, to, (signal, pause) =>
+      this.#client.write(to, this.#counted(body(signal, pause)), { ...size, exclusive, signal }),
+    );
   }
 
   #needRecursive(path: string): void {
@@ -355,4 +363,15 @@ function parseLocation(word: string): Location {
   if (word.startsWith("file://")) return { kind: "local", path: fileURLToPath(word) };
   if (word.startsWith("file:")) return { kind: "local", path: resolve(word.slice(5)) };
   throw new HeadpondError("invalid", `${JSON.stringify(word)}: write /path for Headpond's, ./path for a local one`);
+}
+
+/** A slow local source, such as a pipe, is no sign that the cluster is stuck. */
+async function* paused(chunks: AsyncIterable<Uint8Array>, pause: Pause): AsyncGenerator<Uint8Array> {
+  const iterator = chunks[Symbol.asyncIterator]();
+  try {
+    for (let next = await pause(iterator.next()); next.done !== true; next = await pause(iterator.next()))
+      yield next.value;
+  } finally {
+    await iterator.return?.();
+  }
 }

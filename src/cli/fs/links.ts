@@ -12,6 +12,7 @@ import { mayNeedFollowing } from "../../client/links.ts";
 import { readCurrent } from "../../client/read-current.ts";
 import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
+import { readWithDeadline } from "../core/wait-deadline.ts";
 
 export function addFsLink({ fs, signal }: Commands): void {
   leaf(fs, "ln", "Create a symbolic link", "headpond fs ln -sf step-200 /runs/7/latest", {
@@ -81,14 +82,15 @@ export function withFollowedFile<T>(
 export function printFile(
   context: Context,
   path: Path,
-  read: (file: HeadpondFile) => AsyncIterable<Uint8Array>,
+  read: (file: HeadpondFile, signal: AbortSignal) => AsyncIterable<Uint8Array>,
 ): Promise<number> {
   let hasSent = false;
   const print = async (file: HeadpondFile): Promise<number> => {
-    for await (const chunk of read(file)) {
+    const take = (chunk: Uint8Array): Promise<unknown> | undefined => {
       hasSent = true;
-      if (!process.stdout.write(chunk)) await once(process.stdout, "drain");
-    }
+      return process.stdout.write(chunk) ? undefined : once(process.stdout, "drain");
+    };
+    await readWithDeadline(context, path, (signal) => read(file, signal), take);
     return file.sizeBytes;
   };
   return withFollowedFile(context, path, print, () => hasSent);

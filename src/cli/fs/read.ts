@@ -5,6 +5,7 @@ import { formatBytes, parseSizeBytes } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namedPaths } from "../core/path-arguments.ts";
+import { readWithDeadline } from "../core/wait-deadline.ts";
 import { printFile, withFollowedFile } from "./links.ts";
 
 export function addFsRead({ fs, signal }: Commands): void {
@@ -43,7 +44,12 @@ export function addFsRead({ fs, signal }: Commands): void {
       const { Digest } = await import("../../io/hash/hash.ts");
       const document = await withFollowedFile(context, path, async (file) => {
         const hash = new Digest("sha256");
-        for await (const chunk of file.stream({ signal })) hash.update(chunk);
+        await readWithDeadline(
+          context,
+          path,
+          (stop) => file.stream({ signal: stop }),
+          (chunk) => void hash.update(chunk),
+        );
         return { path, algorithm: "sha256", value: hash.hex(), sizeBytes: file.sizeBytes };
       });
       context.output.message(document, `${document.value}  ${path}`);
@@ -56,8 +62,8 @@ async function print(
   word: string,
   choose: (sizeBytes: number) => { position?: number; length?: number },
 ): Promise<number> {
-  const sizeBytes = await printFile(context, parsePath(word), (file) =>
-    file.stream({ ...choose(file.sizeBytes), signal: context.signal }),
+  const sizeBytes = await printFile(context, parsePath(word), (file, signal) =>
+    file.stream({ ...choose(file.sizeBytes), signal }),
   );
   if (context.flags.verbose === true) context.output.note(`${formatBytes(sizeBytes)} in the file`);
   return 0;
