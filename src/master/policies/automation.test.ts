@@ -169,6 +169,36 @@ describe("policies", () => {
     assert.ok(workers[0]?.held.has(file.id), "the bytes of the first version are still there");
   });
 
+  it("do not undo a rollback when only the change times of the rejected files change", async () => {
+    await begin({ count: 1 });
+    const publish = async (etag: string): Promise<string> => {
+      const before = (await versions()).at(-1)?.commit;
+      test.memory.put("one/model.safetensors", new Uint8Array(50).fill(1), { etag });
+      return eventually(`${etag} is ready`, async () => {
+        const now = (await versions()).at(-1);
+        return now?.state === "ready" && now.commit !== before ? now.commit : undefined;
+      });
+    };
+    const reaches = (commit: string) =>
+      eventually(
+        `prod leads to ${commit}`,
+        async () => (await alias("/m/one@prod"))?.target.commit === commit || undefined,
+      );
+    test.memory.put("one/config.json", Buffer.from("{}"));
+    test.memory.put("one/model.safetensors", new Uint8Array(50).fill(1), { etag: "1-1e-a.a" });
+    await set("one", { match: ["/m/one"], to: "all", keep: 2, alias: "prod" });
+    const good = (await eventually("prod exists", () => alias("/m/one@prod"))).target.commit ?? "";
+    const bad = await publish("2-1e-b.b");
+    await reaches(bad);
+    await test.client.call(methods.setAlias, { path: "/m/one@prod", target: "/m/one", commit: good });
+    // More commits than a directory retains.
+    for (let night = 0; night < 10; night++) await publish(`2-1e-b.c${night}`);
+    const fixed = await publish("3-1e-d.d");
+    await reaches(fixed);
+    const commits = (await alias("/m/one@prod"))?.history.map(({ to }) => to.commit);
+    assert.deepEqual(commits, [good, bad, good, fixed]);
+  });
+
   it("say when there is no room, and give up the version before only if they are told to", async () => {
     await begin({ count: 0 });
     const worker = await attach({ id: "w1", capacityBytes: 250 });

@@ -6,10 +6,10 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { JobStatus, Revision } from "../../base/cluster.ts";
-import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type Alias, isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type Area, areasOf, type PlacedWorker } from "../../base/models/placement.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -28,13 +28,14 @@ import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
-import { heldTarget, isNewer } from "./holds.ts";
+import { differInChangeTimes, heldTarget, isNewer } from "./holds.ts";
 import type { ModelLines } from "./model-lines.ts";
 import { type Obstacle, obstaclesOf, type Problem } from "./obstacles.ts";
 import type { PolicyStore, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
 import type { ReadyNotices } from "./ready-notices.ts";
 import { Retention, type RetentionDependencies } from "./retention.ts";
+import type { RevisionTrees } from "./revision-trees.ts";
 import type { SelectionStore } from "./selection-store.ts";
 import type { VersionCheck } from "./version-check.ts";
 import { compareVersions } from "./version-order.ts";
@@ -55,6 +56,7 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly lines: ModelLines;
   readonly publishing: Publishing;
   readonly check: VersionCheck;
+  readonly trees: Pick<RevisionTrees, "filesOf">;
   readonly ready: ReadyNotices;
   /** The reason why a budget keeps loads of a path waiting, if one does. */
   readonly budgetWait: (path: Path) => string | undefined;
@@ -532,6 +534,11 @@ export class Automation implements PolicyDemands {
     const overwritten = versions.filter((each) => !each.isCurrent && (each.isRollback === true || held.includes(each)));
     if (now === undefined || overwritten.length === 0 || this.#renewedAt.get(series) === now.commit) return;
     for (const { path, commit } of overwritten) await this.#deps.revisions.renew(path, commit);
+    // `#isRejected` compares with these.
+    for (const { heldAt } of this.#deps.aliases.of(series)) {
+      if (heldAt?.path === series && heldAt.commit !== undefined)
+        await this.#deps.revisions.renew(series, heldAt.commit);
+    }
     if (this.#renewedAt.size >= remembersMax) this.#renewedAt.clear();
     this.#renewedAt.set(series, now.commit);
   }
@@ -544,6 +551,7 @@ export class Automation implements PolicyDemands {
     this.#switchErrors.delete(alias);
     // A user has set a pending target, or there is nothing to do.
     if (now?.next !== undefined || isSameVersion(now?.target, newest, series)) return false;
+    if (now !== undefined && this.#isRejected(now, newest, series)) return false;
     const exists = (directory: Path): boolean =>
       namespace.find(directory)?.kind === "directory" && namespace.list(directory, { limit: 1 }).length > 0;
     const chosen = now === undefined ? undefined : heldTarget(now, newest, series, exists);
@@ -575,6 +583,19 @@ export class Automation implements PolicyDemands {
     const which = chosen === undefined ? "the newest version" : "the version that was chosen by hand";
     logger.info(`switched an alias to ${which}`, { alias, ...to, policy });
     return true;
+  }
+
+  /** Whether the newest commit is the one that a user has rolled back, with other change times. */
+  #isRejected({ heldAt, target }: Alias, { path, commit }: ModelVersion, series: Path): boolean {
+    if (path !== series || commit === undefined || heldAt?.path !== series || heldAt.commit === undefined) return false;
+    if (isSameVersion(target, heldAt, series)) return false;
+    const { trees } = this.#deps;
+    try {
+      return differInChangeTimes(trees.filesOf(path, heldAt.commit), trees.filesOf(path, commit));
+    } catch (error) {
+      if (isHeadpondError(error, "not-found")) return false;
+      throw error;
+    }
   }
 
   /** Switches the aliases whose pending target has become READY. */

@@ -63,6 +63,7 @@ export function makeAutomation(parts: AutomationParts): Automation {
     policies: new PolicyStore({ documents, proposer }),
     lines: new ModelLines({ files, leadership, namespace, events, trees, versions, aliases, slices, hubRoot }),
     publishing,
+    trees,
     check: new VersionCheck({ inspection, trees, versions }),
     ready,
     versions,
