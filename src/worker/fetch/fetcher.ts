@@ -5,6 +5,7 @@
  * replace owners (claimed-fetch.ts). No block is used before its checksum matches.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -76,6 +77,8 @@ export const fetcherLimits: FetcherLimits = {
 
 /** How often a reader retries a block that left memory before it could be copied. */
 const pieceAttemptsMax = 16;
+/** Versions for which peers are distrusted. The oldest is forgotten. */
+const originOnlyFilesMax = 10_000;
 
 export type FetcherEvents = SourceEvents & {
   /** A small file came together with others. */
@@ -155,7 +158,8 @@ export class Fetcher {
   readonly #groups: GroupFetch;
   /** Fills of pass-through files whose bytes were copied to the cache. */
   readonly #copied = new WeakSet<Fill>();
-  readonly #originOnly = new Set<CachedFile>();
+  /** By version, because a pass-through file is forgotten between its readers. */
+  readonly #originOnly = new BoundedMap<FileVersionId, true>({ entriesMax: originOnlyFilesMax });
   /** Files that another region says are being loaded here, and the deadline for their order. */
   readonly #awaitedLoads = new WeakMap<CachedFile, number>();
   /** Until when a content is taken to be gone from its store. */
@@ -170,13 +174,13 @@ export class Fetcher {
       ...dependencies,
       chains: this.chains,
       sources: this.#sources,
-      originOnly: (file) => this.#originOnly.has(file),
+      originOnly: (file) => this.#originOnly.has(file.id),
       signal: this.#closing.signal,
     });
     this.#groups = new GroupFetch({
       ...dependencies,
       holders: dependencies.holdersOf,
-      comesAlone: (file) => this.#originOnly.has(file) || this.#fills.has(warmKey(file, 0)),
+      comesAlone: (file) => this.#originOnly.has(file.id) || this.#fills.has(warmKey(file, 0)),
       onBlock: dependencies.events.onGrouped,
       signal: this.#closing.signal,
     });
@@ -415,7 +419,7 @@ export class Fetcher {
   /** Whether its blocks come by claims. */
   isLoading(file: CachedFile): boolean {
     const session = this.#deps.claims.of(file);
-    return session !== undefined && !session.isClosed && !this.#originOnly.has(file);
+    return session !== undefined && !session.isClosed && !this.#originOnly.has(file.id);
   }
 
   /**
@@ -449,12 +453,12 @@ export class Fetcher {
 
   /** From now on this file comes only from its under store: peers gave bytes that fail the file's digest. */
   distrustPeers(file: CachedFile): void {
-    this.#originOnly.add(file);
+    this.#originOnly.set(file.id, true);
   }
 
   /** The file is right now, or gone: peers are trusted again. */
   forgetFile(file: CachedFile): void {
-    this.#originOnly.delete(file);
+    this.#originOnly.delete(file.id);
   }
 
   /** No other worker of the region shares blocks with this one, so consecutive blocks can be fetched together. */
@@ -595,7 +599,7 @@ export class Fetcher {
     // One that waits for a peer is not awaited: the peer may be waiting for this fill.
     if (file.isPassing || passed === undefined || !(passed.isReadable || passed.readsOrigin)) return false;
     // A block that is needed a second time may have failed its file's digest.
-    if (this.#copied.has(passed) || this.#originOnly.has(file)) return false;
+    if (this.#copied.has(passed) || this.#originOnly.has(file.id)) return false;
     this.#copied.add(passed);
     await passed.verified.catch(() => {});
     if (!passed.isReadable) return false;
@@ -631,7 +635,7 @@ export class Fetcher {
     // A worker that has just started would take itself for the only one, and fetch what others hold.
     await members.waitForFirst(limits.firstListWaitMs);
     for (;;) {
-      const session = this.#originOnly.has(fill.file) ? undefined : claims.of(fill.file);
+      const session = this.#originOnly.has(fill.file.id) ? undefined : claims.of(fill.file);
       if (session === undefined || session.isClosed) {
         if (await this.#fromOwners(resources)) return;
         continue;

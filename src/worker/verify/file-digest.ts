@@ -208,7 +208,7 @@ export class FileDigests {
     digest.advance(file, block);
     if ((digest.checksums[block] ?? checksum) !== checksum) {
       // Before a match, either transfer may be the damaged one.
-      if (wasFinished) this.#deps.fetcher.discard(file, block);
+      if (wasFinished) this.#discard(file, block, block + 1);
       else this.#refuse(file, undefined);
       return false;
     }
@@ -306,6 +306,7 @@ export class FileDigests {
     digest.isConcluded = true;
     if (isMatch) {
       this.#mismatches.delete(file.id);
+      this.#deps.fetcher.forgetFile(file);
       this.#deps.onVerified(file, "computed");
     } else this.#refuse(file, digest.value);
     return isMatch;
@@ -329,10 +330,15 @@ export class FileDigests {
       computed: value,
       mismatches: count,
     });
-    // A pass-through file is forgotten with its last reader, so this state would be lost.
-    if (!file.isPassing && !this.#deps.isNowhereElse(file)) this.#deps.fetcher.distrustPeers(file);
-    for (let block = 0 as BlockIndex; block < file.blockCount; block++) this.#deps.fetcher.discard(file, block);
+    this.#discard(file, 0 as BlockIndex, file.blockCount);
     this.#deps.onMismatch(file);
+  }
+
+  /** A peer may have cached the same wrong bytes, so the next transfer comes from the under store. */
+  #discard(file: CachedFile, first: BlockIndex, end: number): void {
+    const { fetcher, isNowhereElse } = this.#deps;
+    if (!isNowhereElse(file)) fetcher.distrustPeers(file);
+    for (let block = first; block < end; block++) fetcher.discard(file, block);
   }
 
   /** Resolves when the block has arrived or anything else has changed. */

@@ -130,6 +130,30 @@ test("a reader that got damaged bytes cannot finish on another worker, nor can a
   });
 });
 
+/** A file that fits on neither worker. `peer` has cached the damaged block. */
+async function withDamagedShare(cluster: TestCluster) {
+  const peer = await cluster.addWorker("w1", { capacityBytes: 3 * testBlockBytes });
+  const worker = await cluster.addWorker("w2", caches["pass-through"]);
+  await cluster.until("both know each other", () => peer.members.version === cluster.master.list.version);
+  const damaged = damagedOnce(cluster);
+  await read(worker, damaged.file, "host:a", 1);
+  await cluster.until("the block is stored", () => peer.fetcher.activeFills === 0);
+  assert.equal(peer.cache.get(damaged.file.id)?.heldBytes, testBlockBytes);
+  return { peer, worker, ...damaged };
+}
+
+test("a damaged block that a peer has cached does not block a pass-through file", async () => {
+  await withCluster(async (cluster) => {
+    const { peer, worker, file, bytes } = await withDamagedShare(cluster);
+    const held = peer.heldFiles.find(file);
+    await assert.rejects(read(worker, file, "host:b", 0, blocks), refused);
+    assert.ok((await read(worker, file, "host:b", 0, blocks)).equals(bytes));
+    await worker.cache.free([file.id]);
+    assert.ok((await read(worker, file, "host:b", 0, blocks)).equals(bytes), "also after the digest has matched");
+    held?.release();
+  });
+});
+
 test("a held file gives the block that completes it only after the digest has matched", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
