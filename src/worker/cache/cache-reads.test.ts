@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { readGuardLimits } from "../verify/read-guard.ts";
 import type { Worker } from "../worker.ts";
 
 const header = { range: "bytes=0-7" };
@@ -48,6 +49,19 @@ test("no number of header and footer reads evicts a model, or makes a later read
     await cluster.getBytes(worker, file.id);
     await untilComplete(cluster, worker, file);
     assert.ok(isKept());
+  });
+});
+
+test("a header read that must wait for the digest evicts no model", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, isKept } = await withModel(cluster, 2);
+    const { file, bytes } = addModel(cluster, "other", 10);
+    const write = async (part: Uint8Array): Promise<void> => assert.ok(Buffer.from(part).equals(bytes.subarray(0, 8)));
+    for (let n = 0; n < readGuardLimits.readersMax + 3; n++) {
+      await worker.reader.read(file, { position: 0, length: 8, reader: `handle:${n}` }, { write });
+    }
+    assert.ok(isKept());
+    assert.equal(cluster.origin.originBytes(file.key), testBlockBytes + bytes.length);
   });
 });
 

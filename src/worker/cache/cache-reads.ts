@@ -107,6 +107,17 @@ export class CacheReads {
     return (await this.#tryReserve(descriptor, { evicts: "files" })) !== undefined;
   }
 
+  /** Reserves the rest of a file to verify its digest. False if it does not fit, or only a bulk read could make space. */
+  async reserveRest(descriptor: FileDescriptor): Promise<boolean> {
+    const evicts = this.#demand.isBulk(descriptor) ? "models" : "files";
+    return (await this.#tryReserve(descriptor, { evicts })) !== undefined;
+  }
+
+  /** Like `begin`, but never uses the cached copy. */
+  beginPassing(descriptor: FileDescriptor, range: ByteRange): CacheRead {
+    return this.#pass(descriptor, range);
+  }
+
   /** Forgets what was read of a version that has left the cache, or is to be freed. */
   forget(id: FileVersionId): void {
     this.#demand.forget(id);

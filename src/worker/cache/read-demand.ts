@@ -33,8 +33,9 @@ export class ReadDemand {
   }
 
   /** Records a request. If the file is now read in bulk, returns the ranges that were requested, with this one. */
-  note({ id, sizeBytes }: FileDescriptor, range: ByteRange): readonly ByteRange[] | undefined {
-    const { bulkBytes, bulkShare, rangesMax } = readDemandLimits;
+  note(descriptor: FileDescriptor, range: ByteRange): readonly ByteRange[] | undefined {
+    const { id } = descriptor;
+    const { rangesMax } = readDemandLimits;
     const demand = this.#demands.get(id) ?? { ranges: [], bytes: 0 };
     this.#demands.set(id, demand);
     let [from, to] = [range.position, range.position + range.length];
@@ -50,7 +51,13 @@ export class ReadDemand {
     ranges.push({ position: from, length: to - from });
     demand.bytes += to - from;
     if (ranges.length <= rangesMax) demand.ranges = ranges;
-    return demand.bytes >= Math.min(sizeBytes / 2, Math.max(bulkBytes, bulkShare * sizeBytes)) ? ranges : undefined;
+    return this.isBulk(descriptor) ? ranges : undefined;
+  }
+
+  isBulk({ id, sizeBytes }: FileDescriptor): boolean {
+    const { bulkBytes, bulkShare } = readDemandLimits;
+    const bytes = this.#demands.get(id)?.bytes ?? 0;
+    return bytes >= Math.min(sizeBytes / 2, Math.max(bulkBytes, bulkShare * sizeBytes));
   }
 
   /** After an eviction, earlier reads must not make the next header read a bulk read. */

@@ -103,20 +103,24 @@ export class Reader {
       throw error;
     };
     let at = position;
+    let mustPass = false;
     for (let reopens = 0; ; reopens++) {
       const range = guard.needsWholeFile(descriptor)
         ? { position: 0, length: descriptor.sizeBytes }
         : { position: at, length: position + length - at };
-      const space = await cache.reads.begin(descriptor, range, isTrial).catch(fail);
+      const space = mustPass
+        ? cache.reads.beginPassing(descriptor, range)
+        : await cache.reads.begin(descriptor, range, isTrial).catch(fail);
       const { file } = space;
       try {
         const { reader = "", check } = request;
         const isVerifiedOnly = check !== undefined && guard.isVerified(file);
         const read = { file, descriptor, reader, position: at, end: position + length, isWhole, isVerifiedOnly };
-        await this.#pump(read, space, request, sink, (sent) => {
+        const outcome = await this.#pump(read, space, request, sink, (sent) => {
           at = sent;
         });
-        return;
+        if (outcome === "sent") return;
+        mustPass = true;
       } catch (error) {
         const directoryFailed = isHeadpondError(error, "unavailable") && file.isGone;
         // The digest check of another copy would not cover the bytes that were already sent.
@@ -134,7 +138,7 @@ export class Reader {
     { signal, check }: ReadRequest,
     sink: ByteSink,
     onSent: (at: number) => void,
-  ): Promise<void> {
+  ): Promise<"sent" | "no-space"> {
     const { guard, limits, clock } = this.#deps;
     const { file, position: from, end, isVerifiedOnly } = read;
     const { blockSizeBytes } = file.descriptor;
@@ -163,7 +167,11 @@ export class Reader {
         ahead.look(block - first, last - prefetched, clock.monotonicMs());
         const window = bulk.isScheduled() ? 1 : ahead.atOnce;
         prefetched = this.#prefetch(space, Math.max(prefetched, block), block, end, window, missed);
-        if (guard.mustWait(read, block)) await guard.wait(read, signal);
+        if (guard.mustWait(read, block) && (await guard.wait(read, signal)) === "no-space") {
+          await pieces.all();
+          pieces.throwIfFailed();
+          return "no-space";
+        }
         if (sink.sendFile !== undefined) {
           const onDisk = this.#bytesOnDisk(file, at, end);
           if (onDisk >= limits.sendFileBytesMin) {
@@ -204,6 +212,7 @@ export class Reader {
     }
     pieces.throwIfFailed();
     guard.finish(read);
+    return "sent";
   }
 
   #report(file: CachedFile, block: BlockIndex, check: DigestCheck): void {

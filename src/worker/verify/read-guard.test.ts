@@ -154,6 +154,18 @@ test("a damaged block that a peer has cached does not block a pass-through file"
   });
 });
 
+test("after a peer's mismatch, the cached share of a file that does not fit is read correctly", async () => {
+  await withCluster(async (cluster) => {
+    const { peer, worker, file, block } = await withDamagedShare(cluster);
+    const held = peer.heldFiles.find(file);
+    const notified = new Promise((resolve) => peer.heldFiles.onMismatch(resolve));
+    await assert.rejects(read(worker, file, "host:b", 0, blocks), refused);
+    await notified;
+    assert.deepEqual(await read(peer, file, "host:c", 1), block(1));
+    held?.release();
+  });
+});
+
 test("a held file gives the block that completes it only after the digest has matched", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");

@@ -49,7 +49,7 @@ const repairsAtOnce = 8;
 
 export type ReadGuardDependencies = {
   readonly clock: Clock;
-  readonly cache: Pick<BlockCache, "get" | "open">;
+  readonly cache: Pick<BlockCache, "get" | "open" | "reads">;
   readonly digests: FileDigests;
   readonly fetcher: Pick<Fetcher, "start" | "current">;
   readonly threads: IoThreads;
@@ -128,11 +128,16 @@ export class ReadGuard {
     return served.isLastMissing(file, block) || !this.#hasSpaceFor(served, reader);
   }
 
-  /** Resolves when the digest has matched. Throws `corrupt` if the reader may not continue, or what a fetch threw. */
-  async wait(read: GuardedRead, signal: AbortSignal | undefined): Promise<void> {
+  /**
+   * Waits for the digest. After `no-space`, the cached copy cannot be completed, and the read must continue as a
+   * pass-through read. Throws `corrupt` if the reader may not continue, or what a fetch threw.
+   */
+  async wait(read: GuardedRead, signal: AbortSignal | undefined): Promise<"matched" | "no-space"> {
     const { digests, onRefused } = this.#deps;
     const { file } = read;
     while (digests.isPending(file)) {
+      digests.throwIfRefused(file);
+      if (!(await this.#reserveRest(read))) return "no-space";
       try {
         await this.#verifyDigest(file, signal);
       } catch (error) {
@@ -140,7 +145,7 @@ export class ReadGuard {
       }
       read.throwIfMismatched?.();
     }
-    if (!this.#hasDamagedBytes(read)) return;
+    if (!this.#hasDamagedBytes(read)) return "matched";
     onRefused();
     const remedy = isHandleReader(read.reader) ? "open the file again" : "download the file again from its start";
     throw digestMismatch(file, `this reader has received bytes of a damaged transfer: discard them, and ${remedy}`);
@@ -258,12 +263,18 @@ export class ReadGuard {
     }
   }
 
+  /** A read has reserved only its own blocks. A whole read cannot change to another copy, so it throws `no-space`. */
+  async #reserveRest({ file, isWhole }: GuardedRead): Promise<boolean> {
+    const { cache } = this.#deps;
+    if (file.isPassing || file.isFull || file.isGone) return true;
+    if (!isWhole) return cache.reads.reserveRest(file.descriptor);
+    await cache.open(file.descriptor);
+    return true;
+  }
+
   async #verifyDigest(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
     const { digests, fetchAll } = this.#deps;
     const { sizeBytes, blockSizeBytes } = file.descriptor;
-    digests.throwIfRefused(file);
-    // The read has reserved only its own blocks.
-    if (!file.isPassing && !file.isFull && !file.isGone) await this.#deps.cache.open(file.descriptor);
     // The check by itself fetches one block at a time, and reports the failures.
     const isFar = !file.isPassing && sizeBytes - file.heldBytes > 2 * blockSizeBytes;
     const done = new AbortController();
