@@ -29,6 +29,7 @@ import { JournalMarks, voidByMove } from "../../master/state/journal-marks.ts";
 import type { CommandResult } from "../../namespace/command.ts";
 import { featureLevelMax } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
+import { tlsOf } from "../core/tls-settings.ts";
 import { version } from "../version.ts";
 import { journalDirectory } from "./master-directory.ts";
 import { knownHost, type Runtime, reachedHost } from "./serve.ts";
@@ -249,5 +250,6 @@ async function openTarget(
   const random = new Random(randomBytes(4).readUInt32LE());
   const store = await openConfiguredStore(wanted, runtime, parts.metrics.replacing());
   const prepareElection = electionPreparation(wanted, runtime, logger, clusterId);
-  return new SharedMoveTarget({ ...common, store, random, leads, prepareElection });
+  const usesTls = tlsOf(config) !== undefined;
+  return new SharedMoveTarget({ ...common, store, random, usesTls, leads, prepareElection });
 }

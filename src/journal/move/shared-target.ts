@@ -22,6 +22,8 @@ import { allOf, type MoveTarget, type MoveTargetOptions, trustState } from "./ta
 export type SharedMoveTargetOptions = MoveTargetOptions & {
   readonly store: SharedStore;
   readonly random: Random;
+  /** Recorded in the store, so that a master on an empty directory does not start without TLS. */
+  readonly usesTls: boolean;
   /** Whether this master leads the old journal. The leader writes the checkpoint; the others wait a while for it. */
   readonly leads: () => boolean;
   /** Whether the masters can meet where the new journal's primary is elected. Throws why not. */
@@ -98,10 +100,10 @@ export class SharedMoveTarget implements MoveTarget {
   }
 
   async finish({ index, term }: MoveCut, seal: () => Promise<void>): Promise<void> {
-    const { disk, clock, directory, clusterId, id, store } = this.#options;
+    const { disk, clock, directory, clusterId, id, store, usesTls } = this.#options;
     const { signal } = this.#closing;
     const claim = async (): Promise<void> => {
-      await this.#objects.repeat(() => claimSharedStore(store, clusterId, clock.wallMs()), signal);
+      await this.#objects.repeat(() => claimSharedStore(store, clusterId, clock.wallMs(), usesTls), signal);
     };
     const format = async (): Promise<void> => {
       await disk.removeTree(directory);
