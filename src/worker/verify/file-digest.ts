@@ -68,6 +68,8 @@ export class FileDigests {
     entriesMax: mismatchedFilesMax,
   });
   readonly #passing = new BoundedMap<FileVersionId, PassingDigest>({ entriesMax: passingFilesMax });
+  /** Files of one block pass by the thousand, and must not displace the digest of a long read. */
+  readonly #smallPassing = new BoundedMap<FileVersionId, PassingDigest>({ entriesMax: passingFilesMax });
   /** Unlike `#mismatches`, this count is not reset when the file is repaired. */
   readonly #dropCounts = new WeakMap<CachedFile, number>();
   /** CRCs that were computed as the blocks arrived. */
@@ -84,7 +86,7 @@ export class FileDigests {
   isPending(file: CachedFile): boolean {
     const { digest } = file.descriptor;
     if (digest === undefined) return false;
-    return file.isPassing ? this.#passing.get(file.id)?.value !== digest.value : !file.digestVerified;
+    return file.isPassing ? this.#passingFor(file).get(file.id)?.value !== digest.value : !file.digestVerified;
   }
 
   /** Whether a caller of `verify` waits for this version. */
@@ -94,7 +96,7 @@ export class FileDigests {
 
   /** The checksum that the digest covers, or will cover. */
   checksumOf(file: CachedFile, block: BlockIndex): string | undefined {
-    if (file.isPassing) return this.#passing.get(file.id)?.checksums[block];
+    if (file.isPassing) return this.#passingFor(file).get(file.id)?.checksums[block];
     return file.has(block) ? checksumText(file.checksum(block)) : undefined;
   }
 
@@ -104,9 +106,9 @@ export class FileDigests {
    */
   watch(file: CachedFile): () => void {
     const dropCount = this.#dropCounts.get(file);
-    const passing = file.isPassing ? this.#passing.get(file.id) : undefined;
+    const passing = file.isPassing ? this.#passingFor(file).get(file.id) : undefined;
     return () => {
-      const isForgotten = passing !== undefined && this.#passing.get(file.id) !== passing;
+      const isForgotten = passing !== undefined && this.#passingFor(file).get(file.id) !== passing;
       if (isForgotten || this.#dropCounts.get(file) !== dropCount) throw digestMismatch(file, readAgain);
     };
   }
@@ -287,9 +289,13 @@ export class FileDigests {
     }
   }
 
+  #passingFor({ blockCount }: CachedFile): BoundedMap<FileVersionId, PassingDigest> {
+    return blockCount > 1 ? this.#passing : this.#smallPassing;
+  }
+
   #passingOf(file: CachedFile): PassingDigest {
-    const digest = this.#passing.touch(file.id) ?? new PassingDigest(file, this.#deps.fetcher);
-    this.#passing.set(file.id, digest);
+    const digest = this.#passingFor(file).touch(file.id) ?? new PassingDigest(file, this.#deps.fetcher);
+    this.#passingFor(file).set(file.id, digest);
     return digest;
   }
 
@@ -302,7 +308,7 @@ export class FileDigests {
   /** Whether a finished digest has matched. Only its first caller acts on the result. */
   #concludePassing(file: CachedFile, digest: PassingDigest): boolean {
     const isMatch = digest.value === file.descriptor.digest?.value;
-    if (this.#passing.get(file.id) !== digest || digest.isConcluded) return isMatch;
+    if (this.#passingFor(file).get(file.id) !== digest || digest.isConcluded) return isMatch;
     digest.isConcluded = true;
     if (isMatch) {
       this.#mismatches.delete(file.id);
@@ -317,7 +323,7 @@ export class FileDigests {
   }
 
   #refuse(file: CachedFile, value: string | undefined): void {
-    this.#passing.delete(file.id);
+    this.#passingFor(file).delete(file.id);
     const count = (this.#mismatches.get(file.id)?.count ?? 0) + 1;
     this.#mismatches.set(file.id, { count, atMs: this.#deps.clock.monotonicMs() });
     this.#dropCounts.set(file, (this.#dropCounts.get(file) ?? 0) + 1);
