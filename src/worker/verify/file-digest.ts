@@ -1,7 +1,7 @@
 /**
  * Verifies the digest of a whole file, if its under store provides one, and records a match in the index. The worker
  * computes the digest while the file arrives (`local-digest.ts`), or relies on the one worker of its region that does
- * (`peer-digests.ts`). Only its own result can condemn a file. Then all blocks are dropped and fetched once more,
+ * (`peer-digests.ts`). Only its own result counts as a mismatch. Then all blocks are dropped and fetched once more,
  * directly from the under store if there is one. A second mismatch makes the version `corrupt` for a while.
  * Mismatches are counted per transfer, however many readers wait for it.
  */
@@ -118,9 +118,15 @@ export class FileDigests {
     return this.#mismatches.has(file.id) && this.isPending(file);
   }
 
-  /** A peer's copy has failed its digest, and this one may have the same blocks. */
+  /**
+   * A peer's copy has failed its digest, and this one may have the same blocks. An unused part of a file is dropped:
+   * it might never be verified here, and would give the damage to every further peer.
+   */
   notePeerMismatch(file: CachedFile): void {
-    if (this.isPending(file) && !this.#mismatches.has(file.id)) this.#mismatches.set(file.id, { count: 0, atMs: 0 });
+    if (!this.isPending(file)) return;
+    if (!this.#mismatches.has(file.id)) this.#mismatches.set(file.id, { count: 0, atMs: 0 });
+    if (file.isFull || file.wasComplete || file.isOpen || file.isProtected || this.#deps.isNowhereElse(file)) return;
+    for (let block = 0 as BlockIndex; block < file.blockCount; block++) this.#deps.fetcher.discard(file, block);
   }
 
   /** Whether two transfers in a row have recently failed the digest, so that the under store's copy must be wrong. */

@@ -166,6 +166,33 @@ test("after a peer's mismatch, the cached share of a file that does not fit is r
   });
 });
 
+test("many small pass-through files do not fail the read of a large one", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await cluster.addWorker("w1", { capacityBytes: 4096 });
+    const { file } = damagedOnce(cluster, 0);
+    const readSmallFiles = async (): Promise<void> => {
+      for (let n = 0; n < 1025; n++) {
+        const small = cluster.addFile(5000, { digest: true }).file;
+        await worker.reader.read(small, { position: 0, length: small.sizeBytes }, { write: async () => {} });
+      }
+    };
+    let pause: Promise<void> | undefined;
+    await worker.reader.read(file, { position: 0, length: fileBytes }, { write: () => (pause ??= readSmallFiles()) });
+  });
+});
+
+test("a worker drops its unused share of a file that has failed its digest on a peer", async () => {
+  await withCluster(async (cluster) => {
+    const { peer, worker, file } = await withDamagedShare(cluster);
+    const notified = new Promise((resolve) => peer.heldFiles.onMismatch(resolve));
+    await read(worker, file, "host:b", 0, blocks - 1);
+    await cluster.until("the share is stored", () => peer.fetcher.activeFills === 0);
+    await assert.rejects(read(worker, file, "host:b", blocks - 1), refused);
+    await notified;
+    assert.equal(peer.cache.get(file.id)?.heldBytes, 0);
+  });
+});
+
 test("a held file gives the block that completes it only after the digest has matched", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
