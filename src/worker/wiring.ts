@@ -600,7 +600,8 @@ function makeDiskChecks(
   guard: ReadGuard,
 ) {
   const shared = { cache, clock, logger, isExported: (id: FileVersionId) => files?.isExported(id) === true };
-  const repairs = new FileRepairs({ ...shared, guard, limits: limits.repairs, onEnded: metrics.repairEnded });
+  const isHeld = (id: FileVersionId): boolean => files?.isHeld(id) === true;
+  const repairs = new FileRepairs({ ...shared, guard, isHeld, limits: limits.repairs, onEnded: metrics.repairEnded });
   const onRestored = async ({ path }: { readonly path: string }): Promise<void> => {
     access.saveAgain();
     await files?.leases.restore(path);

@@ -97,6 +97,33 @@ for (const [fault, cause] of Object.entries(faults)) {
   });
 }
 
+test("the repair of an unused file neither exceeds the capacity nor evicts a newer model", async () => {
+  await withCluster(async (cluster) => {
+    const capacityBytes = 10 * testBlockBytes;
+    const worker = await cluster.addWorker("w1", { limits, capacityBytes });
+    const isRepairing = (): boolean => /not yet repaired/.test(worker.status().problems.join());
+    const lost = await cached(cluster, worker, 8 * testBlockBytes);
+    const error = new HeadpondError("denied", "the store refuses");
+    const heal = cluster.origin.inject({ operation: "read", key: lost.file.key, fault: { kind: "error", error } });
+    fs.rmSync(lost.path);
+    await cluster.until("the repair has failed", isRepairing);
+    await cluster.until("its space is free", () => worker.cache.usage().reservedBytes < testBlockBytes);
+    const { file } = cluster.addFile(8 * testBlockBytes, { path: "/m/new/model.safetensors" });
+    // Each attempt of the repair reserves the space for a moment.
+    let model: CachedFile | undefined;
+    while (model === undefined)
+      model = await worker.cache.open(file).catch(() => cluster.clock.sleep(1) as Promise<undefined>);
+    model.protect();
+    await cluster.getBytes(worker, file.id);
+    await cluster.until("the new model is READY", () => isReady(cluster, worker, file));
+    model.unprotect();
+    heal();
+    await cluster.until("the repair has ended", () => !isRepairing());
+    assert.ok(worker.cache.usage().reservedBytes <= capacityBytes);
+    assert.equal(worker.cache.get(file.id)?.isComplete, true);
+  });
+});
+
 test("a file that is replaced by a true copy is verified, and not fetched again", async () => {
   await withCluster(async (cluster) => {
     const logger = new RecordingLogger();

@@ -1,7 +1,8 @@
 /**
  * Repairs files that were changed, damaged or lost on disk, at once and beside running loads. A changed or damaged file
- * is verified, and its bad blocks are fetched again. A lost one is fetched again if it is wanted. A repair that fails is
- * retried until the file leaves the cache or its under store no longer has the content.
+ * is verified, and its bad blocks are fetched again. A lost one is fetched again if it is wanted, but evicts a model only
+ * if it is in use. A repair that fails is retried until the file leaves the cache or its under store no longer has the
+ * content.
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -32,9 +33,11 @@ export const fileRepairLimits: FileRepairLimits = {
 };
 
 export type FileRepairDependencies = {
-  readonly cache: Pick<BlockCache, "get" | "open" | "free" | "clusterId">;
+  readonly cache: Pick<BlockCache, "get" | "open" | "free" | "clusterId" | "reads">;
   readonly guard: Pick<ReadGuard, "verifyWhole">;
   readonly isExported: (id: FileVersionId) => boolean;
+  /** Whether it is leased, or a program uses its export. */
+  readonly isHeld: (id: FileVersionId) => boolean;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: FileRepairLimits;
@@ -47,6 +50,8 @@ type Repair = {
   readonly clusterId: string | undefined;
   /** Set while the version must be admitted to the cache again. */
   lost: { readonly isPinned: boolean } | undefined;
+  /** It was in use when it was lost. */
+  mayEvictModels: boolean;
   failures: number;
   error: string | undefined;
 };
@@ -71,10 +76,13 @@ export class FileRepairs {
 
   /** Call before the file leaves the cache. */
   noteLost(file: CachedFile): void {
-    const { clock, limits, isExported } = this.#deps;
-    const isInUse = file.isPinned || file.isOpen || file.isProtected || isExported(file.id);
-    const isWanted = isInUse || clock.monotonicMs() - file.lastAccessMs < limits.wantedForMs;
-    if (file.wasComplete && isWanted) this.#add(file).lost = { isPinned: file.isPinned };
+    const { clock, limits, isExported, isHeld } = this.#deps;
+    const isInUse = file.isPinned || file.isOpen || file.isProtected || isHeld(file.id);
+    const isWanted = isInUse || isExported(file.id) || clock.monotonicMs() - file.lastAccessMs < limits.wantedForMs;
+    if (!file.wasComplete || !isWanted) return;
+    const repair = this.#add(file);
+    repair.lost = { isPinned: file.isPinned };
+    repair.mayEvictModels ||= isInUse;
   }
 
   /** One line for all repairs that have failed so far. */
@@ -97,6 +105,7 @@ export class FileRepairs {
         descriptor,
         clusterId: this.#deps.cache.clusterId,
         lost: undefined,
+        mayEvictModels: false,
         failures: 0,
         error: undefined,
       };
@@ -133,8 +142,16 @@ export class FileRepairs {
     const { cache, guard, logger } = this.#deps;
     const { descriptor, lost } = repair;
     if (repair.clusterId !== cache.clusterId) return this.#end(repair, "abandoned");
-    const file = lost === undefined ? cache.get(descriptor.id) : await cache.open(descriptor);
-    if (file === undefined) return this.#end(repair, "abandoned");
+    if (lost === undefined && cache.get(descriptor.id) === undefined) return this.#end(repair, "abandoned");
+    // A failed attempt has given back the space of the missing blocks.
+    if (!repair.mayEvictModels && !(await cache.reads.reserveAhead(descriptor))) {
+      logger.info("a lost file is not fetched again: its space has been taken", {
+        id: descriptor.id,
+        path: descriptor.path,
+      });
+      return this.#end(repair, "abandoned");
+    }
+    const file = await cache.open(descriptor);
     repair.lost = undefined;
     if (lost?.isPinned === true) file.setPinned(true);
     await guard.verifyWhole(file, this.#closing.signal);
