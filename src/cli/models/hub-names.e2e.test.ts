@@ -95,7 +95,8 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
     await up(`hub.tokenFile=${directory}/cluster-token`);
     await until(async () => (await tokenOfMount()) !== undefined);
     assert.equal((await client.resolveModel("acme/gated")).source, "hub");
-    assert.equal(textOf(`${refs}/refs/pr/1`), proposed);
+    // A restarted worker shows a model again when it has verified it.
+    await until(async () => textOf(`${refs}/refs/pr/1`) === proposed);
     await up();
     await until(async () => (await tokenOfMount()) === undefined);
     await assert.rejects(client.resolveModel("acme/gated"), { code: "unauthenticated" });

@@ -179,7 +179,7 @@ test("an eviction is an event of its model and its worker", async () => {
   for (const name of ["first", "second"]) {
     cluster.put(`/models/acme/${name}/model.bin`, Buffer.alloc(1_000_000, name));
     await using local = connect({ masters: cluster.masters, token: tokens.admin, preferredWorker: worker.address() });
-    await (await local.open(`/models/acme/${name}/model.bin`)).read({ position: 0, length: 1 });
+    await (await local.open(`/models/acme/${name}/model.bin`)).read({ position: 0, length: 1_000_000 });
     await cluster.until("it is stored", () =>
       [...worker.cache.list()].every((file) => file.isComplete && !file.isProtected),
     );
