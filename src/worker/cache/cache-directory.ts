@@ -263,13 +263,15 @@ export class CacheDirectory implements Tenant {
         [this.versionsPath, this.#lockPath, this.#identityPath].map((path) => this.#inodeOf(path)),
       );
       const lacksIdentity = identity === undefined && this.#identity.workerId !== undefined;
-      if (versions === before.versions && lock === before.lock && !lacksIdentity) return false;
+      // The other program may have removed again what the last call created, before that call recorded it.
+      const [hasVersions, hasLock] = [isSameInode(versions, before.versions), isSameInode(lock, before.lock)];
+      if (hasVersions && hasLock && !lacksIdentity) return false;
       this.#logger.warn("another program has emptied or removed the cache directory: setting it up again");
       await this.disk.makeDirectory(this.versionsPath);
       // After an unmount, the cache must not fill the file system below.
       const { device = before.device } = await this.#readLayout();
       if (device !== (before.device ?? device)) throw new Error("it is on another file system now");
-      if (lock !== before.lock) {
+      if (!hasLock) {
         await this.#lock.release();
         this.#lock = await this.disk.lock(this.#lockPath);
         if (this.#lock === undefined) throw new Error("another worker has taken it");
@@ -447,4 +449,8 @@ export class CacheDirectory implements Tenant {
 
 function identityBytes(identity: CacheIdentity): Uint8Array {
   return Buffer.from(`${JSON.stringify(identity)}\n`);
+}
+
+function isSameInode(now: number | undefined, before: number | undefined): boolean {
+  return now !== undefined && now === before;
 }

@@ -158,6 +158,20 @@ test("a removed cache directory is set up again with its lock and identity, and 
   });
 });
 
+test("a cache directory that is emptied again while it is set up is set up once more", async (context) => {
+  await withCluster(async (cluster) => {
+    const [directory = assert.fail()] = (await cluster.addWorker("w1", { limits: unwatched })).cache.directories;
+    const removeVersions = (): void => fs.rmSync(directory.versionsPath, { recursive: true });
+    const makeDirectory = directory.disk.makeDirectory.bind(directory.disk);
+    const racing = (path: string): Promise<void> => makeDirectory(path).then(removeVersions);
+    context.mock.method(directory.disk, "makeDirectory", racing, { times: 1 });
+    removeVersions();
+    assert.deepEqual([await directory.restoreLayout(), await directory.restoreLayout()], [true, true]);
+    assert.ok(fs.existsSync(directory.versionsPath));
+    assert.equal(await directory.restoreLayout(), false);
+  });
+});
+
 test("a round checks a bounded number of files, and the kernel's reports find a change among the others", async (context) => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { limits: { ...limits, diskWatch: { ...watch, filesPerRound: 0 } } });
