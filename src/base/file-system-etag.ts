@@ -25,10 +25,10 @@ export function hasChangeTime(etag: string): boolean {
 
 /** Whether two etags differ at most in their change time, as those of one file before and after a rename do. */
 export function isSameFile(etag: string, other: string): boolean {
-  return etag === other || stemOf(etag) === stemOf(other);
+  return etag === other || withoutChangeTime(etag) === withoutChangeTime(other);
 }
 
-function stemOf(etag: string): string {
+export function withoutChangeTime(etag: string): string {
   return withChangeTime.exec(etag)?.[1] ?? etag;
 }
 

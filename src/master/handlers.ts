@@ -151,7 +151,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       services.readLeases.release(holder, sequence);
       return {};
     },
-    describe: (request) => data.describe(request),
+    describe: (request, { peer }) => data.describe(request, peer),
     holders: (request) => data.holders(request),
     location: (request) => data.location(request),
     workers: (request) => data.workers(request),

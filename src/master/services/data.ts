@@ -7,6 +7,7 @@ import { normalizeSelection } from "../../base/models/selection.ts";
 import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import { notFollowed } from "../../base/symlinks.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { PeerInfo } from "../../rpc/hello.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
@@ -16,6 +17,7 @@ import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { Revisions } from "../models/revisions.ts";
 import { selectedFiles } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
+import { readableBy } from "../state/change-times.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { LastHolders } from "../workers/last-holders.ts";
@@ -110,7 +112,7 @@ export class DataService {
     return read === undefined ? reply : { ...reply, read };
   }
 
-  async describe(request: Request<"describe">): Promise<Reply<"describe">> {
+  async describe(request: Request<"describe">, peer: PeerInfo): Promise<Reply<"describe">> {
     await this.#deps.leadership.barrier(request);
     const read = this.#deps.leadership.readInfo(request);
     const { namespace } = this.#deps.leadership;
@@ -118,7 +120,12 @@ export class DataService {
     const places = namespace.places(request.id, placesMax + 1).filter(({ mountId, key, etag }) => {
       return mountId !== file.mountId || key !== file.key || etag !== file.etag;
     });
-    const reply = { file, holders: this.#holders(file), ...(places.length === 0 ? {} : { places }) };
+    const readable = (each: FileDescriptor): FileDescriptor => readableBy(peer.software, each, namespace);
+    const reply = {
+      file: readable(file),
+      holders: this.#holders(file),
+      ...(places.length === 0 ? {} : { places: places.map(readable) }),
+    };
     return read === undefined ? reply : { ...reply, read };
   }
 

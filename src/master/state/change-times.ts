@@ -1,9 +1,11 @@
 /**
- * Decides from when on the etags of a `file://` mount include the change time (base/file-system-etag.ts). Older workers
- * cannot check such etags, so it begins with a feature level. Files of the mounts that exist by then keep their etags,
- * and so their cached data and commit ids, until they next change.
+ * Decides from when on the etags of a `file://` mount include the change time (base/file-system-etag.ts). Older masters
+ * compute other etags, so it begins with a feature level. Files of the mounts that exist by then keep their etags, and
+ * so their cached data and commit ids, until they next change.
  */
 
+import type { FileDescriptor } from "../../base/file.ts";
+import { hasChangeTime, withoutChangeTime } from "../../base/file-system-etag.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { SetSetting } from "../../namespace/command.ts";
 import { changeTimesLevel } from "../../namespace/feature-level.ts";
@@ -34,6 +36,17 @@ export function changeTimeOptions(namespace: Pick<Namespace, "featureLevel" | "d
   const text = namespace.documents.setting(settingKey);
   const start = text === undefined ? undefined : (JSON.parse(text) as Start);
   return { changeTimeSince: String(start !== undefined && mount.id <= start.lastMountId ? start.sinceMs : 0) };
+}
+
+/** The descriptor for a worker of release `software`. One before 0.5.0 would take a change time for another content. */
+export function readableBy(
+  software: string,
+  file: FileDescriptor,
+  namespace: Pick<Namespace, "mountWithSecrets">,
+): FileDescriptor {
+  if (!/^0\.[0-4]\./.test(software) || !hasChangeTime(file.etag)) return file;
+  const mount = namespace.mountWithSecrets(file.mountId);
+  return mount !== undefined && isFileSystem(mount) ? { ...file, etag: withoutChangeTime(file.etag) } : file;
 }
 
 function isFileSystem({ uri }: Mount): boolean {
