@@ -106,6 +106,8 @@ export class ModelFiles implements CacheExports {
   readonly #problems = new Map<string, string>();
   /** A lease on each directory that could not be repaired yet. */
   readonly #damaged = new Map<string, Lease>();
+  /** Verified trees whose model has no name yet. They are reported once the masters were asked what the name means. */
+  readonly #awaitingName = new Set<Tree>();
   #shown: ShownModel[] | undefined;
   #onShown: () => void = () => {};
   #notifyTimer: Timer | undefined;
@@ -183,8 +185,10 @@ export class ModelFiles implements CacheExports {
       trees: this.#trees,
       work: this.#work,
       relink: async ({ record, trees }) => (await this.#make(record, trees)) !== undefined,
-      onOffersChanged: ({ record, state }) => {
+      onOffersChanged: (tree) => {
+        const { record, state } = tree;
         if (state === "offered") this.#problems.delete(record.root);
+        if (state === "offered" && !this.#names.has(record.name)) this.#awaitingName.add(tree);
         this.#notifyShown();
         this.noteChange();
       },
@@ -233,7 +237,7 @@ export class ModelFiles implements CacheExports {
   /** Returns the same object until something changes. */
   shown(): ShownModel[] {
     this.#shown ??= [...this.#trees.values()]
-      .filter(({ state }) => state === "offered")
+      .filter((tree) => tree.state === "offered" && !this.#awaitingName.has(tree))
       .flatMap(({ record, trees, roots, use }) =>
         Array.from(roots, (path) => ({
           path,
@@ -359,6 +363,7 @@ export class ModelFiles implements CacheExports {
   /** Never rejects. */
   async #reconcile(): Promise<void> {
     const { cache, clock, limits, logger } = this.#deps;
+    const awaiting = [...this.#awaitingName];
     try {
       if (clock.monotonicMs() >= this.#followMs) {
         // The masters' view of models may lag, so poll twice after a change.
@@ -374,6 +379,7 @@ export class ModelFiles implements CacheExports {
       // Existing exports are complete and stay, even without a master.
       logger.debug("could not get the READY models from the masters", { error });
     }
+    for (const tree of awaiting) if (this.#awaitingName.delete(tree)) this.#notifyShown();
     await this.#repairLeased();
     // Checking thousands of models takes a while, and must not delay a new one.
     if (clock.monotonicMs() < this.#checkDueMs) return;
@@ -611,10 +617,9 @@ export class ModelFiles implements CacheExports {
       }
       logger.info("a model is there as files", { path: root, commit, directory: trees.pathOf(record) });
       this.#notifyShown();
-      const isNew = !this.#trees.has(keyOf(record));
       const tree = this.#add(record, trees, held, "offered");
-      // A file may have been changed while it was linked.
-      if (isNew) this.#checks.checkSoon(tree);
+      // A file that became suspect while it was linked could not withdraw a tree that did not exist yet.
+      if (!this.#checks.admit(record, [...held.values()])) this.#checks.checkSoon(tree);
       return tree;
     } catch (error) {
       this.#fail(root, error);
