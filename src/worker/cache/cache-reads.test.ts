@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
+import type { JobId } from "../../base/ids.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import { readGuardLimits } from "../verify/read-guard.ts";
 import type { Worker } from "../worker.ts";
@@ -94,6 +95,18 @@ for (const isParallel of [false, true]) {
     });
   });
 }
+
+test("a load takes the blocks that have just passed through from memory", async () => {
+  await withCluster(async (cluster) => {
+    const { worker } = await withModel(cluster, 0);
+    const { file } = addModel(cluster, "new", 8);
+    await cluster.getBytes(worker, file.id, { range: `bytes=0-${2 * testBlockBytes - 1}` });
+    assert.equal(worker.cache.get(file.id), undefined);
+    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files: [file] }, [worker.id]);
+    await cluster.until("it is loaded", () => worker.cache.get(file.id)?.isComplete === true);
+    assert.equal(cluster.origin.originBytes(file.key), file.sizeBytes);
+  });
+});
 
 test("a client that asks for a whole file and takes only its header evicts no model", async () => {
   await withCluster(async (cluster) => {

@@ -267,7 +267,8 @@ export class Fetcher {
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
     const turns: Turn[] = [];
     const fills = blocks.map((block) => {
-      if (blocks.length === 1 || file.isPassing || file.has(block)) return this.start(file, block, options);
+      const isHere = file.has(block) || this.#passedFill(file, block) !== undefined;
+      if (blocks.length === 1 || file.isPassing || isHere) return this.start(file, block, options);
       return this.#begin(file, block, options, (fill) => {
         const turn = { resources: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
         turns.push(turn);
@@ -591,15 +592,20 @@ export class Fetcher {
     return true;
   }
 
-  /** Copies a block that was fetched for a pass-through read of the same version. False if there is none. */
-  async #fromPassThrough(resources: FillResources): Promise<boolean> {
-    const { file, block } = resources.fill;
+  /** The fill of a pass-through read of the same version, if the block can be copied from it. */
+  #passedFill(file: CachedFile, block: BlockIndex): Fill | undefined {
     const key = { id: file.id, isPassing: true };
     const passed = this.#fills.get(warmKey(key, block)) ?? this.#deps.buffers.warm(key, block);
     // One that waits for a peer is not awaited: the peer may be waiting for this fill.
-    if (file.isPassing || passed === undefined || !(passed.isReadable || passed.readsOrigin)) return false;
+    if (file.isPassing || passed === undefined || !(passed.isReadable || passed.readsOrigin)) return undefined;
     // A block that is needed a second time may have failed its file's digest.
-    if (this.#copied.has(passed) || this.#originOnly.has(file.id)) return false;
+    return this.#copied.has(passed) || this.#originOnly.has(file.id) ? undefined : passed;
+  }
+
+  /** False if no pass-through read has the block. */
+  async #fromPassThrough(resources: FillResources): Promise<boolean> {
+    const passed = this.#passedFill(resources.fill.file, resources.fill.block);
+    if (passed === undefined) return false;
     this.#copied.add(passed);
     await passed.verified.catch(() => {});
     if (!passed.isReadable) return false;
