@@ -167,6 +167,8 @@ for (const passthrough of ["on", "off"]) {
 
       await t.test("must hold 3: one thread's blocks are fetched in parallel, ahead of its reads", step, async () => {
         const digest = stage.putFile("one-thread", 24 * MiB);
+        // Read-ahead evicts no model before a good part of the file was read.
+        await client.free("/models");
         const [path, before] = [join(live, "one-thread"), origin.reads.length];
         await reader.call("head", path, 1000);
         origin.decide = (name) => (name === "one-thread" ? "silent" : undefined);

@@ -210,22 +210,20 @@ class FileContent implements Content {
   async #readMissing(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
     const { holds, prefetcher } = this.#shared;
     if (holds !== undefined && !this.#isBulk && !(this.#isPrefetched && prefetcher !== undefined)) {
-      // The worker reserves only the blocks of this read.
-      await this.#readRange(target, position, signal);
+      // The worker reserves only the blocks of this read, and those that the window requests ahead.
+      const goesOn = prefetcher !== undefined && this.#readBytes > this.#file.blockSizeBytes;
+      await (goesOn ? this.#readWindow(target, position, signal) : this.#readRange(target, position, signal));
       if (!this.#isClosed) this.#held ??= holds.find(this.#file);
       return;
     }
     await (this.#holding ??= this.#hold().finally(() => (this.#holding = undefined)));
-    if (!this.#isReserved) {
-      const readsAhead = prefetcher !== undefined;
-      return this.#shared.window.read(this.#file, target, position, {
-        reader: this.#reader,
-        read: this.#readRange,
-        readsAhead,
-        signal,
-      });
-    }
-    return this.#readRange(target, position, signal);
+    return this.#isReserved ? this.#readRange(target, position, signal) : this.#readWindow(target, position, signal);
+  }
+
+  #readWindow(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
+    const { window, prefetcher } = this.#shared;
+    const source = { reader: this.#reader, read: this.#readRange, readsAhead: prefetcher !== undefined, signal };
+    return window.read(this.#file, target, position, source);
   }
 
   async #hold(): Promise<void> {
