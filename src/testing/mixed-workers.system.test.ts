@@ -12,10 +12,7 @@ import { freePorts, type StartedRole, startConfiguredRole } from "../cli/roles/r
 import { connect } from "../client/connect.ts";
 import { unpackRelease, whyNoRelease } from "./processes/earlier-release.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
-import { installNode } from "./processes/node-releases.ts";
 
-/** Release 0.4.0 crashes on Node 26.15. */
-const oldNode = "24.0.0";
 const content = Buffer.from(new Random(21).bytes(160 * MiB + 777));
 
 for (const release of ["a514ed5", "3dba2e0b", "6f08fd8b"]) {
@@ -29,7 +26,7 @@ for (const release of ["a514ed5", "3dba2e0b", "6f08fd8b"]) {
     const origin = await FaultOrigin.start();
     const running: StartedRole[] = [];
     try {
-      const asOld = await unpackRelease(release, directory, await installNode(oldNode));
+      const asOld = await unpackRelease(release, directory);
       const [rpc, http] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string];
       const master = { dir: join(directory, "master"), rpc, http };
       running.push(await startConfiguredRole("master", "master", directory, { master }, asOld));

@@ -5,7 +5,10 @@ import { mkdir, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { StartOptions } from "../../cli/roles/role-process.ts";
+import { installNode } from "./node-releases.ts";
 
+/** Releases 0.3.0 and 0.4.0 crash on Node 26.15. */
+const earlierNode = "24.0.0";
 const root = fileURLToPath(new URL("../../..", import.meta.url));
 
 /** The reason to skip a test, or false. */
@@ -15,7 +18,8 @@ export function whyNoRelease(commit: string): string | false {
 }
 
 /** Unpacks the release below `directory`, and returns the options with which `startConfiguredRole` runs it. */
-export async function unpackRelease(commit: string, directory: string, node = process.execPath): Promise<StartOptions> {
+export async function unpackRelease(commit: string, directory: string): Promise<StartOptions> {
+  const node = await installNode(earlierNode);
   const target = join(directory, commit);
   await mkdir(target);
   execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', commit, target], { cwd: root });
