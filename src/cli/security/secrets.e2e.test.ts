@@ -99,11 +99,13 @@ test("secrets of mounts are sealed, and their key is changed, while the cluster 
               },
             );
             const shown = (): Promise<string> => readFile(`/proc/${other.pid}/cmdline`, "utf8");
-            for (let round = 0; (await shown()).includes("wJalr"); round++) {
-              assert.ok(round < 1000, "it never hides its secret");
+            t.after(() => Promise.all([running.stop("SIGKILL"), other.stop("SIGKILL")]));
+            // The list is empty for a moment while the kernel starts the program.
+            for (let round = 0, line = ""; !/mount.*typed/.test(line) || line.includes("wJalr"); round++) {
+              assert.ok(round < 1000, `it never hides its secret: ${line}`);
               await sleep(20);
+              line = await shown();
             }
-            assert.match(await shown(), /mount.*typed/);
             await other.stop("SIGKILL");
             running.child.stdin?.end(`${secret}\n`);
             const [code] = running.hasExited ? [running.child.exitCode] : await once(running.child, "exit");
