@@ -437,7 +437,9 @@ export class BlockCache {
     const sizes = victims.map((victim) => [victim, victim.heldBytes] as const);
     const forgotten = this.#forget(victims);
     if (hasModel) void this.#events.withdraw(victims);
-    for (const each of forgotten) await this.#erase(each);
+    // Packed files that go together share a flush. The others each need descriptors.
+    await Promise.all(forgotten.filter(({ file }) => !file.hasDataFile).map((each) => this.#erase(each)));
+    for (const each of forgotten) if (each.file.hasDataFile) await this.#erase(each);
     for (const [victim, bytes] of sizes) this.#events.onEvicted(victim, bytes);
   }
 

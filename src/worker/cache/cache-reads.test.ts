@@ -3,8 +3,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { JobId } from "../../base/ids.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import { MiB } from "../../base/units.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { readerPriority } from "../slots.ts";
 import { readGuardLimits } from "../verify/read-guard.ts";
 import type { Worker } from "../worker.ts";
 
@@ -96,14 +98,15 @@ for (const isParallel of [false, true]) {
   });
 }
 
-test("a load takes the blocks that have just passed through from memory", async () => {
+test("a run takes the blocks that have just passed through from memory", async () => {
   await withCluster(async (cluster) => {
     const { worker } = await withModel(cluster, 0);
     const { file } = addModel(cluster, "new", 8);
     await cluster.getBytes(worker, file.id, { range: `bytes=0-${2 * testBlockBytes - 1}` });
     assert.equal(worker.cache.get(file.id), undefined);
-    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files: [file] }, [worker.id]);
-    await cluster.until("it is loaded", () => worker.cache.get(file.id)?.isComplete === true);
+    const blocks = Array.from({ length: 8 }, (_, block) => block as BlockIndex);
+    const fills = worker.fetcher.startRun(await worker.cache.open(file), blocks, { priority: readerPriority });
+    await Promise.all(fills.map(({ stored }) => stored));
     assert.equal(cluster.origin.originBytes(file.key), file.sizeBytes);
   });
 });
@@ -179,5 +182,29 @@ test("tiny files count with the pages and pack tables that they take on disk", a
     // The allowance for metadata is as large as this cache.
     assert.ok(diskBytesMax <= 2 * capacityBytes + 2 * 4096, `${diskBytesMax} bytes`);
     assert.ok(cache.usage().files >= 16);
+  });
+});
+
+test("small files are evicted in batches, the oldest first", async () => {
+  await withCluster(async (cluster) => {
+    const worker = await cluster.addWorker("w1", { capacityBytes: 40 * MiB });
+    const { cache } = worker;
+    const read = async (): Promise<FileDescriptor> => {
+      const { file } = cluster.addFile(4096);
+      await cluster.getBytes(worker, file.id);
+      await cluster.until("it is stored", () => worker.fetcher.activeFills === 0);
+      return file;
+    };
+    const files: FileDescriptor[] = [];
+    while (files.length < 30) files.push(await read());
+    const { file: large } = cluster.addFile(40 * MiB - 31 * 4096);
+    (await cache.open(large)).protect();
+    const evictedCount = (): number => files.filter(({ id }) => cache.get(id) === undefined).length;
+    while (evictedCount() === 0) await read();
+    const count = evictedCount();
+    assert.ok(count > 10 && count < 20, `${count} files were evicted`);
+    assert.ok(files.slice(count).every(({ id }) => cache.get(id) !== undefined));
+    await read();
+    assert.equal(evictedCount(), count);
   });
 });

@@ -10,7 +10,7 @@ import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import { type Path, parentPath } from "../../base/path.ts";
 import { tooLarge } from "../../base/status/space-remedies.ts";
-import { formatBytes, KiB } from "../../base/units.ts";
+import { formatBytes, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
@@ -30,6 +30,9 @@ const recentMs = 10_000;
 
 /** Evicted for indexes and pack tables per admission, beyond the admitted bytes: more than one small file adds. */
 const metadataStepBytes = 8 * KiB;
+
+/** Packed files are evicted in batches, which share one flush: this share of the capacity, within these bounds. */
+const packedBatch = { share: 1 / 1000, bytesMin: 32 * KiB, bytesMax: MiB };
 
 /** What may be evicted for new data: anything unused, only files that are no part of a model, or nothing. */
 export type Evicts = "models" | "files" | "nothing";
@@ -269,9 +272,10 @@ export class CacheSpace {
   /** Evicts until nothing is short. False if not enough is evictable. */
   async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
     for (;;) {
-      const victims = this.#victims(directory, shortage(), evicts);
-      if (victims === undefined) return false;
-      if (victims.length === 0) return true;
+      const needed = this.#victims(directory, shortage(), evicts);
+      if (needed === undefined) return false;
+      if (needed.length === 0) return true;
+      const victims = this.#batchOf(needed, directory, shortage()) ?? needed;
       const hasModel = victims.some((file) => this.#order.isOfModel(file));
       const exports = this.#deps.exports();
       const kept = exports && (await exports.release(victims, "evict"));
@@ -282,6 +286,15 @@ export class CacheSpace {
       for (const file of victims) this.#order.noteChange(file);
       this.noteExports();
     }
+  }
+
+  /** More victims than `needed`, if all of them are packed files of no model. */
+  #batchOf(needed: readonly CachedFile[], directory: CacheDirectory, bytes: number): readonly CachedFile[] | undefined {
+    const extraBytes = Math.min(directory.capacityBytes * packedBatch.share, packedBatch.bytesMax);
+    const isLoose = (file: CachedFile): boolean => !file.hasDataFile && !this.#order.isOfModel(file);
+    if (extraBytes < packedBatch.bytesMin || !needed.every(isLoose)) return undefined;
+    const batch = this.#victims(directory, bytes + extraBytes, "files");
+    return batch?.every(isLoose) === true ? batch : undefined;
   }
 
   #victims(directory: CacheDirectory, bytes: number, evicts: Evicts): readonly CachedFile[] | undefined {
