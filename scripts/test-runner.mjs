@@ -19,6 +19,8 @@ const againMax = 5;
 const lookMs = 1000;
 /** Processors without work, of all, that let one more begin. */
 const idleMin = 0.25;
+/** A failed test often leaves a server running. Its file is stopped after this long without another event. */
+const silenceAfterFailureMs = 180_000;
 
 const [options, ...files] = process.argv.slice(2);
 const { atOnceMin, atOnceMax, timeoutMs } = JSON.parse(options);
@@ -83,11 +85,17 @@ async function runFailedAgain() {
 
 async function eventsOf(file) {
   const said = [];
-  for await (const event of run({ files: [file], timeout: timeoutMs, signal: abort.signal, execArgv })) {
+  const stuck = new AbortController();
+  const signal = AbortSignal.any([abort.signal, stuck.signal]);
+  let timer;
+  for await (const event of run({ files: [file], timeout: timeoutMs, signal, execArgv })) {
     said.push(event);
+    if (timer !== undefined) timer.refresh();
+    else if (isFailure(event)) timer = setTimeout(() => stuck.abort(), silenceAfterFailureMs);
     // Shows the parent process that the run is progressing.
     if (event.type === "test:pass") events.write({ type: "headpond:goes-on" });
   }
+  clearTimeout(timer);
   return said;
 }
 
