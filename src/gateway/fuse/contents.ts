@@ -155,7 +155,7 @@ class FileContent implements Content {
   }
 
   async preserve(signal: AbortSignal): Promise<void> {
-    if (this.#held?.isFull === true && !this.#held.isGone) return;
+    if (this.#isClosed || (this.#held?.isFull === true && !this.#held.isGone)) return;
     try {
       await (this.#holding ??= this.#hold().finally(() => (this.#holding = undefined)));
       if (this.#isReserved) await this.#held?.fetch(0, AbortSignal.any([signal, this.#closedSignal()]));

@@ -6,7 +6,7 @@
 
 import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
-import { baseName, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
+import { baseName, isWithin, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Directories } from "./directories.ts";
 import type { FuseMetrics } from "./metrics.ts";
@@ -141,6 +141,21 @@ export class FileSystem implements Operations {
     this.#parts.expire(parentId, baseName(path));
   }
 
+  /**
+   * Caches the open files whose content a change at this path has taken away. Other workers keep such content only for
+   * a short time, and the store not at all. Never rejects.
+   */
+  async preserveReplaced(path: Path, isRemoved: boolean, signal: AbortSignal): Promise<void> {
+    for (const [id, content] of this.files.contents()) {
+      const node = this.nodes.find(id);
+      if (node === undefined || node.entry.isImmutable === true) continue;
+      if (isRemoved ? !isWithin(node.path, path) : node.path !== path) continue;
+      // The change may be the one that made this content.
+      const now = await this.#parts.tree.lookup(node.path, signal).catch(() => undefined);
+      if (!signal.aborted && now?.content !== node.entry.content) void content.preserve(signal);
+    }
+  }
+
   /** The reply of an earlier server that has opened the file for this request. */
   reopen({ unique }: Request<"open">, call: CallContext): Answer | undefined {
     const earlier = call.isReplay ? this.files.madeBy(unique) : undefined;
@@ -189,8 +204,10 @@ export class FileSystem implements Operations {
     const written = changes?.entryOf(id);
     const entry = written ?? node.entry;
     const { kind, ino, sizeBytes, mode, modifiedMs } = entry;
-    const uid = changes === undefined || options.forcesUid ? options.uid : (entry.uid ?? options.uid);
-    const gid = changes === undefined || options.forcesGid ? options.gid : (entry.gid ?? options.gid);
+    // A user other than root could not read the private files of others through the user's own read-only mount.
+    const showsOwners = changes !== undefined || options.uid === 0;
+    const uid = showsOwners && !options.forcesUid ? (entry.uid ?? options.uid) : options.uid;
+    const gid = showsOwners && !options.forcesGid ? (entry.gid ?? options.gid) : options.gid;
     const attributes = { kind, ino, sizeBytes, mode, modifiedMs, uid, gid, isRemoved: node.detached === "removed" };
     const isCached = node.opened === undefined && written === undefined;
     return { node: id, attributes, validMs: entry.isImmutable ? foreverMs : isCached ? options.cacheMs - ageMs : 0 };

@@ -278,12 +278,17 @@ export class ServedMount {
     const { record, clock, logger } = this.#parts;
     const root = record.view.path;
     const { signal } = this.#closing;
+    const note = (path: Path, isRemoved: boolean): void => {
+      if (!isWithin(path, root)) return;
+      fileSystem.noteChange(within(root, path), isRemoved);
+      void fileSystem.preserveReplaced(within(root, path), isRemoved, signal);
+    };
     while (!signal.aborted) {
       try {
         for await (const { kind, path, to } of this.#access.client.watch(root, { signal })) {
           const isRemoved = kind === "removed" || kind === "renamed";
-          if (isWithin(path, root)) fileSystem.noteChange(within(root, path), isRemoved);
-          if (to !== undefined && isWithin(to, root)) fileSystem.noteChange(within(root, to), false);
+          note(path, isRemoved);
+          if (to !== undefined) note(to, false);
         }
       } catch (error) {
         logger.debug("the mount's watch has ended", { error: toHeadpondError(error).message });

@@ -56,6 +56,8 @@ export type Operations = {
 export type ThreadInfo = {
   readonly name: string;
   readonly isDying: boolean;
+  /** It is closing its files because its process ends. Absent before 0.6.0. */
+  readonly isExiting?: boolean;
   /** A signal such as SIGINT waits for its handler. Absent before 0.4.0. */
   readonly isAskedToStop?: boolean;
 };
@@ -94,6 +96,8 @@ export const sessionLimits = {
   slowLogMs: 10_000,
   /** Interval between checks of waiting requests. */
   checkMs: 250,
+  /** How long a process that exits waits for the files that it has not closed. Their uploads then continue without it. */
+  exitMs: 10_000,
   /** Errors that `fuse status` shows. */
   problemsMax: 10,
 } as const;
@@ -165,6 +169,8 @@ export class Session {
   readonly #parts: SessionParts;
   /** Requests without a reply, oldest first. */
   readonly #calls = new Map<bigint, Call>();
+  /** Threads that are ending, which close their files one after the other: since when, and when they last waited. */
+  readonly #ending = new Map<number, { readonly sinceMs: number; readonly seenMs: number }>();
   /** Handlers and writes that have not settled. */
   #running = 0;
   #onIdle: (() => void) | undefined;
@@ -266,6 +272,7 @@ export class Session {
     }
     if (!(result instanceof Promise)) return this.#answer(call, result);
     this.#check ??= clock.timer(sessionLimits.checkMs, () => this.#checkWaiting());
+    if (this.#ending.has(request.pid)) void this.#considerInterrupt(call, call.startMs);
     this.#track(
       result.then(
         (answer) => this.#answer(call, answer),
@@ -332,9 +339,15 @@ export class Session {
           call,
           new FuseError("EIO", `no reply within the mount's timeout of ${timeoutMs / 1000} s${cause}`),
         );
-      } else if (call.interruptedMs !== undefined || call.isReplay) void this.#considerInterrupt(call, nowMs);
+      } else if (call.interruptedMs !== undefined || call.isReplay || call.request.op === "flush") {
+        void this.#considerInterrupt(call, nowMs);
+      }
     }
-    this.#check = this.#calls.size === 0 ? undefined : clock.timer(sessionLimits.checkMs, () => this.#checkWaiting());
+    for (const [pid, { seenMs }] of this.#ending) if (nowMs - seenMs > sessionLimits.exitMs) this.#ending.delete(pid);
+    this.#check =
+      this.#calls.size + this.#ending.size === 0
+        ? undefined
+        : clock.timer(sessionLimits.checkMs, () => this.#checkWaiting());
   }
 
   /**
@@ -342,14 +355,20 @@ export class Session {
    * not repeat a close, so reads and changes are abandoned only for a dying thread. Other calls are abandoned if they
    * stay slow and the thread is asked to stop, or its signals are unknown. SA_RESTART does not apply to a reply of EINTR, so
    * a timer or a child's exit must not cause one.
+   *
+   * The kernel discards every signal to a process that has begun to exit, even SIGKILL, so that wait needs a time limit.
    */
   async #considerInterrupt(call: Call, nowMs: number): Promise<void> {
     const { op, pid } = call.request;
     const isOverdue = nowMs - (call.interruptedMs ?? nowMs) >= sessionLimits.slowMs;
     const thread = await this.#parts.describeThread(pid).catch((): ThreadInfo => ({ name: "", isDying: false }));
     const mayFail = !isChange(call.request) && (op !== "read" || thread === undefined);
-    const isGivenUp = thread?.isDying === true || (isOverdue && mayFail && thread?.isAskedToStop !== false);
-    if (isGivenUp) this.#abandon(call, new FuseError("EINTR"));
+    const sinceMs = this.#ending.get(pid)?.sinceMs ?? call.startMs;
+    if (thread?.isDying === true || thread?.isExiting === true) this.#ending.set(pid, { sinceMs, seenMs: nowMs });
+    else this.#ending.delete(pid);
+    const mustEnd = thread?.isDying === true || (thread?.isExiting === true && nowMs - sinceMs >= sessionLimits.exitMs);
+    if (mustEnd || (isOverdue && mayFail && thread?.isAskedToStop !== false))
+      this.#abandon(call, new FuseError("EINTR"));
   }
 
   #abandon(call: Call, error: FuseError): void {

@@ -11,7 +11,7 @@ import type { Attributes } from "./replies.ts";
 
 /** A file, directory or link. */
 export type Entry = Omit<Attributes, "uid" | "gid" | "isRemoved"> & {
-  /** Set if the namespace has recorded a numeric owner or group. Only writable mounts show them. */
+  /** Set if the namespace has recorded a numeric owner or group. */
   readonly uid?: number;
   readonly gid?: number;
   /** Files only: equal for equal bytes. It is the id of the descriptor, or the text, that `open` returns. */

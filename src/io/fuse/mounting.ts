@@ -70,7 +70,9 @@ export function setReadAhead(device: string, kibibytes: number): boolean {
 /** A thread's name, and what the signals that wait for its system call mean. Undefined if it is not visible. */
 export function describeThread(
   id: number,
-): { readonly name: string; readonly isDying: boolean; readonly isAskedToStop: boolean } | undefined {
+):
+  | { readonly name: string; readonly isDying: boolean; readonly isExiting: boolean; readonly isAskedToStop: boolean }
+  | undefined {
   try {
     const status = fs.readFileSync(`/proc/${id}/status`, "utf8");
     const masks = Array.from(status.matchAll(/^(?:SigPnd|ShdPnd):\s*(\w+)$/gm), ([, mask]) => BigInt(`0x${mask}`));
@@ -80,6 +82,8 @@ export function describeThread(
       name: /^Name:\s*(.*)$/m.exec(status)?.[1] ?? "",
       // The kernel turns every fatal signal into a pending SIGKILL.
       isDying: isPending("SIGKILL"),
+      // A thread that exits gives up its table of descriptors before it closes them.
+      isExiting: /^FDSize:\s*0$/m.test(status),
       isAskedToStop: (["SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM"] as const).some(isPending),
     };
   } catch {

@@ -27,7 +27,7 @@ export type NamespaceWriterParts = {
   readonly root: Path;
   readonly access: Pick<MountAccess, "caller"> & { readonly client: Pick<MountAccess["client"], "mounts" | "sync"> };
   readonly clock: Clock;
-  readonly options: Pick<MountRecord["options"], "uid" | "gid" | "timeoutMs">;
+  readonly options: Pick<MountRecord["options"], "timeoutMs">;
   /** Fires when the server stops. */
   readonly signal: AbortSignal;
   readonly report: (problem: Omit<Problem, "timeMs">) => void;
@@ -210,21 +210,20 @@ export class NamespaceWriter {
     }
   }
 
-  /** As in `#adjust`, the mount's own user and group are not recorded. */
+  /** As in `#adjust`, root is not recorded. */
   #metadataOf(upload: Pick<Upload, "key" | "isExclusive" | "attributes">): ContentMetadata {
-    const { mountId, options } = this.#parts;
-    const { uid = options.uid, gid = options.gid, ...rest } = upload.attributes;
+    const { mountId } = this.#parts;
+    const { uid = 0, gid = 0, ...rest } = upload.attributes;
     return {
-      ...attributesMetadata({ ...rest, ...(uid !== options.uid && { uid }), ...(gid !== options.gid && { gid }) }),
+      ...attributesMetadata({ ...rest, ...(uid !== 0 && { uid }), ...(gid !== 0 && { gid }) }),
       ...(upload.isExclusive && { [writerRecord]: { id: `${mountId}/${upload.key}` } }),
     };
   }
 
-  /** Sets the attributes that differ. An entry without a recorded owner is shown with the mount's. */
+  /** Sets the attributes that differ. Root is recorded only in place of another owner. */
   async #adjust(path: Path, status: FileStatus, wanted: AttributeChanges): Promise<Entry> {
-    const { uid, gid } = this.#parts.options;
     const entry = entryOf(status);
-    const shown = { uid, gid, ...entry };
+    const shown = { uid: 0, gid: 0, ...entry };
     const differing = Object.entries(wanted).filter(([name, value]) => shown[name as keyof AttributeChanges] !== value);
     const changes: AttributeChanges = Object.fromEntries(differing);
     await this.#setAttributes(path, status, changes);
