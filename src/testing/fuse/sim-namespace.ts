@@ -6,7 +6,7 @@
 import { metadataAttributes } from "../../base/content-metadata.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus, MountInfo } from "../../base/file.ts";
-import { isWithin, type Path, parentPath } from "../../base/path.ts";
+import { baseName, isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
 import type { AttributeChanges } from "../../client/api/namespace.ts";
 import type { WriteBody, WriteOptions } from "../../client/write-request.ts";
@@ -51,9 +51,18 @@ export class SimNamespace {
   accessFor(survives: () => boolean): MountAccess {
     const remote = <T>(apply: () => T): Promise<T> => this.#remote(apply, survives);
     const once = ({ requestId = "" }: Requested, apply: () => void) => remote(() => this.#once(requestId, apply));
+    const children = (directory: string, afterName: string): FileStatus[] => {
+      this.#get(directory);
+      const paths = [...this.inodes.keys()] as Path[];
+      const listed = paths.filter((path) => parentPath(path) === directory && baseName(path) > afterName);
+      return listed.sort().map((path) => this.#stat(path));
+    };
     const client = {
       mounts: () => remote(() => [{ path: "/", uri: "file:///store", readOnly: false } as MountInfo]),
       stat: (path: string) => remote(() => this.#stat(path)),
+      async *list(path: string, { afterName = "" }: { readonly afterName?: string }) {
+        yield* await remote(() => children(path, afterName));
+      },
       open: async (path: string) => {
         const { inodeId, contentVersion, sizeBytes } = await remote(() => this.#stat(path));
         const descriptor = { id: `${inodeId}-${contentVersion}`, sizeBytes } as FileDescriptor;
@@ -98,6 +107,11 @@ export class SimNamespace {
         }),
     };
     return { client, caller: async () => ({ client, require: () => {} }) } as unknown as MountAccess;
+  }
+
+  /** A change that no mount makes. */
+  put(path: string, bytes: Buffer): void {
+    this.#commit(path, bytes, {});
   }
 
   /** Includes the path itself. */
