@@ -10,6 +10,7 @@ import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { MountStatus } from "../../gateway/fuse/messages.ts";
 import { type ClusterOptions, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
+import { defaultKernel, type KernelName, kernelEnvironment } from "./kernels.ts";
 import { type Command, type CommandResult, MountNamespace } from "./mount-namespace.ts";
 
 /** A process that runs the commands of `reader.py`. */
@@ -22,6 +23,11 @@ export type StoredModel = {
   readonly bytes: number;
 };
 
+export type StageOptions = ClusterOptions & {
+  /** The kernel whose capabilities the mounts get. */
+  readonly kernel?: KernelName;
+};
+
 const waitMsMax = 120_000;
 
 export class MountStage {
@@ -29,19 +35,21 @@ export class MountStage {
   readonly origin: FaultOrigin;
   readonly client: HeadpondClient;
   readonly namespace: MountNamespace;
+  /** For the mounts that are made from now on. */
+  kernel: KernelName;
   readonly #readerSource: string;
   #mounts = 0;
 
-  private constructor(parts: Pick<MountStage, "cluster" | "origin" | "client" | "namespace">, readerSource: string) {
+  private constructor(
+    parts: Pick<MountStage, "cluster" | "origin" | "client" | "namespace" | "kernel">,
+    readerSource: string,
+  ) {
     ({ cluster: this.cluster, origin: this.origin, client: this.client, namespace: this.namespace } = parts);
+    this.kernel = parts.kernel;
     this.#readerSource = readerSource;
   }
 
-  static async with(
-    workers: number,
-    options: ClusterOptions,
-    use: (stage: MountStage) => Promise<void>,
-  ): Promise<void> {
+  static async with(workers: number, options: StageOptions, use: (stage: MountStage) => Promise<void>): Promise<void> {
     const origin = await FaultOrigin.start();
     const readerSource = await readFile(new URL("reader.py", import.meta.url), "utf8");
     const run = async (cluster: TestCluster): Promise<void> => {
@@ -50,7 +58,9 @@ export class MountStage {
       await client.mount("/models", origin.uri, { options: { sync: "always" } });
       await until("the workers are live", async () => (await client.workers()).workers.length === workers);
       await using namespace = await MountNamespace.open();
-      await use(new MountStage({ cluster, origin, client, namespace }, readerSource));
+      await use(
+        new MountStage({ cluster, origin, client, namespace, kernel: options.kernel ?? defaultKernel() }, readerSource),
+      );
     };
     try {
       await withCluster(workers, run, options);
@@ -77,7 +87,11 @@ export class MountStage {
 
   /** Runs `headpond fuse ARGS` in the namespace. */
   fuse(args: readonly string[], prefix: readonly string[] = []): Promise<CommandResult> {
-    const environment = { HEADPOND_MASTERS: this.cluster.masterAddress, XDG_CONFIG_HOME: this.cluster.directory };
+    const environment = {
+      HEADPOND_MASTERS: this.cluster.masterAddress,
+      XDG_CONFIG_HOME: this.cluster.directory,
+      ...(args[0] === "mount" && !args.includes("--takeover") && kernelEnvironment(this.kernel)),
+    };
     return this.namespace.start([...prefix, process.execPath, headpondBin, "fuse", ...args], environment).ended;
   }
 

@@ -3,10 +3,9 @@
 import assert from "node:assert/strict";
 import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { ClusterOptions } from "../processes/cluster.ts";
 import { findS3Server, type S3Server, startS3Server } from "../processes/s3-server.ts";
 import type { Command } from "./mount-namespace.ts";
-import { MountStage } from "./mount-stage.ts";
+import { MountStage, type StageOptions } from "./mount-stage.ts";
 
 /** `workers://`, `file://` and `s3://`. */
 export type Store = "runs" | "disk" | "bucket";
@@ -30,7 +29,7 @@ export class WriteStage {
   }
 
   /** The first mount has passthrough, and the second has not. */
-  static async with(options: ClusterOptions, use: (writing: WriteStage) => Promise<void>): Promise<void> {
+  static async with(options: StageOptions, use: (writing: WriteStage) => Promise<void>): Promise<void> {
     const found = await findS3Server("minio");
     const s3 = "missing" in found ? undefined : await startS3Server(found);
     const writerSource = await readFile(new URL("writer.py", import.meta.url), "utf8");
