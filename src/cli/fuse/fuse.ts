@@ -37,7 +37,7 @@ Options for -o:
   live                     Show files as they are now, without commits and links
   timeout=DURATION         How long a call waits through an outage (default: 10m)
   cache=DURATION           How long names and attributes are cached (default: 1s)
-  uid=N,gid=N              Owner of all files (default: the user who mounts; with rw, their creator)
+  uid=N,gid=N              Owner of all files (default: their creator, else the user who mounts)
   allow_other=on|off       Let other users in (default: on for root)
   ready=DIR                Without passthrough, link READY models to the worker's files/ at DIR`;
 

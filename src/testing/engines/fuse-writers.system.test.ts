@@ -6,14 +6,13 @@ import { MiB } from "../../base/units.ts";
 import { whyNoFuse } from "../fuse/mount-namespace.ts";
 import { WriteStage } from "../fuse/write-stage.ts";
 import { clientEnvironment, pythonClient, sha256 } from "../processes/hf-clients.ts";
-import { findPythonEngines } from "./install.ts";
+import { findPythonEngines, findTensorBoard } from "./install.ts";
 
 const step = { timeout: 600_000 };
 const savers = {
   torch_save: "torch.save works, also over the file that is mapped",
   save_file: "safetensors' save_file shows no temporary file",
   save_pretrained: "must hold 11: save_pretrained works, also over the loaded model",
-  distributed_checkpoint: "two nodes save a distributed checkpoint, and rename its directory",
   seek_back: "must hold 12: writers that seek back or map their file work: numpy.savez and open_memmap",
 };
 
@@ -33,6 +32,43 @@ test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }
         assert.equal(python && (await python.ask(JSON.stringify([name, here, there]))), "saved");
       });
     }
+
+    await t.test(
+      "torchrun on two mounts is killed during a save, and resumes from its last checkpoint",
+      step,
+      async (t) => {
+        if ("missing" in engines) return t.skip(engines.missing);
+        const tensorBoard = await findTensorBoard(engines.bin);
+        if ("missing" in tensorBoard) return t.skip(tensorBoard.missing);
+        const { here, there } = await writing.directory(store);
+        const rankCount = 4;
+        // Its rendezvous listens on all addresses, so it gets a network of its own. Forked ranks share one import of torch.
+        const torchrun = (...args: readonly string[]) =>
+          namespace.start(
+            [
+              ...["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"],
+              ...[`${engines.bin}/torchrun`, `--nproc-per-node=${rankCount}`, "--start-method=fork", "--run-path"],
+              ...["--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"],
+              ...[join(import.meta.dirname, "trainer.py"), here, there, ...args],
+            ],
+            { ...environment, PYTHONPATH: tensorBoard.path, TMPDIR: cluster.directory },
+          );
+        const killed = torchrun("5", "4");
+        const ranks: number[] = [];
+        while (ranks.length < rankCount) ranks.push(Number((await killed.nextLine()).replace("stalled ", "")));
+        // It would end the other ranks when the first one dies.
+        killed.child.kill("SIGSTOP");
+        for (const pid of ranks) process.kill(pid, "SIGKILL");
+        killed.child.kill("SIGKILL");
+        await killed.ended;
+        const { code, stdout, stderr } = await torchrun("5").ended;
+        assert.deepEqual([code, stdout], [0, "resumed from step 3\n".repeat(rankCount)], stderr);
+        const shards = [0, 1, 2, 3].flatMap((rank) => [`__${rank}_0.distcp`, `model-${rank}.safetensors`]);
+        const list = async (directory: string) => (await namespace.run(["ls", "-A", directory])).split("\n");
+        assert.deepEqual(await list(here), ["latest", "logs", "step-4", "step-5"]);
+        assert.deepEqual(await list(`${here}/step-4`), [".metadata", "_SUCCESS", ...shards].sort());
+      },
+    );
 
     await t.test("must hold 20: Hub clients download into the mount, two at a time", step, async (t) => {
       if ("missing" in hub) return t.skip(hub.missing);

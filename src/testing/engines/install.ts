@@ -84,6 +84,17 @@ export async function installPythonEngines(): Promise<PythonClient> {
   });
 }
 
+/** A directory for the `PYTHONPATH` of the engines, which have its other dependencies. */
+export async function findTensorBoard(bin: string): Promise<{ readonly path: string } | { readonly missing: string }> {
+  const installed = await environment("tensorboard-2.22.0", (directory) => [
+    [
+      ...[`${bin}/uv`, "pip", "install", "--quiet", "--no-cache", "--no-deps", "--python", `${bin}/python`],
+      ...["--target", directory, "tensorboard==2.22.0", "absl-py==2.5.1"],
+    ],
+  ]);
+  return "missing" in installed ? installed : { path: path.dirname(installed.bin) };
+}
+
 function installLlamaCpp(): Promise<PythonClient> {
   return environment("llama.cpp-9222", (directory) => [conda(directory, "llama.cpp=9222=cpu*")]);
 }

@@ -3,12 +3,10 @@
 import json
 import os
 import sys
-import tempfile
 
 import numpy
 import safetensors.torch
 import torch
-import torch.distributed.checkpoint as dcp
 from transformers import LlamaConfig, LlamaForCausalLM
 
 
@@ -49,29 +47,6 @@ def save_pretrained(here, there):
     assert not [name for name in os.listdir(there) if name.startswith(".tmp")]
     assert_same(loaded.state_dict(), model.state_dict())
     assert_same(LlamaForCausalLM.from_pretrained(there).state_dict(), model.state_dict())
-
-
-def distributed_checkpoint(here, there):
-    """Two ranks, each through a mount of its own, as on two nodes."""
-    saved, rendezvous = tensors(), tempfile.TemporaryDirectory()
-
-    def save(rank, directory):
-        store = torch.distributed.FileStore(f"{rendezvous.name}/store", 2)
-        torch.distributed.init_process_group("gloo", store=store, rank=rank, world_size=2)
-        dcp.save(saved, checkpoint_id=f"{directory}/step.tmp")
-
-    ranks = [torch.multiprocessing.get_context("fork").Process(target=save, args=each) for each in enumerate([here, there])]
-    for rank in ranks:
-        rank.start()
-    for rank in ranks:
-        rank.join()
-        assert rank.exitcode == 0
-    rendezvous.cleanup()
-    os.rename(f"{here}/step.tmp", f"{here}/step")
-    assert sorted(os.listdir(f"{there}/step")) == [".metadata", "__0_0.distcp", "__1_0.distcp"]
-    loaded = {name: torch.empty_like(tensor) for name, tensor in saved.items()}
-    dcp.load(loaded, checkpoint_id=f"{there}/step", no_dist=True)
-    assert_same(loaded, saved)
 
 
 def seek_back(here, there):

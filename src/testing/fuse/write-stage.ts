@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { findS3Server, type S3Server, startS3Server } from "../processes/s3-server.ts";
+import type { KernelName } from "./kernels.ts";
 import type { Command } from "./mount-namespace.ts";
 import { MountStage, type StageOptions } from "./mount-stage.ts";
 
@@ -13,6 +14,8 @@ export type Store = "runs" | "disk" | "bucket";
 /** One directory: its path in the namespace, in the first worker's mount, and in the second's. */
 export type Directory = { readonly path: string; readonly here: string; readonly there: string };
 
+let directoryCount = 0;
+
 export class WriteStage {
   readonly stage: MountStage;
   /** Undefined if no S3 server can be installed. Then there is no `bucket`. */
@@ -20,7 +23,6 @@ export class WriteStage {
   readonly stores: readonly Store[];
   readonly root: Directory;
   readonly #writerSource: string;
-  #directories = 0;
 
   private constructor(parts: Pick<WriteStage, "stage" | "s3" | "root">, writerSource: string) {
     ({ stage: this.stage, s3: this.s3, root: this.root } = parts);
@@ -45,10 +47,7 @@ export class WriteStage {
           options: { endpoint, region, accessKeyId, secretAccessKey },
         });
       }
-      const mount = async (worker: number, passthrough: string): Promise<string> =>
-        (await stage.mount("/data", "-o", `rw,passthrough=${passthrough}`, ...servedBy(stage, worker))).directory;
-      const [here, there] = await Promise.all([mount(0, "on"), mount(1, "off")]);
-      await use(new WriteStage({ stage, s3, root: { path: "/data", here, there } }, writerSource));
+      await use(new WriteStage({ stage, s3, root: await mountTwice(stage) }, writerSource));
     };
     try {
       await MountStage.with(2, options, run);
@@ -57,9 +56,16 @@ export class WriteStage {
     }
   }
 
+  /** Another pair of mounts of the same cluster. */
+  async withKernel(kernel: KernelName): Promise<WriteStage> {
+    const { stage, s3 } = this;
+    stage.kernel = kernel;
+    return new WriteStage({ stage, s3, root: await mountTwice(stage) }, this.#writerSource);
+  }
+
   /** A new, empty directory. */
   async directory(store: Store): Promise<Directory> {
-    const name = `${store}/${++this.#directories}`;
+    const name = `${store}/${++directoryCount}`;
     const { path, here, there } = this.root;
     await this.stage.client.mkdir(`${path}/${name}`);
     return { path: `${path}/${name}`, here: `${here}/${name}`, there: `${there}/${name}` };
@@ -90,4 +96,11 @@ export class WriteStage {
 /** The flags that make this worker serve a mount. */
 export function servedBy({ cluster }: MountStage, worker: number): string[] {
   return ["--socket", join(cluster.directory, `worker-${worker}`, "fuse.sock")];
+}
+
+async function mountTwice(stage: MountStage): Promise<Directory> {
+  const mount = async (worker: number, passthrough: string): Promise<string> =>
+    (await stage.mount("/data", "-o", `rw,passthrough=${passthrough}`, ...servedBy(stage, worker))).directory;
+  const [here, there] = await Promise.all([mount(0, "on"), mount(1, "off")]);
+  return { path: "/data", here, there };
 }
