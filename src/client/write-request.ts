@@ -46,6 +46,12 @@ export type WriteOptions = CallOptions & {
    * @internal
    */
   readonly bodyFile?: BodyFile;
+  /**
+   * Awaited before anything becomes visible: after the body has been staged, or before it is sent where it cannot be. If
+   * it rejects, nothing is written.
+   * @internal
+   */
+  readonly beforeCommit?: () => Promise<void>;
 };
 
 /** The file as the write committed it. `etag` is the under store's. */

@@ -44,6 +44,7 @@ export async function writeFile(
   // A direct write would list and lock the path for as long as a program keeps the file open.
   if (options.bodyFile !== undefined && source.sizeBytes === undefined)
     throw new HeadpondError("unsupported", `${path}: a file that is still growing can only be written in stages`);
+  await options.beforeCommit?.();
   return writeDirectly(parts, path, source, options);
 }
 
@@ -141,6 +142,7 @@ class StagedWrite {
   async commit({ sizeBytes, etag, modifiedMs, digest, receipt }: WrittenObject): Promise<WrittenFile> {
     const options = this.#options;
     const { requestId } = options;
+    await options.beforeCommit?.();
     const request = {
       ...targetOf(this.#path, options),
       ...{ id: this.begun.id, sizeBytes, etag, modifiedMs, sha256: digest?.value ?? "" },

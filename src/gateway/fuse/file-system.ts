@@ -1,6 +1,7 @@
 /**
  * The reading operations of a mount, on a `Tree`. Names and attributes are cached by the kernel for a short time, and
- * missing names not at all. Opens are close-to-open consistent: each asks the tree, and an open file keeps its content.
+ * missing names not at all. Opens are close-to-open consistent: each asks the tree, and an open file keeps its content,
+ * or follows it if it only grows (growing-files.ts).
  * `write/writable-file-system.ts` adds the changes. Pure.
  */
 
@@ -9,6 +10,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { baseName, isWithin, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Directories } from "./directories.ts";
+import { GrowingFiles, growthLimits, type OpenContent } from "./growing-files.ts";
 import type { FuseMetrics } from "./metrics.ts";
 import type { MountRecord, StateTables, Table } from "./mount-state.ts";
 import type { Node, Nodes } from "./nodes.ts";
@@ -36,6 +38,8 @@ export type LocalChanges = {
   nodeAt(path: Path): number | undefined;
   /** The current attributes of a file that is being written. */
   entryOf(node: number): Entry | undefined;
+  /** What the readers of a file that is open for writing have, unless it has unpublished bytes. */
+  openContentOf(node: number): OpenContent | undefined;
   /** The files that are being written in this directory. */
   entriesIn(directory: Path): readonly NamedEntry[];
   /** Runs `read` again if the mount has changed its path meanwhile. */
@@ -51,7 +55,9 @@ export type FileSystemParts = {
   readonly contents: ContentSource;
   readonly clock: Clock;
   readonly metrics: Pick<FuseMetrics, "opened">;
-  readonly options: Pick<MountRecord["options"], "uid" | "gid" | "forcesUid" | "forcesGid" | "cacheMs">;
+  readonly options: Pick<MountRecord["options"], "uid" | "gid" | "forcesUid" | "forcesGid" | "cacheMs"> & {
+    readonly live?: boolean;
+  };
   readonly space: () => { readonly totalBytes: number; readonly freeBytes: number };
   /** Makes the kernel look a name up again. Best effort. */
   readonly expire: (parent: number, name: string) => void;
@@ -73,6 +79,7 @@ const noChanges: LocalChanges = {
   changedMs: Number.NEGATIVE_INFINITY,
   nodeAt: () => undefined,
   entryOf: () => undefined,
+  openContentOf: () => undefined,
   entriesIn: () => [],
   read: (pathOf, read) => read(pathOf()),
 };
@@ -83,12 +90,18 @@ export class FileSystem implements Operations {
   readonly directories: Directories;
   readonly #parts: FileSystemParts;
   readonly #changes: LocalChanges;
+  /** Absent unless the mount shows files as they are now. */
+  readonly #growing: GrowingFiles | undefined;
   /** Files that an open found replaced, with the wall time until which their names are not cached. Oldest first. */
   readonly #changing: Table<Path, number>;
 
   readonly handlers = {
     lookup: (request, call) => this.#lookup(request, call),
-    getattr: ({ node }) => attributesReply(this.entryOf(node)),
+    getattr: ({ node }, call) => {
+      const reply = (): Buffer => attributesReply(this.entryOf(node));
+      const open = this.#growing && (this.files.openContentOf(node) ?? this.#changes.openContentOf(node));
+      return (open && this.#growing?.follow(node, open, call.signal)?.then(reply)) ?? reply();
+    },
     readlink: async ({ node }, call) => {
       const read = (path: Path) => call.retrying(() => this.#parts.tree.readLink(path, call.signal));
       return bytesReply(Buffer.from(await this.#changes.read(() => this.nodes.get(node).path, read)));
@@ -121,6 +134,8 @@ export class FileSystem implements Operations {
     this.files = new OpenFiles(state, parts.contents);
     this.directories = new Directories(state, clock, parts.pageEntries);
     this.#changing = state.table("changing");
+    const isLive = parts.options.live === true || parts.changes !== undefined;
+    this.#growing = isLive ? new GrowingFiles({ ...parts, intervalMs: parts.options.cacheMs / 2 }) : undefined;
   }
 
   forget(node: number, count: number): void {
@@ -171,7 +186,8 @@ export class FileSystem implements Operations {
     }
     const dropsPages = !isOpen && pages !== undefined;
     if (dropsPages) this.nodes.setPages(id, undefined);
-    const mode = { ...(await this.files.open(unique, id, this.nodes.get(id).path, opened)), dropsPages };
+    const mayGrow = this.#growing !== undefined && contentOf(opened).sizeBytes <= growthLimits.openedBytesMax;
+    const mode = { ...(await this.files.open(unique, id, this.nodes.get(id).path, opened, mayGrow)), dropsPages };
     this.#parts.metrics.opened(mode.backingId === undefined ? "cached" : "passthrough");
     return { reply: openReply(mode), after: (isDelivered) => isDelivered || this.files.close(mode.handle) };
   }

@@ -7,6 +7,7 @@
 import { toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Channel, closeAll } from "../../io/fuse/channel.ts";
+import { hasOpen } from "../../io/fuse/descriptors.ts";
 import { errnoName, type Linux } from "../../io/fuse/linux.ts";
 import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import { describeThread } from "../../io/fuse/mounting.ts";
@@ -162,6 +163,7 @@ export class Keeper {
         return { value: null };
       },
       describeThread: (pid) => ({ value: (pid === 0 ? undefined : describeThread(pid)) ?? null }),
+      hasOpen: async (file) => ({ value: await hasOpen(file) }),
     });
   }
 

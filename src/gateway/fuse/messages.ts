@@ -77,11 +77,13 @@ export type KeeperMethods = {
   readonly openBacking: Call<null, number | null>;
   readonly closeBacking: Call<number>;
   readonly expire: Call<{ readonly parent: number; readonly name: string }>;
-  /** Discards the cached pages of a node. */
+  /** Discards the cached pages and attributes of a node. */
   readonly invalidate: Call<number>;
   /** Takes a memory file, and puts its bytes into the node's page cache. */
   readonly store: Call<{ readonly node: number; readonly position: number; readonly lengthBytes: number }>;
   readonly describeThread: Call<number, ThreadInfo | null>;
+  /** Whether a thread has a descriptor that can write this file. Since 0.6.0. */
+  readonly hasOpen: Call<{ readonly thread: number; readonly ino: number; readonly name: string }, boolean>;
 };
 
 /** From a command to a keeper. */

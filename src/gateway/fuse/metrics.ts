@@ -21,6 +21,7 @@ export class FuseMetrics {
   readonly #publishSeconds;
   readonly #publishedBytes;
   readonly #publishFailures;
+  readonly #publishConflicts;
   readonly #earlyUploads;
   readonly readBytes: (bytes: number) => void;
   readonly writtenBytes: (bytes: number) => void;
@@ -61,6 +62,10 @@ export class FuseMetrics {
       "headpond_fuse_publish_failures_total",
       "Files written to a mount that could not be published. `headpond fuse status` shows the causes.",
     );
+    this.#publishConflicts = metrics.counter(
+      "headpond_fuse_publish_conflicts_total",
+      "Failed publishes whose file another writer had changed since it was opened. The program got `ESTALE`.",
+    );
     this.#earlyUploads = metrics.counter(
       "headpond_fuse_early_uploads_total",
       "Uploads that began while their file was being written. Unless one is `committed`, the file is uploaded again.",
@@ -97,7 +102,8 @@ export class FuseMetrics {
     this.#publishSeconds(durationMs / 1000);
   }
 
-  publishFailed(): void {
+  publishFailed(isConflict: boolean): void {
+    if (isConflict) this.#publishConflicts(1);
     this.#publishFailures(1);
   }
 

@@ -6,11 +6,12 @@
  */
 
 import type { Path } from "../../base/path.ts";
+import type { OpenContent } from "./growing-files.ts";
 import type { StateTables, Table } from "./mount-state.ts";
 import { FuseError } from "./protocol.ts";
 import type { OpenMode } from "./replies.ts";
 import type { Answer, CallContext } from "./session.ts";
-import type { Opened } from "./tree.ts";
+import { contentOf, type Opened } from "./tree.ts";
 
 /** The bytes of an open file. */
 export interface Content {
@@ -38,8 +39,15 @@ type Handle = {
   readonly request: string;
 };
 
-/** `users` counts handles and opens in progress. */
-type OpenNode = { readonly content: Content; readonly backingId: Promise<number | undefined>; users: number };
+type OpenNode = {
+  opened: Opened;
+  content: Content;
+  readonly backingId: Promise<number | undefined>;
+  /** The handles that read through the page cache. */
+  readonly cached: Set<number>;
+  /** Handles and opens in progress. */
+  users: number;
+};
 
 export class OpenFiles {
   readonly #state: StateTables;
@@ -57,8 +65,9 @@ export class OpenFiles {
     this.#handles = state.table("files");
     this.#backings = state.table("backings");
     const used = new Set<number | undefined>();
-    for (const { node, path, opened, backingId } of this.#handles.rows.values()) {
-      this.#use(node, opened, path, async () => backingId);
+    for (const [handle, { node, path, opened, backingId }] of this.#handles.rows) {
+      const open = this.#use(node, opened, path, async () => backingId);
+      if (backingId === undefined) open.cached.add(handle);
       used.add(backingId);
     }
     for (const id of this.#backings.rows.keys()) if (!used.has(id)) this.#backings.set(id, "unused");
@@ -78,23 +87,51 @@ export class OpenFiles {
     return this.#nodes.has(node);
   }
 
+  /** All handles of a node, each with its OPEN. Undefined if the kernel reads it unseen, or an open is in progress. */
+  cachedHandlesOf(node: number): { readonly id: number; readonly request: string }[] | undefined {
+    const open = this.#nodes.get(node);
+    if (open === undefined || open.cached.size < open.users) return undefined;
+    return Array.from(open.cached, (id) => ({ id, request: this.#handles.rows.get(id)?.request ?? "" }));
+  }
+
+  /** Undefined unless the node is open, and read through the page cache. */
+  openContentOf(node: number): OpenContent | undefined {
+    const open = this.#nodes.get(node);
+    if (open === undefined || open.cached.size === 0) return undefined;
+    const { opened, content } = open;
+    const grow: OpenContent["grow"] = (longer, then) => {
+      const handles = [...this.#handles.rows].filter(([id]) => open.cached.has(id));
+      const path = handles[0]?.[1].path;
+      if (this.#isStopped || path === undefined) return;
+      this.#state.atomically(() => {
+        for (const [id, handle] of handles) this.#handles.set(id, { ...handle, opened: longer });
+        then();
+      });
+      Object.assign(open, { opened: longer, content: this.#source.open(longer, path, node) });
+      content.close();
+    };
+    return { owner: open, opened, sizeBytes: contentOf(opened).sizeBytes, read: content.read.bind(content), grow };
+  }
+
   /** The handle that an earlier server made for this request, if any. */
   madeBy(request: bigint): OpenMode | undefined {
     const found = [...this.#handles.rows].find(([, handle]) => handle.request === String(request));
     return found === undefined ? undefined : { handle: found[0], backingId: found[1].backingId };
   }
 
-  async open(request: bigint, node: number, path: Path, opened: Opened): Promise<OpenMode> {
+  /** A file that `mayGrow` is read through the page cache. */
+  async open(request: bigint, node: number, path: Path, opened: Opened, mayGrow = false): Promise<OpenMode> {
     const open = this.#use(node, opened, path, async (content) => {
-      const id = await content.openBacking();
+      const id = mayGrow ? undefined : await content.openBacking();
       if (id !== undefined) this.#backings.set(id, "used");
       return id;
     });
     try {
       const backingId = await open.backingId;
       const handle = this.#state.nextId();
-      const fields = { node, path, opened, request: String(request) };
+      const fields = { node, path, opened: open.opened, request: String(request) };
       this.#handles.set(handle, backingId === undefined ? fields : { ...fields, backingId });
+      if (backingId === undefined) open.cached.add(handle);
       return { handle, backingId };
     } catch (error) {
       this.#unuse(node, undefined);
@@ -112,6 +149,7 @@ export class OpenFiles {
     const closed = this.#handles.rows.get(handle);
     if (closed === undefined) return;
     this.#handles.delete(handle);
+    this.#nodes.get(closed.node)?.cached.delete(handle);
     this.#unuse(closed.node, closed.backingId);
   }
 
@@ -130,7 +168,7 @@ export class OpenFiles {
     let open = this.#nodes.get(node);
     if (open === undefined) {
       const content = this.#source.open(opened, path, node);
-      open = { content, backingId: decide(content), users: 0 };
+      open = { opened, content, backingId: decide(content), cached: new Set(), users: 0 };
       this.#nodes.set(node, open);
     }
     open.users++;

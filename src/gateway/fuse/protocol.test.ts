@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { constants } from "node:fs";
 import { test } from "node:test";
 import fc from "fast-check";
 import { encodeRequest, opcodes, pair, texts, words, writeBody } from "../../testing/fuse/sim-kernel.ts";
@@ -49,15 +50,23 @@ test("reads, lookups and batches of forgets keep their values", () => {
 test("writes, creations and renames keep their values", () => {
   const header = { unique: 2n, node: 1, pid: 1 };
   const checkWrite = (handle: number, position: number, data: Uint8Array, owner: bigint | undefined): void => {
-    const expected = { ...header, op: "write", handle, position, owner, bytes: Buffer.from(data) };
+    const expected = {
+      ...header,
+      op: "write",
+      handle,
+      position,
+      owner,
+      bytes: Buffer.from(data),
+      isSynchronous: false,
+    };
     assert.deepEqual(parse(opcodes.write, writeBody(handle, position, data, owner)), expected);
   };
   fc.assert(fc.property(safe, safe, fc.uint8Array(), fc.option(unique, { nil: undefined }), checkWrite), runs);
   const text = fc.string({ unit: "binary" }).map((each) => each.replaceAll("\0", ""));
   const checkNames = (name: string, other: string, toParent: number, mode: number, flag: boolean): void => {
     const creation = { ...header, name, mode, uid: 0, gid: 0 };
-    const create = Buffer.concat([words(pair(flag ? 0o301 : 0o101, 0o100000 | mode), 0), texts(name)]);
-    assert.deepEqual(parse(opcodes.create, create), { ...creation, op: "create", isExclusive: flag });
+    const create = Buffer.concat([words(pair(flag ? 0o301 : 0o1101, 0o100000 | mode), 0), texts(name)]);
+    assert.deepEqual(parse(opcodes.create, create), { ...creation, op: "create", isExclusive: flag, truncates: !flag });
     assert.deepEqual(parse(opcodes.mkdir, Buffer.concat([words(mode), texts(name)])), { ...creation, op: "mkdir" });
     assert.deepEqual(parse(opcodes.symlink, texts(name, other)), {
       ...creation,
@@ -71,6 +80,19 @@ test("writes, creations and renames keep their values", () => {
     assert.deepEqual(rename, { ...header, op: "rename", name, toParent, toName: other, replaces: flag });
   };
   fc.assert(fc.property(text, text, safe, fc.nat(0o7777), fc.boolean(), checkNames), runs);
+});
+
+test("a write is synchronous if it has O_DSYNC and the kernel will send no FSYNC for it", () => {
+  const isSynchronous = (flags: number, owner?: bigint): boolean => {
+    const body = writeBody(1, 0, Buffer.of(1), owner);
+    body.writeUInt32LE(flags, 32);
+    return (parse(opcodes.write, body) as Request<"write">).isSynchronous;
+  };
+  const { O_SYNC, O_DSYNC, O_APPEND } = constants;
+  assert.deepEqual(
+    [isSynchronous(O_SYNC, 7n), isSynchronous(O_DSYNC, 7n), isSynchronous(O_APPEND, 7n), isSynchronous(O_SYNC)],
+    [true, true, false, false],
+  );
 });
 
 test("SETATTR changes exactly the fields that it flags, and a time always fits a date", () => {

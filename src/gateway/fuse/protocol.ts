@@ -79,16 +79,17 @@ export type Arguments = {
   getattr: object;
   readlink: object;
   statfs: object;
-  open: { readonly isForWriting: boolean; readonly truncates: boolean };
+  open: { readonly isForWriting: boolean; readonly truncates: boolean; readonly appends: boolean };
   read: Range;
   flush: { readonly handle: number } & LockOwner;
-  fsync: object;
+  /** FSYNC, FSYNCDIR and SYNCFS. */
+  fsync: { readonly scope: "file" | "directory" | "mount" };
   release: { readonly handle: number };
   opendir: object;
   /** `position` counts entries. */
   readdirplus: Range;
   releasedir: { readonly handle: number };
-  create: Creation & { readonly isExclusive: boolean };
+  create: Creation & { readonly isExclusive: boolean; readonly truncates: boolean };
   mkdir: Creation;
   symlink: Creation & { readonly target: string };
   unlink: { readonly name: string };
@@ -102,7 +103,13 @@ export type Arguments = {
     readonly handle: number | undefined;
   } & LockOwner;
   /** `bytes` is a view of the request's buffer. Writes from the page cache have no owner. */
-  write: { readonly handle: number; readonly position: number; readonly bytes: Uint8Array } & LockOwner;
+  write: {
+    readonly handle: number;
+    readonly position: number;
+    readonly bytes: Uint8Array;
+    /** O_SYNC or O_DSYNC, with no FSYNC to follow. The kernel sends one only after a write through its page cache. */
+    readonly isSynchronous: boolean;
+  } & LockOwner;
   fallocate: Range & { readonly keepsSize: boolean; readonly zeroes: boolean };
   /** An opcode that this server does not implement, or arguments that cannot be used. */
   refused: { readonly errno: Errno };
@@ -115,7 +122,8 @@ export type Request<Name extends Operation = Operation> = {
 
 type Parsed = { [Op in Operation]: { readonly op: Op } & Arguments[Op] }[Operation];
 
-const openFlags = { accessMode: 0o3, exclusive: 0o200, truncate: 0o1000 };
+/** O_SYNC includes the bit of O_DSYNC. */
+const openFlags = { accessMode: 0o3, exclusive: 0o200, truncate: 0o1000, append: 0o2000, dataSync: 0o10000 };
 const setFlags = { mode: 1, uid: 2, gid: 4, size: 8, modified: 32, handle: 64, owner: 512 };
 const allocateFlags = { keepSize: 1, punchHole: 2, zeroRange: 16 };
 const writeHasOwner = 2;
@@ -149,11 +157,12 @@ const parsers: Readonly<Record<number, (body: Buffer, header: Buffer) => Parsed>
   16: parseWrite,
   17: () => ({ op: "statfs" }),
   18: (body) => ({ op: "release", handle: u64(body, 0) }),
-  20: () => ({ op: "fsync" }),
+  20: () => ({ op: "fsync", scope: "file" }),
   25: (body) => ({ op: "flush", handle: u64(body, 0), owner: body.readBigUInt64LE(16) }),
   26: parseInit,
   27: () => ({ op: "opendir" }),
   29: (body) => ({ op: "releasedir", handle: u64(body, 0) }),
+  30: () => ({ op: "fsync", scope: "directory" }),
   35: parseCreate,
   36: (body) => ({ op: "interrupt", target: body.readBigUInt64LE(0) }),
   38: () => ({ op: "destroy" }),
@@ -161,6 +170,7 @@ const parsers: Readonly<Record<number, (body: Buffer, header: Buffer) => Parsed>
   43: parseAllocate,
   44: (body) => ({ op: "readdirplus", ...parseRange(body) }),
   45: (body) => parseRename(u64(body, 0), body.readUInt32LE(8), body.subarray(16)),
+  50: () => ({ op: "fsync", scope: "mount" }),
 };
 
 /** Parses the request at the start of `buffer`. Undefined if it has no complete header. Never throws. */
@@ -211,7 +221,8 @@ function secondTextOf(texts: Buffer): string {
 function parseOpen(body: Buffer): Parsed {
   const flags = body.readUInt32LE(0);
   const truncates = (flags & openFlags.truncate) !== 0;
-  return { op: "open", isForWriting: truncates || (flags & openFlags.accessMode) !== 0, truncates };
+  const appends = !truncates && (flags & openFlags.append) !== 0;
+  return { op: "open", isForWriting: truncates || (flags & openFlags.accessMode) !== 0, truncates, appends };
 }
 
 function parseCreation(name: Buffer, mode: number, header: Buffer): Creation {
@@ -220,8 +231,9 @@ function parseCreation(name: Buffer, mode: number, header: Buffer): Creation {
 }
 
 function parseCreate(body: Buffer, header: Buffer): Parsed {
-  const isExclusive = (body.readUInt32LE(0) & openFlags.exclusive) !== 0;
-  return { op: "create", isExclusive, ...parseCreation(body.subarray(16), body.readUInt32LE(4), header) };
+  const flags = body.readUInt32LE(0);
+  const [isExclusive, truncates] = [(flags & openFlags.exclusive) !== 0, (flags & openFlags.truncate) !== 0];
+  return { op: "create", isExclusive, truncates, ...parseCreation(body.subarray(16), body.readUInt32LE(4), header) };
 }
 
 function parseRename(toParent: number, flags: number, names: Buffer): Parsed {
@@ -252,7 +264,8 @@ function parseWrite(body: Buffer): Parsed {
   const { handle, position, lengthBytes } = parseRange(body);
   if (body.length < 40 + lengthBytes) throw new FuseError("EINVAL");
   const owner = (body.readUInt32LE(20) & writeHasOwner) === 0 ? undefined : body.readBigUInt64LE(24);
-  return { op: "write", handle, position, bytes: body.subarray(40, 40 + lengthBytes), owner };
+  const isSynchronous = owner !== undefined && (body.readUInt32LE(32) & openFlags.dataSync) !== 0;
+  return { op: "write", handle, position, bytes: body.subarray(40, 40 + lengthBytes), owner, isSynchronous };
 }
 
 function parseAllocate(body: Buffer): Parsed {

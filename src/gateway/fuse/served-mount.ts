@@ -29,6 +29,7 @@ import { Session } from "./session.ts";
 import { admittedAccess, below, type MountAccess, type Tree, within } from "./tree.ts";
 import { commitDirectoryOf, VersionedTree } from "./versioned-tree.ts";
 import type { EarlyUploadPool } from "./write/early-upload.ts";
+import { keeperHelp } from "./write/keeper-help.ts";
 import type { ClaimedSpools, SpoolRoot } from "./write/spool-root.ts";
 import { WritableFileSystem } from "./write/writable-file-system.ts";
 
@@ -223,6 +224,7 @@ export class ServedMount {
     const fileSystem = new WritableFileSystem({
       ...reading,
       ...{ mountId, options, metrics, spools, earlyUploads, root: view.path, access: this.#access },
+      keeper: keeperHelp(() => this.#keeper, reading.clock),
       directWrites: kernel.directWrites === true,
       report: (problem) => this.#serving?.session.report(problem),
     });

@@ -33,6 +33,8 @@ export type CallContext = {
   readonly isReplay: boolean;
   /** The server is stopping, and the next one will run the request again. */
   readonly isStopping: boolean;
+  /** The request is a step of a system call that makes a change, so it is given up only where a change would be. */
+  joinChange(): void;
   /** Repeats an idempotent step through outages, for the mount's timeout. `needs`: the byte that it reads. */
   retrying<T>(step: () => Promise<T>, needs?: { readonly file: FileDescriptor; readonly position: number }): Promise<T>;
 };
@@ -55,6 +57,8 @@ export type Operations = {
 
 export type ThreadInfo = {
   readonly name: string;
+  /** The id of its process. Absent before 0.6.0. */
+  readonly process?: number;
   readonly isDying: boolean;
   /** It is closing its files because its process ends. Absent before 0.6.0. */
   readonly isExiting?: boolean;
@@ -118,6 +122,8 @@ class Call implements CallContext {
   /** The failure that the call is waiting out. */
   cause: unknown;
   isLogged = false;
+  /** It has no timeout of its own, and its handler ends it. */
+  isPartOfChange: boolean;
   readonly #parts: SessionParts;
   #aborter: AbortController | undefined;
 
@@ -126,6 +132,7 @@ class Call implements CallContext {
     this.request = request;
     this.slot = slot;
     this.isReplay = isReplay;
+    this.isPartOfChange = isChange(request);
     this.startMs = parts.clock.monotonicMs();
   }
 
@@ -136,6 +143,10 @@ class Call implements CallContext {
 
   get isStopping(): boolean {
     return this.#aborter?.signal.reason === stopping;
+  }
+
+  joinChange(): void {
+    this.isPartOfChange = true;
   }
 
   abort(reason: unknown): void {
@@ -333,7 +344,7 @@ export class Session {
     for (const call of this.#calls.values()) {
       if (nowMs - call.startMs >= sessionLimits.slowMs) this.#logSlow(call, nowMs);
       // A change may be an upload that takes longer. Each of its steps has the timeout.
-      if (nowMs - call.startMs >= timeoutMs && !isChange(call.request)) {
+      if (nowMs - call.startMs >= timeoutMs && !call.isPartOfChange) {
         const cause = call.cause === undefined ? "" : `: ${toHeadpondError(call.cause).message}`;
         this.#abandon(
           call,
@@ -362,7 +373,7 @@ export class Session {
     const { op, pid } = call.request;
     const isOverdue = nowMs - (call.interruptedMs ?? nowMs) >= sessionLimits.slowMs;
     const thread = await this.#parts.describeThread(pid).catch((): ThreadInfo => ({ name: "", isDying: false }));
-    const mayFail = !isChange(call.request) && (op !== "read" || thread === undefined);
+    const mayFail = !call.isPartOfChange && (op !== "read" || thread === undefined);
     const sinceMs = this.#ending.get(pid)?.sinceMs ?? call.startMs;
     if (thread?.isDying === true || thread?.isExiting === true) this.#ending.set(pid, { sinceMs, seenMs: nowMs });
     else this.#ending.delete(pid);
@@ -373,7 +384,7 @@ export class Session {
 
   #abandon(call: Call, error: FuseError): void {
     // The handler of a change may be using the slot, so it ends the call itself.
-    if (!isChange(call.request)) this.#fail(call, error);
+    if (!call.isPartOfChange) this.#fail(call, error);
     call.abort(error);
   }
 

@@ -68,10 +68,14 @@ export function setReadAhead(device: string, kibibytes: number): boolean {
 }
 
 /** A thread's name, and what the signals that wait for its system call mean. Undefined if it is not visible. */
-export function describeThread(
-  id: number,
-):
-  | { readonly name: string; readonly isDying: boolean; readonly isExiting: boolean; readonly isAskedToStop: boolean }
+export function describeThread(id: number):
+  | {
+      readonly name: string;
+      readonly process: number;
+      readonly isDying: boolean;
+      readonly isExiting: boolean;
+      readonly isAskedToStop: boolean;
+    }
   | undefined {
   try {
     const status = fs.readFileSync(`/proc/${id}/status`, "utf8");
@@ -80,6 +84,7 @@ export function describeThread(
       masks.some((mask) => ((mask >> BigInt(constants.signals[signal] - 1)) & 1n) === 1n);
     return {
       name: /^Name:\s*(.*)$/m.exec(status)?.[1] ?? "",
+      process: Number(/^Tgid:\s*(\d+)$/m.exec(status)?.[1] ?? id),
       // The kernel turns every fatal signal into a pending SIGKILL.
       isDying: isPending("SIGKILL"),
       // A thread that exits gives up its table of descriptors before it closes them.

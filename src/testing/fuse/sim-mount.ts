@@ -16,6 +16,7 @@ import { RequestSlots } from "../../gateway/fuse/request-slots.ts";
 import { Session, type ThreadInfo } from "../../gateway/fuse/session.ts";
 import { contentOf } from "../../gateway/fuse/tree.ts";
 import type { EarlyUploadPool } from "../../gateway/fuse/write/early-upload.ts";
+import type { KeeperHelp } from "../../gateway/fuse/write/keeper-help.ts";
 import { type SpoolSpace, unmanagedSpace } from "../../gateway/fuse/write/spool.ts";
 import { WritableFileSystem } from "../../gateway/fuse/write/writable-file-system.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
@@ -46,6 +47,8 @@ export type SimMountParts = WriteFaults & {
   /** Set to run a copy with a planted bug. */
   readonly product?: MountProduct | undefined;
   readonly describeThread?: (pid: number) => ThreadInfo;
+  /** By default each thread is a process, with one descriptor for each open. */
+  readonly keeper?: Partial<KeeperHelp>;
   readonly expire?: (parent: number, name: string) => void;
 };
 
@@ -140,6 +143,12 @@ export class SimMount {
         directWrites: this.#parts.directWrites,
         expire: this.#parts.expire ?? nothing,
         report: nothing,
+      },
+      keeper: {
+        processOf: async (pid) => pid,
+        hasOpen: async () => false,
+        invalidate: async () => {},
+        ...this.#parts.keeper,
       },
       nodes: new Nodes(state, 0),
       tree: new NamespaceTree(rootPath, access),

@@ -3,7 +3,7 @@
  * fail before or after they take effect, and are refused because of other changes.
  */
 
-import { metadataAttributes } from "../../base/content-metadata.ts";
+import { etagMismatch, metadataAttributes } from "../../base/content-metadata.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus, MountInfo } from "../../base/file.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../base/path.ts";
@@ -64,8 +64,8 @@ export class SimNamespace {
         yield* await remote(() => children(path, afterName));
       },
       open: async (path: string) => {
-        const { inodeId, contentVersion, sizeBytes } = await remote(() => this.#stat(path));
-        const descriptor = { id: `${inodeId}-${contentVersion}`, sizeBytes } as FileDescriptor;
+        const { inodeId, contentVersion, sizeBytes, etag } = await remote(() => this.#stat(path));
+        const descriptor = { id: `${inodeId}-${contentVersion}`, sizeBytes, etag } as FileDescriptor;
         return { descriptor, [Symbol.asyncDispose]: async () => {} };
       },
       write: async (path: string, body: WriteBody, options: WriteOptions) => {
@@ -76,6 +76,7 @@ export class SimNamespace {
           await options.bodyFile.link(link);
           this.linked.set(link, bytes);
         }
+        await options.beforeCommit?.();
         return remote(() => this.#commit(path, bytes, options));
       },
       setAttributes: (path: string, { mode, remove = [] }: AttributeChanges) =>
@@ -144,8 +145,11 @@ export class SimNamespace {
     if (error !== undefined) throw error;
   }
 
-  #commit(path: string, bytes: Buffer, { exclusive, metadata = {} }: WriteOptions): SimInode {
+  #commit(path: string, bytes: Buffer, { exclusive, ifEtag, metadata = {} }: WriteOptions): FileStatus {
     if (exclusive === true && this.inodes.has(path)) throw new HeadpondError("already-exists", path);
+    const found = this.inodes.has(path) ? this.#stat(path) : undefined;
+    const mismatch = ifEtag === undefined ? undefined : etagMismatch(path, found, ifEtag);
+    if (mismatch !== undefined) throw mismatch;
     const old = this.inodes.get(path) ?? this.#add(path, 0o644);
     const contentVersion = old.contentVersion + 1;
     const attributes = metadataAttributes(typeof metadata === "function" ? metadata() : metadata, contentVersion);
@@ -153,7 +157,7 @@ export class SimNamespace {
     this.inodes.set(path, inode);
     this.contents.set(`${inode.inodeId}-${contentVersion}`, bytes);
     this.#onCommit(path, { bytes, mode: entryOf(this.#stat(path)).mode });
-    return inode;
+    return this.#stat(path);
   }
 
   #add(path: string, mode: number): SimInode {
@@ -177,6 +181,7 @@ export class SimNamespace {
       path,
       kind,
       sizeBytes: bytes?.length ?? 0,
+      etag: `${inode.inodeId}.${inode.contentVersion}`,
       modifiedMs: 0,
       owner: "root",
       group: "root",

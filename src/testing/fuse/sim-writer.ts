@@ -29,6 +29,7 @@ export const tooLargeBytes = MiB;
 const root = 1;
 const names = ["a", "b", "c"];
 const flags = { readWrite: 2, create: 0o100, exclusive: 0o200, truncate: 0o1000 };
+const nameChanges: readonly number[] = [opcodes.rename, opcodes.unlink, opcodes.rmdir];
 const [owner, stranger] = [7n, 8n];
 
 export class SimWriter {
@@ -209,8 +210,11 @@ export class SimWriter {
     this.#lookups.clear();
   }
 
-  #try(opcode: number, node: number, ...body: readonly Buffer[]): Promise<KernelReply> {
-    return this.#parts.kernel.call(opcode, node, Buffer.concat(body));
+  /** The kernel restarts a change of a name once. */
+  async #try(opcode: number, node: number, ...body: readonly Buffer[]): Promise<KernelReply> {
+    const call = (): Promise<KernelReply> => this.#parts.kernel.call(opcode, node, Buffer.concat(body));
+    const reply = await call();
+    return reply === errno.ESTALE && nameChanges.includes(opcode) ? call() : reply;
   }
 
   async #call(opcode: number, node: number, ...body: readonly Buffer[]): Promise<Buffer> {

@@ -10,6 +10,7 @@ import { toHeadpondError } from "../../../base/errors.ts";
 import { Mutex } from "../../../base/mutex.ts";
 import type { Clock } from "../../../io/clock.ts";
 import { errnoFor } from "../failures.ts";
+import type { OpenContent } from "../growing-files.ts";
 import type { StateTables, Table } from "../mount-state.ts";
 import type { Nodes } from "../nodes.ts";
 import type { Content, ContentSource } from "../open-files.ts";
@@ -17,13 +18,19 @@ import { type Errno, FuseError, transferBytesMax } from "../protocol.ts";
 import { replyHeaderBytes } from "../replies.ts";
 import type { Answer, CallContext } from "../session.ts";
 import { contentOf, type Entry, type Opened } from "../tree.ts";
+import { withAuthors } from "./authors.ts";
+import { type Base, type Condition, commitConditionOf, versionOf } from "./conditions.ts";
 import type { EarlyUpload, EarlyUploadParts } from "./early-upload.ts";
-import type { Upload } from "./namespace-writer.ts";
+import type { Published, Upload } from "./namespace-writer.ts";
 import { Spool, type SpoolDirectory } from "./spool.ts";
 
 export type DraftRow = {
   /** Where its bytes are. `empty` needs no file. */
   readonly bytes: Opened | "spool" | "empty";
+  /** What its path held when it began, or was last published. Absent if a release before 0.6.0 has begun it. */
+  readonly base?: Base;
+  /** It was opened with O_TRUNC since then, so nothing of `base` is meant to stay. */
+  readonly replaces?: boolean;
   /** The cache may share the spool's file, so the next change must copy it first. */
   readonly isLinked?: boolean;
   /** It differs from what was published. */
@@ -34,7 +41,7 @@ export type DraftRow = {
   readonly isExclusive: boolean;
   /** A program has set its time since the last change. */
   readonly isTimeSet: boolean;
-  /** Those who have changed it since it was published. Their close publishes it. */
+  /** Those who have created or changed it since it was published. Their close publishes it (authors.ts). */
   readonly authors: readonly string[];
   /** A change or a publish has failed. It is never published, unless it is truncated to nothing first. */
   readonly failure?: { readonly errno: Errno; readonly message: string } | undefined;
@@ -54,14 +61,18 @@ export type DraftParts = {
   ) => EarlyUpload | undefined;
 };
 
-/** Authors that one draft remembers. A file that others have changed is published after its last close. */
-const authorsMax = 64;
+/** A row with nothing to publish. */
+export const settled = { isDirty: false, isNew: false, isExclusive: false, replaces: false, authors: [] };
 
 export class Draft {
   readonly node: number;
   /** Open handles, and those of them that can write. */
   handleCount = 0;
   writerCount = 0;
+  /** The kernel looks its name up before every open. Until the first lookup, it may still have the name cached. */
+  isLookedUp = false;
+  /** Changes of its bytes that this server has begun. */
+  changeCount = 0;
   readonly #parts: DraftParts;
   /** Orders changes and publishes. Reads do not wait for it. */
   readonly #mutex = new Mutex();
@@ -75,7 +86,8 @@ export class Draft {
   constructor(parts: DraftParts, node: number, row: DraftRow) {
     this.#parts = parts;
     this.node = node;
-    this.#row = row;
+    const { bytes, base = typeof bytes === "object" ? versionOf(bytes) : undefined } = row;
+    this.#row = base === undefined ? row : { ...row, base };
   }
 
   get row(): DraftRow {
@@ -101,6 +113,46 @@ export class Draft {
   get isPending(): boolean {
     const { isDirty, failure } = this.#row;
     return isDirty && failure === undefined && this.#parts.nodes.get(this.node).detached !== "removed";
+  }
+
+  /**
+   * A file that was only created or truncated holds nothing that could be lost. It yields to a later write elsewhere, as
+   * it would on a disk, where its open would have come first.
+   */
+  get condition(): Condition {
+    const { base, replaces = false, isExclusive } = this.#row;
+    if (isExclusive) return "exclusive";
+    const isEmpty = this.sizeBytes === 0;
+    if (base === undefined || (replaces && !isEmpty)) return "any";
+    return { base, yields: isEmpty && (replaces || base === "absent") };
+  }
+
+  /** Whether it stands for its path on this mount, whatever others write there. */
+  get prevails(): boolean {
+    const { condition } = this;
+    return typeof condition === "string" || (this.isPending && !condition.yields);
+  }
+
+  /** Lets its readers follow another writer. Its base stays, since its own writers have not seen those bytes. */
+  get openContent(): OpenContent | undefined {
+    const mayGrow = (): boolean =>
+      this.handleCount > this.writerCount && !this.prevails && this.#row.failure === undefined;
+    if (!mayGrow()) return undefined;
+    const [{ bytes, base }, { sizeBytes, changeCount }] = [this.#row, this];
+    const grow: OpenContent["grow"] = (opened, then) =>
+      this.exclusively(async () => {
+        if (!mayGrow() || changeCount !== this.changeCount) return;
+        this.#parts.state.atomically(() => {
+          this.update({ ...settled, bytes: opened });
+          then();
+        });
+        await this.#release()?.remove();
+      });
+    const [opened, older] = [
+      typeof bytes === "object" ? bytes : undefined,
+      typeof base === "object" ? base.content : undefined,
+    ];
+    return { owner: this, sizeBytes, opened, older, read: (...range) => this.read(...range), grow };
   }
 
   /** Opens the spool that an earlier server has left. */
@@ -163,6 +215,14 @@ export class Draft {
     });
   }
 
+  /** For O_TRUNC. `baseNow` is asked if changes that are given up here have hidden those of other writers. */
+  replace(authors: readonly string[], baseNow: () => Promise<Base>, call: CallContext): Promise<void> {
+    return this.exclusively(async () => {
+      const isHidden = this.prevails && !this.#row.isExclusive;
+      await this.#clear(authors, { replaces: true, ...(isHidden && { base: await baseNow() }) });
+    }, call);
+  }
+
   resize(sizeBytes: number, authors: readonly string[], call: CallContext): Promise<void> {
     if (sizeBytes === 0) return this.exclusively(() => this.#clear(authors), call);
     return this.#change(call, async () => {
@@ -177,7 +237,7 @@ export class Draft {
     authors: readonly string[],
     call: CallContext,
   ): Promise<void> {
-    return this.#change(call, async () => {
+    const allocate = async (): Promise<void> => {
       const spool = await this.#edit(this.sizeBytes, authors, call);
       const end = range.position + range.lengthBytes;
       const zeroedEnd = range.zeroes ? Math.min(end, spool.sizeBytes) : 0;
@@ -188,7 +248,9 @@ export class Draft {
       const zeros = Buffer.alloc(Math.max(0, Math.min(transferBytesMax, zeroedEnd - range.position)));
       for (let at = range.position; at < zeroedEnd; at += zeros.length)
         await spool.write(zeros.subarray(0, zeroedEnd - at), at);
-    });
+    };
+    // A refused reservation leaves the bytes as they were, and programs go on without it.
+    return this.#change(call, allocate, { failsDraft: range.zeroes });
   }
 
   /** See `Content.preserve`. */
@@ -200,9 +262,8 @@ export class Draft {
 
   /** The close of one of these will publish it. */
   addAuthors(authors: readonly string[]): void {
-    const known = this.#row.authors;
-    if (known.length < authorsMax && !authors.every((author) => known.includes(author)))
-      this.update({ authors: [...new Set([...known, ...authors])] });
+    const all = withAuthors(this.#row.authors, authors);
+    if (all !== this.#row.authors) this.update({ authors: all });
   }
 
   /** What to publish. Valid within `exclusively`. */
@@ -219,17 +280,24 @@ export class Draft {
       pieces: () => spool.pieces(),
       link: (path: string) => this.#link(spool, path),
     };
-    return { key: this.node, sizeBytes, bodyFile, early: this.#early, attributes, isExclusive: this.#row.isExclusive };
+    return { key: this.node, sizeBytes, bodyFile, early: this.#early, attributes, condition: this.condition };
   }
 
-  /** `published` is undefined if another writer has replaced the file already. */
-  markPublished(published: Entry | undefined): void {
+  markPublished({ entry, base }: Published): void {
     const { state, nodes } = this.#parts;
     const { ino } = this.entry;
     state.atomically(() => {
-      nodes.update(this.node, { ...(published ?? this.entry), ino });
-      this.update({ isDirty: false, isNew: false, isExclusive: false, authors: [] });
+      nodes.update(this.node, { ...(entry ?? this.entry), ino });
+      this.update({ ...settled, ...(base !== undefined && { base }) });
+      if (base === undefined) this.leavePath();
     });
+  }
+
+  /** Its path has other content now, which gets a new node. Its handles keep what they have. */
+  leavePath(): void {
+    const { nodes } = this.#parts;
+    const { path } = nodes.get(this.node);
+    if (nodes.idOf(path) === this.node) nodes.detach(path, "replaced");
   }
 
   /** Waits for the running task, and releases what this process holds. The spool stays for the next server. */
@@ -268,24 +336,24 @@ export class Draft {
 
   #target(): ReturnType<EarlyUploadParts["target"]> {
     const { path, detached } = this.#parts.nodes.get(this.node);
-    return detached === "removed" ? undefined : { path, isExclusive: this.#row.isExclusive };
+    return detached === "removed" ? undefined : { path, ...commitConditionOf(this.condition) };
   }
 
-  #change(call: CallContext, change: () => Promise<void>): Promise<void> {
+  #change(call: CallContext, change: () => Promise<void>, { failsDraft = true } = {}): Promise<void> {
     return this.exclusively(async () => {
       this.throwIfFailed();
       try {
         await change();
       } catch (error) {
         // A writer that is killed, or a server that stops, has made no change.
-        if (!call.signal.aborted) this.fail(error);
+        if (failsDraft && !call.signal.aborted) this.fail(error);
         throw error;
       }
     }, call);
   }
 
-  async #clear(authors: readonly string[]): Promise<void> {
-    this.#markChanged(authors, { bytes: "empty", failure: undefined });
+  async #clear(authors: readonly string[], changes?: Partial<DraftRow>): Promise<void> {
+    this.#markChanged(authors, { ...changes, bytes: "empty", failure: undefined });
     await this.#release()?.remove();
   }
 
@@ -322,6 +390,7 @@ export class Draft {
   #markChanged(authors: readonly string[], changes?: Partial<DraftRow>): void {
     const { state, nodes, clock } = this.#parts;
     const modifiedMs = (this.#changedMs = clock.wallMs());
+    this.changeCount++;
     if (changes !== undefined || !this.#row.isDirty || this.#row.isTimeSet) {
       state.atomically(() => {
         // The kernel's pages of this node no longer match any published content.

@@ -1,12 +1,15 @@
 /**
  * The drafts of a mount and their handles. A draft lives from the first open for writing until its last handle is
- * closed and its changes are published or given up. Meanwhile lookups and listings of its path show it. Pure.
+ * closed and its changes are published or given up. Meanwhile lookups and listings of its path show it, unless it has
+ * nothing to publish and another writer has changed the file. Pure.
  */
 
 import { HeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import { getOrCreate } from "../../../base/maps.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../../base/path.ts";
+import { errnoFor } from "../failures.ts";
 import type { LocalChanges } from "../file-system.ts";
+import type { OpenContent } from "../growing-files.ts";
 import type { Unpublished } from "../messages.ts";
 import type { FuseMetrics } from "../metrics.ts";
 import type { Table } from "../mount-state.ts";
@@ -15,9 +18,10 @@ import { FuseError } from "../protocol.ts";
 import type { Problem } from "../session.ts";
 import type { Entry, NamedEntry } from "../tree.ts";
 import { failedWrites } from "../unserved.ts";
+import { type Base, type Condition, isUnchanged } from "./conditions.ts";
 import { Draft, type DraftParts, type DraftRow } from "./draft.ts";
 import { EarlyUpload, type EarlyUploadPool } from "./early-upload.ts";
-import type { NamespaceWriter } from "./namespace-writer.ts";
+import type { NamespaceWriter, Published, StagedPublish, Upload } from "./namespace-writer.ts";
 import { PathLocks } from "./path-locks.ts";
 import { copySuffix } from "./spool.ts";
 
@@ -63,6 +67,8 @@ export class Drafts implements LocalChanges {
   readonly #handleOfRequest = new Map<string, number>();
   /** One for each close whose publish or cleanup has not ended. */
   readonly #settling = new Set<Promise<void>>();
+  /** The latest upload that each draft has been asked for, until it has ended. Never rejects. */
+  readonly #uploading = new Map<Draft, Promise<void>>();
 
   constructor(parts: DraftsParts) {
     const { earlyUploads: pool, writer, clock, metrics } = parts;
@@ -135,8 +141,32 @@ export class Drafts implements LocalChanges {
   }
 
   hasAnyBelow(directory: Path): boolean {
-    for (const draft of this.#within.get(directory) ?? []) if (this.at(this.#pathOf(draft)) === draft) return true;
-    return false;
+    return this.within(directory).some((draft) => this.#isListed(draft));
+  }
+
+  /** The drafts at and below a path. */
+  within(path: Path): Draft[] {
+    return [...(this.#within.get(path) ?? [])];
+  }
+
+  /** Resolves when the uploads that now run at or below these paths have ended. Undefined if there are none. */
+  uploadsAt(...paths: readonly Path[]): Promise<unknown> | undefined {
+    const running = [...this.#uploading].filter(([draft]) => paths.some((path) => isWithin(this.#pathOf(draft), path)));
+    return running.length === 0 ? undefined : Promise.all(running.map(([, ended]) => ended));
+  }
+
+  /** Takes a draft off its path if it would only hide what another writer has put there. */
+  async revalidate(draft: Draft, baseNow: (path: Path) => Promise<Base>): Promise<void> {
+    const isInDoubt = (): boolean => this.#drafts.get(draft.node) === draft && this.#isShown(draft) && !draft.prevails;
+    while (isInDoubt()) {
+      const [{ base }, path] = [draft.row, this.#pathOf(draft)];
+      const now = await this.locks.read(() => path, baseNow);
+      if (base === undefined || isUnchanged(base, now)) return;
+      // The difference may be the effect of this mount's own publish or rename.
+      const changes = this.locks.changesOf(path);
+      if (changes !== undefined) await changes;
+      else if (isInDoubt() && draft.row.base === base && this.#pathOf(draft) === path) draft.leavePath();
+    }
   }
 
   nodeAt(path: Path): number | undefined {
@@ -147,10 +177,14 @@ export class Drafts implements LocalChanges {
     return this.#drafts.get(node)?.entry;
   }
 
+  openContentOf(node: number): OpenContent | undefined {
+    return this.#drafts.get(node)?.openContent;
+  }
+
   entriesIn(directory: Path): NamedEntry[] {
-    return [...(this.#within.get(directory) ?? [])].flatMap((draft) => {
+    return this.within(directory).flatMap((draft) => {
       const path = this.#pathOf(draft);
-      return parentPath(path) === directory && this.at(path) === draft
+      return parentPath(path) === directory && this.#isListed(draft)
         ? [{ name: baseName(path), entry: draft.entry }]
         : [];
     });
@@ -158,7 +192,7 @@ export class Drafts implements LocalChanges {
 
   /** Follows a rename in the mount's nodes, and so in the drafts. */
   move(from: Path, to: Path): void {
-    const moved = [...(this.#within.get(from) ?? [])];
+    const moved = this.within(from);
     for (const draft of moved) this.#unindex(draft);
     try {
       this.#parts.nodes.move(from, to);
@@ -189,10 +223,15 @@ export class Drafts implements LocalChanges {
         this.#add(nodes.retain(handle.node), first);
       }
       const id = state.nextId();
-      this.#handles.set(id, handle);
-      this.#count(id, handle, 1);
+      this.adopt(id, handle);
       return id;
     });
+  }
+
+  /** Adds a handle that has an id already to its node's draft. */
+  adopt(id: number, handle: DraftHandle): void {
+    this.#handles.set(id, handle);
+    this.#count(id, handle, 1);
   }
 
   /** The close of the last writer publishes what is left, in the background. */
@@ -206,13 +245,20 @@ export class Drafts implements LocalChanges {
 
   /** Publishes the draft's changes, if it has any. After a failure they are never published. */
   publish(draft: Draft): Promise<void> {
-    return draft.exclusively(() => this.#publish(draft));
+    return this.#uploadInTurn(draft, () => this.#publish(draft));
+  }
+
+  /** Uploads the draft for another path, without a commit. Does not call `stage` if it has nothing to publish. */
+  stage(draft: Draft, stage: (upload: Upload) => StagedPublish): Promise<void> {
+    return this.#uploadInTurn(draft, async () => {
+      if (this.#drafts.get(draft.node) === draft && draft.isPending) await stage(draft.upload()).ready;
+    });
   }
 
   /** Call before the objects at or below these paths are replaced, moved or removed: open files keep their content. */
   async preserve(...paths: readonly Path[]): Promise<void> {
     const { nodes, readers, signal } = this.#parts;
-    const drafts = paths.flatMap((path) => [...(this.#within.get(path) ?? [])]);
+    const drafts = paths.flatMap((path) => this.within(path));
     for (const [id, open] of [...readers(), ...drafts.map((draft) => [draft.node, draft] as const)]) {
       const path = nodes.find(id)?.path;
       if (path !== undefined && paths.some((changed) => isWithin(path, changed))) await open.preserve(signal);
@@ -220,16 +266,16 @@ export class Drafts implements LocalChanges {
   }
 
   /** Uploads the draft to a path that the caller has locked. Call it within `Draft.exclusively`. */
-  async upload(draft: Draft, path: Path, isExclusive: boolean): Promise<Entry | undefined> {
+  async upload(draft: Draft, path: Path, condition: Condition, staged?: StagedPublish): Promise<Published> {
     const { writer, metrics, clock, signal } = this.#parts;
-    const [upload, startMs] = [{ ...draft.upload(), isExclusive }, clock.monotonicMs()];
+    const [upload, startMs] = [{ ...draft.upload(), condition }, staged?.startMs ?? clock.monotonicMs()];
     try {
       await this.preserve(path);
-      const published = await writer.publish(path, upload);
+      const published = await writer.publish(path, upload, staged);
       metrics.published(upload.sizeBytes, clock.monotonicMs() - startMs);
       return published;
     } catch (error) {
-      if (!signal.aborted) metrics.publishFailed();
+      if (!signal.aborted && !isLostLock(draft, error)) metrics.publishFailed(errnoFor(error) === "ESTALE");
       throw error;
     }
   }
@@ -255,27 +301,34 @@ export class Drafts implements LocalChanges {
       if (!draft.isPending) return;
       if (draft.row.isNew) draft.update({ isNew: false });
       try {
-        draft.markPublished(await this.upload(draft, path, draft.row.isExclusive));
+        draft.markPublished(await this.upload(draft, path, draft.condition));
       } catch (error) {
         if (signal.aborted) throw error;
         draft.fail(error);
-        report({ operation: "publish", path, message: toHeadpondError(error).message });
+        if (!isLostLock(draft, error)) report({ operation: "publish", path, message: toHeadpondError(error).message });
         throw error;
       }
     };
     await this.locks.change("entry", () => [nodes.get(draft.node).path], publish);
   }
 
+  #uploadInTurn(draft: Draft, task: () => Promise<void>): Promise<void> {
+    const running = draft.exclusively(task);
+    if (!draft.isPending) return running;
+    const forget = (): void => void (this.#uploading.get(draft) === ended && this.#uploading.delete(draft));
+    const ended: Promise<void> = running.then(forget, forget);
+    this.#uploading.set(draft, ended);
+    return running;
+  }
+
   #settle(draft: Draft): void {
-    const settling = draft
-      .exclusively(async () => {
-        // `#publish` has reported its failure.
-        if (draft.writerCount === 0) await this.#publish(draft).catch(() => {});
-        if (this.#drafts.get(draft.node) !== draft || draft.writerCount > 0 || draft.isPending) return;
-        if (draft.row.failure !== undefined) this.#parts.expire(this.#parts.nodes.get(draft.node).path);
-        if (draft.handleCount === 0) await this.#drop(draft);
-      })
-      .finally(() => this.#settling.delete(settling));
+    const settling = this.#uploadInTurn(draft, async () => {
+      // `#publish` has reported its failure.
+      if (draft.writerCount === 0) await this.#publish(draft).catch(() => {});
+      if (this.#drafts.get(draft.node) !== draft || draft.writerCount > 0 || draft.isPending) return;
+      if (draft.row.failure !== undefined) this.#parts.expire(this.#parts.nodes.get(draft.node).path);
+      if (draft.handleCount === 0) await this.#drop(draft);
+    }).finally(() => this.#settling.delete(settling));
     this.#settling.add(settling);
   }
 
@@ -288,6 +341,7 @@ export class Drafts implements LocalChanges {
       nodes.forget(draft.node, 1);
     });
     this.#drafts.delete(draft.node);
+    this.#uploading.delete(draft);
     await draft.discard();
   }
 
@@ -319,7 +373,21 @@ export class Drafts implements LocalChanges {
     }
   }
 
+  #isShown(draft: Draft): boolean {
+    return this.at(this.#pathOf(draft)) === draft;
+  }
+
+  /** The cluster lists a published file for as long as it exists. */
+  #isListed(draft: Draft): boolean {
+    return draft.row.isDirty && this.#isShown(draft);
+  }
+
   #pathOf({ node }: Draft): Path {
     return this.#parts.nodes.get(node).path;
   }
+}
+
+/** Programs race to create an empty file with O_EXCL on purpose, and the loser has lost no data. */
+function isLostLock(draft: Draft, error: unknown): boolean {
+  return draft.sizeBytes === 0 && errnoFor(error) === "EEXIST";
 }

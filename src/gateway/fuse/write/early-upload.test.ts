@@ -7,7 +7,7 @@ import { MemoryDisk } from "../../../io/memory/memory-disk.ts";
 import { EarlyUpload, earlyUploadLimits } from "./early-upload.ts";
 import { Spool, unmanagedSpace } from "./spool.ts";
 
-const target = { path: "/file" as Path, isExclusive: false };
+const target = { path: "/file" as Path };
 const stepBytes = 10;
 
 async function begin(pool = { freeCount: 1, stepBytes }) {
@@ -60,7 +60,7 @@ test("a file that grows slowly gives its slot to the next one, and does not begi
 });
 
 test("an upload is not committed under another name or condition than it began with", async () => {
-  for (const change of [{ path: "/other" as Path }, { isExclusive: true }]) {
+  for (const change of [{ path: "/other" as Path }, { exclusive: true }, { ifEtag: "other" }]) {
     const { early, seen, append } = await begin();
     await append("0123456789");
     assert.equal(await early.finish({ ...target, ...change }, {}), undefined);

@@ -12,6 +12,7 @@ import type { Clock } from "../../../io/clock.ts";
 import type { BodyFile } from "../../../io/disk/body-file.ts";
 import type { FuseMetrics } from "../metrics.ts";
 import type { AttributeChanges } from "../protocol.ts";
+import type { CommitCondition } from "./conditions.ts";
 import { type Spool, spoolLimits } from "./spool.ts";
 
 export const earlyUploadLimits = {
@@ -29,7 +30,7 @@ export const earlyUploadLimits = {
 export type EarlyUploadPool = { freeCount: number; readonly stepBytes: number };
 
 /** A write cannot change its path or condition once it has begun. */
-export type UploadTarget = { readonly path: Path; readonly isExclusive: boolean };
+export type UploadTarget = CommitCondition & { readonly path: Path };
 
 export type GrowingUpload = UploadTarget & {
   readonly body: AsyncIterable<Uint8Array>;
@@ -116,9 +117,9 @@ export class EarlyUpload {
     await this.#running?.result;
   }
 
-  #hasTarget({ path, isExclusive }: UploadTarget): boolean {
+  #hasTarget({ path, exclusive, ifEtag }: UploadTarget): boolean {
     const begun = this.#running?.target;
-    return begun === undefined || (begun.path === path && begun.isExclusive === isExclusive);
+    return begun === undefined || (begun.path === path && begun.exclusive === exclusive && begun.ifEtag === ifEtag);
   }
 
   async #upload(target: UploadTarget, signal: AbortSignal): Promise<WrittenFile | undefined> {

@@ -1,9 +1,9 @@
 /**
- * The operations of a writable mount on open files. A file is published at fsync, at a close by a process that has
- * changed it, and otherwise after its last writer's RELEASE. Other closes publish nothing: a shell makes one before the
- * first byte, and a forked child in the middle. Pure.
+ * The operations of a writable mount on open files. A file is published at fsync, at a synchronous write, at a close by
+ * a process that has created or changed it (authors.ts), and otherwise after its last writer's RELEASE. Pure.
  */
 
+import { isHeadpondError } from "../../../base/errors.ts";
 import type { Path } from "../../../base/path.ts";
 import { untilAborted } from "../../../base/until-aborted.ts";
 import type { Clock } from "../../../io/clock.ts";
@@ -13,16 +13,20 @@ import type { StateTables, Table } from "../mount-state.ts";
 import { type AttributeChanges, FuseError, type Request } from "../protocol.ts";
 import { attributesReply, createReply, emptyReply, type OpenMode, openReply, writeReply } from "../replies.ts";
 import type { Answer, CallContext, Handlers } from "../session.ts";
-import { contentOf, derivedIno, type Opened } from "../tree.ts";
-import { type Draft, type DraftRow, unpublishedContent } from "./draft.ts";
+import { contentOf, derivedIno, type Opened, type Tree } from "../tree.ts";
+import { authorsOfChange, authorsOfOpen, closePublishes, type Processes } from "./authors.ts";
+import { type Base, versionOf } from "./conditions.ts";
+import { type Draft, type DraftRow, settled, unpublishedContent } from "./draft.ts";
 import type { Drafts } from "./drafts.ts";
 import { ownerOfNew } from "./name-changes.ts";
-import type { NamespaceWriter } from "./namespace-writer.ts";
+import { type NamespaceWriter, unlessAbsent } from "./namespace-writer.ts";
 
 export type FileChangesParts = {
   readonly state: StateTables;
   readonly reads: FileSystem;
+  readonly tree: Pick<Tree, "open">;
   readonly drafts: Drafts;
+  readonly keeper: Processes;
   readonly writer: NamespaceWriter;
   readonly clock: Clock;
   readonly metrics: Pick<FuseMetrics, "opened" | "writtenBytes">;
@@ -32,7 +36,10 @@ export type FileChangesParts = {
 
 type Caller = { readonly unique: bigint; readonly node: number; readonly pid: number };
 
-const unchanged = { isDirty: false, isNew: false, isExclusive: false, isTimeSet: false, authors: [] };
+/** `append` leaves the existing bytes alone. */
+type Use = "read" | "append" | "write";
+
+const unchanged = { ...settled, isTimeSet: false };
 /** Paths whose writer has been told to repeat its open, and has not yet done so. */
 const awaitedMax = 1024;
 const awaitedMs = 10_000;
@@ -46,6 +53,15 @@ export class FileChanges {
   readonly #awaited: Table<Path, number>;
 
   readonly handlers = {
+    lookup: async (request, call) => {
+      const { reads, drafts } = this.#parts;
+      const draft = drafts.at(reads.childPath(request.node, request.name));
+      if (draft !== undefined) {
+        await this.#revalidate(draft, call);
+        draft.isLookedUp = true;
+      }
+      return reads.handlers.lookup(request, call);
+    },
     create: (request, call) => this.#create(request, call),
     open: (request, call) => this.#open(request, call),
     read: (request, call) => {
@@ -55,12 +71,14 @@ export class FileChanges {
     },
     write: async (request, call) => {
       const { node, bytes, position } = request;
-      await this.#parts.drafts.get(node).write(bytes, position, this.#authorsOf(request), call);
+      const draft = this.#parts.drafts.get(node);
+      await draft.write(bytes, position, authorsOfChange(request), call);
       this.#parts.metrics.writtenBytes(bytes.length);
+      if (request.isSynchronous) await this.#publish(draft, call);
       return writeReply(bytes.length);
     },
     fallocate: async (request, call) => {
-      await this.#parts.drafts.get(request.node).allocate(request, this.#authorsOf(request), call);
+      await this.#parts.drafts.get(request.node).allocate(request, authorsOfChange(request), call);
       return emptyReply();
     },
     setattr: async (request, call) => {
@@ -71,16 +89,17 @@ export class FileChanges {
       await untilAborted(this.#setAttributes(request, sizeBytes === undefined ? changes : others), call.signal);
       return attributesReply(this.#parts.reads.entryOf(node));
     },
-    flush: ({ handle, node, owner, pid }, call) => {
-      const { drafts } = this.#parts;
-      if (drafts.handle(handle)?.isWriter !== true) return emptyReply();
-      const { authors, failure } = drafts.get(node).row;
-      const isAuthor = authors.includes(`owner ${owner}`) || authors.includes(`thread ${pid}`);
-      return isAuthor || failure !== undefined ? this.#publish(drafts.get(node), call) : emptyReply();
+    flush: async (request, call) => {
+      const { reads, drafts, keeper } = this.#parts;
+      if (drafts.handle(request.handle)?.isWriter !== true) return emptyReply();
+      const [draft, { path }] = [drafts.get(request.node), reads.nodes.get(request.node)];
+      if (await closePublishes(draft, path, request, keeper)) await this.#publish(draft, call);
+      return emptyReply();
     },
-    fsync: ({ node }, call) => {
-      const draft = this.#parts.drafts.find(node);
-      return draft === undefined ? emptyReply() : this.#publish(draft, call);
+    fsync: async (request, call) => {
+      const results = await Promise.allSettled(this.#syncedBy(request).map((draft) => this.#publish(draft, call)));
+      for (const result of results) if (result.status === "rejected") throw result.reason;
+      return emptyReply();
     },
     release: (request) => {
       this.#parts.drafts.close(request.handle);
@@ -95,7 +114,7 @@ export class FileChanges {
 
   async #create(request: Request<"create">, call: CallContext): Promise<Buffer> {
     const { state, reads, drafts, clock } = this.#parts;
-    const { unique, node: parent, name, mode, isExclusive, pid } = request;
+    const { unique, node: parent, name, mode, isExclusive, truncates, pid } = request;
     const make = (): number => {
       const [path, serial] = [reads.childPath(parent, name), state.nextId()];
       const identity = {
@@ -105,9 +124,12 @@ export class FileChanges {
       } as const;
       const entry = { ...identity, ...ownerOfNew(reads, request), sizeBytes: 0, mode, modifiedMs: clock.wallMs() };
       const node = reads.nodes.remember({ path, entry });
-      const first: DraftRow = { ...unchanged, bytes: "empty", isDirty: true, isNew: true, isExclusive };
+      const created = { isDirty: true, isNew: true, isExclusive, replaces: truncates, authors: authorsOfOpen(request) };
+      const first: DraftRow = { ...unchanged, ...created, bytes: "empty", base: "absent" };
       try {
-        return drafts.open({ node, pid, isWriter: true, request: String(unique) }, first);
+        const handle = drafts.open({ node, pid, isWriter: true, request: String(unique) }, first);
+        drafts.get(node).isLookedUp = true;
+        return handle;
       } catch (error) {
         reads.nodes.forget(node, 1);
         throw error;
@@ -125,10 +147,12 @@ export class FileChanges {
     const { reads, drafts } = this.#parts;
     const earlier = reads.reopen(request, call);
     if (earlier !== undefined) return earlier;
-    const handle = await this.#openDraft(request, request.isForWriting, call, (opened) => reads.open(request, opened));
+    const use = !request.isForWriting ? "read" : request.appends ? "append" : "write";
+    const handle = await this.#openDraft(request, use, call, (opened) => reads.open(request, opened));
     if (typeof handle !== "number") return handle;
     try {
-      if (request.truncates) await drafts.get(request.node).resize(0, [], call);
+      const baseNow = (): Promise<Base> => this.#baseAt(reads.nodes.get(request.node).path, call);
+      if (request.truncates) await drafts.get(request.node).replace(authorsOfOpen(request), baseNow, call);
     } catch (error) {
       if (!call.isStopping) drafts.close(handle);
       throw error;
@@ -139,14 +163,17 @@ export class FileChanges {
   /** Returns a handle of the node's draft. A reader that needs no draft gets the result of `openPublished` instead. */
   async #openDraft<T>(
     { unique, node, pid }: Caller,
-    isWriter: boolean,
+    use: Use,
     call: CallContext,
     openPublished: (opened: Opened) => Promise<T>,
   ): Promise<number | T> {
-    const { reads, drafts } = this.#parts;
+    const { state, reads, drafts } = this.#parts;
+    const isWriter = use !== "read";
     const earlier = call.isReplay ? drafts.madeBy(unique) : undefined;
     if (earlier !== undefined) return earlier;
     if (isWriter) await this.#admit(reads.nodes.get(node).path, call);
+    const found = drafts.find(node);
+    if (found?.isLookedUp === false) await this.#revalidate(found, call);
     const opened = this.#hasCurrentDraft(node)
       ? undefined
       : await reads.contentNow(node, call).catch((error: unknown) => {
@@ -154,24 +181,64 @@ export class FileChanges {
           if (isWriter) this.#awaitWriter(reads.nodes.get(node).path);
           throw error;
         });
-    const { path, detached } = reads.nodes.get(node);
-    const handle = { node, pid, isWriter, request: String(unique) };
-    const isInUse = reads.files.isOpen(node);
+    const { path, detached, opened: fixed } = reads.nodes.get(node);
+    const draft = drafts.find(node);
     const isAwaited = this.#parts.clock.wallMs() < (this.#awaited.rows.get(path) ?? 0);
     // An empty file may be a lock, so its readers and writers must share one node.
     const isShared = opened === undefined || contentOf(opened).sizeBytes === 0 || isAwaited;
-    if (!isWriter && opened !== undefined && drafts.find(node) === undefined && (isInUse || !isShared))
+    const isInUse = reads.files.isOpen(node);
+    if (!isWriter && opened !== undefined && draft === undefined && (isInUse || !isShared))
       return openPublished(opened);
-    if (isWriter && (isInUse || (detached !== undefined && opened !== undefined))) {
-      // The readers keep their content and their node. ESTALE makes the kernel look the name up again.
+    // Without content to start from, the draft may have ended since it was checked.
+    if (opened === undefined && draft === undefined)
+      return this.#openDraft({ unique, node, pid }, use, call, openPublished);
+    // Readers can follow an appender. From any other writer they keep their content, and so their node.
+    const joined =
+      use === "append" && reads.nodes.pagesOf(node) !== "suspect" ? reads.files.cachedHandlesOf(node) : undefined;
+    const isRead = isInUse ? joined === undefined : use === "write" && !isShared && this.#isOnlyRead(node);
+    if (isWriter && (isRead || (detached !== undefined && opened !== undefined))) {
+      // ESTALE makes the kernel look the name up again.
       this.#awaitWriter(path);
       throw new FuseError("ESTALE");
     }
     if (isWriter) this.#awaited.delete(path);
-    // Without content to start from, the draft may have ended since it was checked.
-    if (opened === undefined && drafts.find(node) === undefined)
-      return this.#openDraft({ unique, node, pid }, isWriter, call, openPublished);
-    return drafts.open(handle, { ...unchanged, bytes: opened ?? "empty" });
+    return state.atomically(() => {
+      const first: DraftRow = { ...unchanged, bytes: opened ?? "empty" };
+      const handle = drafts.open({ node, pid, isWriter, request: String(unique) }, first);
+      drafts.get(node).isLookedUp ||= fixed !== undefined;
+      for (const { id, request } of joined ?? []) {
+        drafts.adopt(id, { node, pid: 0, isWriter: false, request });
+        reads.files.close(id);
+      }
+      return handle;
+    });
+  }
+
+  #isOnlyRead(node: number): boolean {
+    const draft = this.#parts.drafts.find(node);
+    return draft !== undefined && draft.handleCount > 0 && draft.sizeBytes > 0 && !this.#hasCurrentDraft(node);
+  }
+
+  #revalidate(draft: Draft, call: CallContext): Promise<void> {
+    return this.#parts.drafts.revalidate(draft, (path) => this.#baseAt(path, call));
+  }
+
+  /** What an open would find. */
+  async #baseAt(path: Path, call: CallContext): Promise<Base> {
+    try {
+      return versionOf(await call.retrying(() => this.#parts.tree.open(path, call.signal)));
+    } catch (error) {
+      if (isHeadpondError(error, "is-a-directory")) return "other";
+      return unlessAbsent(error) ?? "absent";
+    }
+  }
+
+  /** The sync of a directory does not publish half of a file that is still being written there. */
+  #syncedBy({ node, scope }: Request<"fsync">): Draft[] {
+    const { reads, drafts } = this.#parts;
+    if (scope === "file") return [drafts.find(node) ?? []].flat();
+    const pending = drafts.within(reads.nodes.get(node).path).filter(({ isPending }) => isPending);
+    return scope === "mount" ? pending : pending.filter(({ writerCount }) => writerCount === 0);
   }
 
   #hasCurrentDraft(node: number): boolean {
@@ -183,7 +250,7 @@ export class FileChanges {
   #awaitWriter(path: Path): void {
     const { nodes, files } = this.#parts.reads;
     const named = nodes.idOf(path);
-    if (named !== undefined && files.isOpen(named)) nodes.retire(named);
+    if (named !== undefined && (files.isOpen(named) || this.#isOnlyRead(named))) nodes.retire(named);
     this.#awaited.set(path, this.#parts.clock.wallMs() + awaitedMs);
     const [oldest = path] = this.#awaited.rows.keys();
     if (this.#awaited.rows.size > awaitedMax) this.#awaited.delete(oldest);
@@ -204,21 +271,21 @@ export class FileChanges {
   }
 
   /** An upload goes on if its caller is killed. */
-  async #publish(draft: Draft, call: CallContext): Promise<Buffer> {
-    await untilAborted(this.#parts.drafts.publish(draft), call.signal);
-    return emptyReply();
+  #publish(draft: Draft, call: CallContext): Promise<void> {
+    return untilAborted(this.#parts.drafts.publish(draft), call.signal);
   }
 
   /** Without a handle, it opens, truncates and publishes the file. */
   async #truncate(request: Request<"setattr">, sizeBytes: number, call: CallContext): Promise<void> {
     const { drafts } = this.#parts;
-    if (request.handle !== undefined) return drafts.get(request.node).resize(sizeBytes, this.#authorsOf(request), call);
-    const handle = await this.#openDraft<never>(request, true, call, () => Promise.reject(new FuseError("EBADF")));
+    if (request.handle !== undefined) return drafts.get(request.node).resize(sizeBytes, authorsOfChange(request), call);
+    const handle = await this.#openDraft<never>(request, "write", call, () => Promise.reject(new FuseError("EBADF")));
     try {
       const draft = drafts.get(request.node);
-      await draft.resize(sizeBytes, [], call);
       // Another writer is in the middle of the file, and will publish it.
-      if (draft.writerCount === 1) await this.#publish(draft, call);
+      const isShared = draft.writerCount > 1 && draft.isPending && draft.sizeBytes > 0;
+      await draft.resize(sizeBytes, [], call);
+      if (!isShared) await this.#publish(draft, call);
     } finally {
       if (!call.isStopping) drafts.close(handle);
     }
@@ -235,15 +302,9 @@ export class FileChanges {
       state.atomically(() => {
         reads.nodes.update(node, changes);
         if (changes.modifiedMs !== undefined) draft?.update({ isTimeSet: true });
-        if (isLocal) draft?.addAuthors([`thread ${pid}`]);
+        if (isLocal) draft?.addAuthors(authorsOfOpen({ pid }));
       });
     };
     await drafts.locks.change("entry", () => [reads.nodes.get(node).path], change);
-  }
-
-  /** A write through the page cache names no owner. Its thread, and the one that opened the file, stand in for it. */
-  #authorsOf(request: { pid: number; handle: number | undefined; owner?: bigint | undefined }): string[] {
-    if (request.owner !== undefined) return [`owner ${request.owner}`];
-    return [`thread ${request.pid}`, `thread ${this.#parts.drafts.handle(request.handle ?? 0)?.pid}`];
   }
 }

@@ -19,7 +19,17 @@ import { entryOf } from "../namespace-tree.ts";
 import { type AttributeChanges, FuseError } from "../protocol.ts";
 import type { Problem } from "../session.ts";
 import { below, type Entry, type MountAccess, within } from "../tree.ts";
+import {
+  type Base,
+  baseOf,
+  type CommitCondition,
+  type Condition,
+  commitConditionOf,
+  conflict,
+  isUnchanged,
+} from "./conditions.ts";
 import type { EarlyUpload, GrowingUpload } from "./early-upload.ts";
+import { StagedUpload, type StagingHooks } from "./staged-upload.ts";
 
 export type NamespaceWriterParts = {
   /** Unique among all mounts. */
@@ -40,10 +50,21 @@ export type Upload = {
   /** Undefined for an empty file. */
   readonly bodyFile: BodyFile | undefined;
   readonly early: EarlyUpload | undefined;
-  /** Fail with `already-exists` if another writer has created the file. */
-  readonly isExclusive: boolean;
+  readonly condition: Condition;
   readonly attributes: AttributeChanges;
 };
+
+export type Published = {
+  /** What the draft's next publish is conditional on. Undefined if this one has yielded to other content. */
+  readonly base: Base | undefined;
+  /** Undefined if the file at the path is another writer's. */
+  readonly entry: Entry | undefined;
+};
+
+/** A write has committed its file, or has yielded to what it found. */
+type Outcome = WrittenFile | { readonly found: Base };
+
+export type StagedPublish = StagedUpload<Outcome>;
 
 export const writerLimits = {
   /** Files that one mount uploads at once. */
@@ -54,9 +75,11 @@ export const writerLimits = {
   storesMs: 5000,
   /** A change that has been retried for this long is reported with its cause. */
   quietRetryMs: 5000,
+  /** Writes of one publish, while each finds the same bytes under another etag. */
+  conditionAttemptsMax: 4,
 } as const;
 
-/** The metadata record by which a repeated exclusive write recognises its own first attempt. */
+/** The metadata record by which a repeated conditional write recognises its own first attempt. */
 const writerRecord = "fuse.writer";
 
 export class NamespaceWriter {
@@ -88,30 +111,51 @@ export class NamespaceWriter {
     if (store.readOnly) throw new HeadpondError("read-only", `${path} is under the read-only mount ${store.path}`);
   }
 
-  /** Returns the file's entry, or undefined if another writer has replaced it already. */
-  async publish(relative: Path, upload: Upload): Promise<Entry | undefined> {
+  /** Throws ESTALE or `already-exists` if the condition fails. `staged` must be of the same path and bytes. */
+  async publish(relative: Path, upload: Upload, staged?: StagedPublish): Promise<Published> {
     const path = below(this.#parts.root, relative);
-    const written = (await this.#finishEarly(relative, upload)) ?? (await this.#writeInTurn(path, upload));
+    const written =
+      (await staged?.commit()) ??
+      (await this.#finishEarly(relative, upload)) ??
+      (await this.#writeInTurn(path, upload));
+    if ("found" in written) {
+      const { found } = written;
+      return { base: isUnchanged("absent", found) ? found : undefined, entry: undefined };
+    }
+    const replaced = { base: { etag: written.etag, sizeBytes: written.sizeBytes }, entry: undefined };
     try {
       const status = await this.#stat(path);
-      if (status.inodeId !== written.inodeId || status.contentVersion !== written.contentVersion) return undefined;
-      return await this.#adjust(path, status, upload.attributes);
+      if (status.inodeId !== written.inodeId || status.contentVersion !== written.contentVersion) return replaced;
+      return { base: baseOf(status), entry: await this.#adjust(path, status, upload.attributes) };
     } catch (error) {
-      if (isHeadpondError(error, "not-found")) return undefined;
+      if (isHeadpondError(error, "not-found")) return replaced;
       throw error;
     }
+  }
+
+  /** Uploads all that `publish` would, and leaves the commit to it. The bytes must not change before it is ready. */
+  stage(relative: Path, upload: Upload): StagedPublish {
+    const { root, clock, signal } = this.#parts;
+    upload.early?.abandon();
+    return new StagedUpload(clock.monotonicMs(), signal, (hooks) =>
+      this.#writeInTurn(below(root, relative), upload, hooks),
+    );
+  }
+
+  /** What the masters have at the path. */
+  async baseAt(relative: Path): Promise<Base> {
+    return baseOf(await this.#stat(below(this.#parts.root, relative)).catch(unlessAbsent));
   }
 
   /** One attempt of an early upload. `workers://` is left out, because it needs the size first. */
   async writeGrowing(key: number, upload: GrowingUpload): Promise<WrittenFile | undefined> {
     const { root, access } = this.#parts;
-    const { body, bodyFile, isExclusive: exclusive } = upload;
-    const [path, signal] = [below(root, upload.path), AbortSignal.any([upload.signal, this.#parts.signal])];
+    const { body, path: relative, attributes, ...options } = upload;
+    const [path, signal] = [below(root, relative), AbortSignal.any([upload.signal, this.#parts.signal])];
     if ((await this.#storeOf(path, signal))?.uri.startsWith("workers:") !== false) return undefined;
-    const metadata = (): ContentMetadata =>
-      this.#metadataOf({ key, isExclusive: exclusive, attributes: upload.attributes() });
+    const metadata = (): ContentMetadata => this.#metadataOf(key, attributes(), upload);
     const { client } = await access.caller();
-    return client.write(path, body, { bodyFile, exclusive, metadata, signal, recursive: false });
+    return client.write(path, body, { ...options, metadata, signal, recursive: false });
   }
 
   async makeDirectory(relative: Path, attributes: AttributeChanges & { mode: number }, key: bigint): Promise<Entry> {
@@ -183,40 +227,64 @@ export class NamespaceWriter {
     return this.#stores.list.find((store) => isWithin(path, store.path));
   }
 
-  async #finishEarly(path: Path, { early, isExclusive, attributes }: Upload): Promise<WrittenFile | undefined> {
+  async #finishEarly(path: Path, { early, condition, attributes }: Upload): Promise<WrittenFile | undefined> {
     // The mount may have lost its permission since the upload began.
     if (early?.isRunning === true) await this.checkWritable(path, this.#parts.signal).catch(() => early.abandon());
-    return early?.finish({ path, isExclusive }, attributes);
+    return early?.finish({ path, ...commitConditionOf(condition) }, attributes);
   }
 
-  #writeInTurn(path: Path, upload: Upload): Promise<WrittenFile> {
-    const write = (): Promise<WrittenFile> => this.#repeat(path, (client) => this.#write(client, path, upload));
-    return this.#uploads.run({ store: this.#knownStoreOf(path)?.id }, write);
-  }
-
-  async #write(client: GatewayClient, path: Path, upload: Upload): Promise<WrittenFile> {
-    const { signal } = this.#parts;
-    const { sizeBytes, bodyFile, isExclusive } = upload;
-    const metadata = this.#metadataOf(upload);
-    const options = { sizeBytes, signal, metadata, recursive: false, ...(bodyFile && { bodyFile }) };
-    const body = () => bodyFile?.pieces() ?? new Uint8Array();
+  /** A staged upload gives its turn to the next one while it waits for its commit. */
+  async #writeInTurn(path: Path, upload: Upload, hooks?: StagingHooks): Promise<Outcome> {
+    const release = await this.#uploads.take({ store: this.#knownStoreOf(path)?.id });
+    const turn = Promise.withResolvers<void>();
+    void turn.promise.then(release);
+    const signal = hooks?.signal ?? this.#parts.signal;
+    const beforeCommit = async (): Promise<void> => {
+      if (hooks === undefined) return;
+      turn.resolve();
+      await hooks.beforeCommit();
+    };
     try {
-      return await client.write(path, body(), { ...options, exclusive: isExclusive });
-    } catch (error) {
-      if (!isExclusive || !isHeadpondError(error, "already-exists")) throw error;
-      const { id } = metadataOf(await client.stat(path, { signal }), writerRecord);
-      if (id !== metadata[writerRecord]?.["id"]) throw error;
-      return client.write(path, body(), options);
+      return await this.#repeat(path, (client) => this.#write(client, path, upload, { signal, beforeCommit }), signal);
+    } finally {
+      turn.resolve();
+    }
+  }
+
+  /** A refused write is repeated, conditional on the file that it has found, if it would destroy nothing of that. */
+  async #write(client: GatewayClient, path: Path, upload: Upload, hooks: StagingHooks): Promise<Outcome> {
+    const { key, sizeBytes, bodyFile, attributes, condition: wanted } = upload;
+    let condition = commitConditionOf(wanted);
+    const metadata = this.#metadataOf(key, attributes, condition);
+    const options = { ...hooks, sizeBytes, metadata, recursive: false, ...(bodyFile && { bodyFile }) };
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await client.write(path, bodyFile?.pieces() ?? new Uint8Array(), { ...options, ...condition });
+      } catch (error) {
+        if (wanted === "any" || !isHeadpondError(error, "already-exists", "version-mismatch")) throw error;
+        const status = await client.stat(path, { signal: hooks.signal }).catch(unlessAbsent);
+        const found = baseOf(status);
+        const isOwn = status !== undefined && metadataOf(status, writerRecord)["id"] === metadata[writerRecord]?.["id"];
+        const isLast = attempt === writerLimits.conditionAttemptsMax;
+        if (wanted === "exclusive") {
+          if (!isOwn || isLast) throw error;
+        } else {
+          const mayReplace = !isLast && (isOwn || isUnchanged(wanted.base, found));
+          if (wanted.yields && !isOwn && (!mayReplace || isUnchanged("absent", found))) return { found };
+          if (!mayReplace) throw conflict(path, wanted.base, found);
+        }
+        condition = commitConditionOf({ base: found, yields: false });
+      }
     }
   }
 
   /** As in `#adjust`, root is not recorded. */
-  #metadataOf(upload: Pick<Upload, "key" | "isExclusive" | "attributes">): ContentMetadata {
-    const { mountId } = this.#parts;
-    const { uid = 0, gid = 0, ...rest } = upload.attributes;
+  #metadataOf(key: number, attributes: AttributeChanges, { exclusive, ifEtag }: CommitCondition): ContentMetadata {
+    const { uid = 0, gid = 0, ...rest } = attributes;
+    const isConditional = exclusive === true || ifEtag !== undefined;
     return {
       ...attributesMetadata({ ...rest, ...(uid !== 0 && { uid }), ...(gid !== 0 && { gid }) }),
-      ...(upload.isExclusive && { [writerRecord]: { id: `${mountId}/${upload.key}` } }),
+      ...(isConditional && { [writerRecord]: { id: `${this.#parts.mountId}/${key}` } }),
     };
   }
 
@@ -268,8 +336,8 @@ export class NamespaceWriter {
     );
   }
 
-  #repeat<T>(path: Path, step: (client: GatewayClient) => Promise<T>): Promise<T> {
-    const { root, access, clock, options, signal, report } = this.#parts;
+  #repeat<T>(path: Path, step: (client: GatewayClient) => Promise<T>, signal = this.#parts.signal): Promise<T> {
+    const { root, access, clock, options, report } = this.#parts;
     const quietUntilMs = clock.monotonicMs() + writerLimits.quietRetryMs;
     const onRetry = (error: unknown): void => {
       if (clock.monotonicMs() < quietUntilMs) return;
@@ -286,4 +354,9 @@ export class NamespaceWriter {
     };
     return retrying(attempt, { clock, signal, onRetry, timeoutMs: options.timeoutMs });
   }
+}
+
+export function unlessAbsent(error: unknown): undefined {
+  if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
+  throw error;
 }

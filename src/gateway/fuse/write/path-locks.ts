@@ -65,6 +65,12 @@ export class PathLocks {
     }
   }
 
+  /** Resolves when the changes that now hold or await this path have ended. Undefined if there are none. */
+  changesOf(path: Path): Promise<unknown> | undefined {
+    const locks = [...this.#locks].filter((lock) => covers(lock, path));
+    return locks.length === 0 ? undefined : Promise.all(locks.map(({ released }) => released));
+  }
+
   /** For a change that needs no lock. */
   noteChange(claim: Claim): void {
     this.changedMs = this.#clock.monotonicMs();
