@@ -23,6 +23,7 @@ import {
   Type,
   WorkerIdSchema,
 } from "./schema.ts";
+import { ArchiveStatus } from "./status/archives.ts";
 
 /** A worker's location and addresses. */
 export const WorkerAddress = Type.Object({
@@ -166,6 +167,8 @@ export const ClusterStatus = Type.Object({
   awaitsWorkers: Type.Optional(Type.Boolean()),
   /** Pinned repositories that the Hub no longer has, and `hub.*` settings that are not in effect. Since 0.3.0. */
   hubWarnings: Type.Optional(Type.Array(Type.String())),
+  /** The backlogs of `workers://` mounts with an archive, if there are any. Since 0.6.0. */
+  archives: Type.Optional(Type.Array(ArchiveStatus)),
 });
 export type ClusterStatus = Static<typeof ClusterStatus>;
 

@@ -3,6 +3,8 @@
  * number of replicas, and only the namespace records which files exist.
  */
 
+import type { Path } from "./path.ts";
+
 export const workersUri = "workers://";
 export const copiesDefault = 2;
 /** Each replica is sent by a worker while the writer waits. */
@@ -19,4 +21,10 @@ export function copiesOf(mount: Mount | undefined): number {
   if (mount === undefined || !isWorkerStorage(mount)) return 0;
   // Validated at mount time.
   return Number(mount.options["copies"] ?? copiesDefault);
+}
+
+/** The directory to which a `workers://` mount copies its files in the background. */
+export function archiveOf(mount: Mount | undefined): Path | undefined {
+  // Normalized at mount time.
+  return isWorkerStorage(mount) ? (mount?.options["archive"] as Path | undefined) : undefined;
 }

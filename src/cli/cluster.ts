@@ -6,6 +6,7 @@ import type { ClusterStatus, DrainStatus, MasterStatus, WorkerStatus } from "../
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
+import { checkArchive } from "../base/status/archives.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
 import { describeRaise } from "../client/feature-level.ts";
 import { askMasters } from "./core/ask-masters.ts";
@@ -195,6 +196,7 @@ function showStatus(status: ClusterStatus, output: Output): void {
       "namespace",
       `${formatCount(status.files, "file")}, ${formatCount(status.directories, "directory", "directories")}`,
     ],
+    ...(status.archives ?? []).map(checkArchive).map(({ check, message }) => [check, message] as const),
   ]);
   output.line();
   output.table(status.masters, memberColumns(output));
@@ -233,10 +235,13 @@ const overviewColumns: readonly Column<ClusterStatus>[] = [
   { title: "FILES", value: ({ files }) => String(files), align: "right" },
   {
     title: "PROBLEMS",
-    value: ({ masters, workers, warnings = [], hubWarnings = [] }) => {
+    value: ({ masters, workers, warnings = [], hubWarnings = [], archives = [] }) => {
       const problems = [
         ...warnings,
         ...hubWarnings,
+        ...archives
+          .map(checkArchive)
+          .flatMap(({ check, state, message }) => (state === "ok" ? [] : `${check}: ${message}`)),
         ...masters.flatMap(({ id, notReady, problems: own = [] }) =>
           [notReady ?? [], own].flat().map((problem) => `${id}: ${problem}`),
         ),

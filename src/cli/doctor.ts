@@ -5,6 +5,7 @@ import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { formatAmount } from "../base/egress/budget.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
+import { checkArchive } from "../base/status/archives.ts";
 import { checkStates, checkVoters, type Finding } from "../base/status/master-checks.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
 import { holderOf } from "../io/tls/certificates.ts";
@@ -33,7 +34,7 @@ const lagEntriesMax = 100_000;
 export function addDoctor({ program, signal }: Commands): void {
   leaf(program, "doctor", "Check the cluster for common problems and suggest fixes", "headpond doctor", {
     details:
-      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
+      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, archives, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
   }).run(signal, async (context) => {
     const findings = await diagnose(context);
     context.output.list(findings, [
@@ -93,6 +94,7 @@ async function checkCluster(context: Context): Promise<Finding[]> {
     findings.push(...checkUpgrade(status));
     for (const message of status.warnings ?? []) findings.push({ check: "open ports", state: "warning", message });
     for (const message of status.hubWarnings ?? []) findings.push({ check: "hub", state: "warning", message });
+    findings.push(...(status.archives ?? []).map(checkArchive));
     findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
     // Without a leader, each of these would wait a minute for one.
     const leaderChecks = hasLeader ? [checkPolicies, checkHooks, checkBudgets, checkPrices] : [];

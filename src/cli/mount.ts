@@ -25,6 +25,9 @@ const storesHelp = `Under stores:
 Use workers:// for short-lived data, such as checkpoints that are replaced every few minutes:
   headpond mount /runs workers:// --option copies=2
 
+With archive=PATH, its files are also copied to a directory of another mount, in the background (write-back):
+  headpond mount /runs workers:// --option archive=/bucket/runs --option archiveBacklog=500GiB
+
 By default, the read that completes a file waits for the store's digest. To serve no byte before it has matched:
   headpond mount /models s3://weights/prod --option verify=before-read
 `;

@@ -75,6 +75,7 @@ export type {
 export type { FileSelection } from "../base/models/selection-schema.ts";
 export type { Path } from "../base/path.ts";
 export type { Place } from "../base/place.ts";
+export type { ArchiveStatus } from "../base/status/archives.ts";
 export type { Wait, WaitCause } from "../base/status/waits.ts";
 export type { Clock, Timer } from "../io/clock.ts";
 export type { LogFields, Logger } from "../io/logger.ts";
@@ -119,6 +120,7 @@ export type { CallOptions } from "./master-calls.ts";
 export type { Membership } from "./membership.ts";
 export type { ResolvedModel, ResolveModelOptions } from "./model-resolver.ts";
 export type { Permissions } from "./permissions.ts";
+export type { PersistOptions } from "./persist.ts";
 export type { Policies } from "./policies.ts";
 export type { PriceList } from "./prices.ts";
 export type { ReadOptions } from "./read-options.ts";

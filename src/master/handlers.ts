@@ -8,6 +8,7 @@ import type { AuditLog } from "../io/audit-log.ts";
 import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../rpc/server.ts";
+import type { Archiver } from "./archive/archiver.ts";
 import type { AccessService } from "./auth/access-service.ts";
 import type { HookService } from "./hooks/hook-service.ts";
 import type { Jobs } from "./jobs/jobs.ts";
@@ -62,6 +63,7 @@ export type Services = {
   readonly activity: Activity;
   readonly waits: Waits;
   readonly mountHealth: () => MountHealth[];
+  readonly archiver: Archiver;
   readonly events: EventLog;
   readonly readLeases: ReadLeases;
   readonly orders: WorkerOrders;
@@ -195,6 +197,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     },
     activity: () => services.activity.read(),
     mountHealth: () => ({ mounts: services.mountHealth() }),
+    persist: current(({ path, asOf }) => services.archiver.progress(parsePath(path), asOf)),
     why: (request, context) => {
       const waits = services.waits.withoutLeader(request);
       return waits === undefined ? whyOnLeader(request, context) : { waits };

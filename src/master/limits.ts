@@ -1,5 +1,6 @@
 /** Limits of the master itself, and overrides of its components' defaults. */
 
+import type { ArchiveLimits } from "./archive/archiver.ts";
 import type { StoreRefreshLimits } from "./hooks/store-refresh.ts";
 import type { HubMonitorLimits } from "./hub/monitor.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
@@ -27,6 +28,7 @@ export type MasterLimits = {
   readonly sync: Partial<SyncLimits>;
   readonly intents: Partial<IntentLimits>;
   readonly writes: Partial<StagedWriteLimits>;
+  readonly archive: Partial<ArchiveLimits>;
   readonly jobs: Partial<JobLimits>;
   readonly jobRuns: Partial<JobRunLimits>;
   readonly replication: Partial<ReplicationLimits>;
@@ -47,6 +49,7 @@ export const masterLimits: MasterLimits = {
   sync: {},
   intents: {},
   writes: {},
+  archive: {},
   jobs: {},
   jobRuns: {},
   replication: {},

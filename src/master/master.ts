@@ -201,6 +201,7 @@ export class Master {
     jobs.start();
     replication.manager.start();
     housekeeping.start();
+    this.#parts.archiver.start();
     hooks.start();
     await this.#applyConfiguredAccess();
   }
@@ -269,6 +270,7 @@ export class Master {
     const { leader, replication, orders, jobs, housekeeping, hooks } = this.#parts;
     this.#leading = false;
     orders.unsettle();
+    this.#parts.archiver.stop();
     leader.sync.close();
     orders.pushRole();
     const running = [replication.manager, jobs, housekeeping, leader.intents, hooks];

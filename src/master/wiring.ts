@@ -161,7 +161,7 @@ export function makeMaster(context: MasterContext) {
     automation,
     hooks,
   };
-  const { handlers, activity, waits, housekeeping, access, accessService } = makeServices(context, parts);
+  const { handlers, activity, waits, housekeeping, archiver, access, accessService } = makeServices(context, parts);
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics, tracer: context.tracer });
   const admin = new Admin({
@@ -184,5 +184,5 @@ export function makeMaster(context: MasterContext) {
       tls: network.tls,
       admits: "pages",
     });
-  return { ...parts, activity, waits, housekeeping, access, accessService, handlers, rpc, http };
+  return { ...parts, activity, waits, housekeeping, archiver, access, accessService, handlers, rpc, http };
 }

@@ -51,6 +51,8 @@ const kinds = [
   "commit-write",
   "abort-write",
   "symlink",
+  "publish-archive",
+  "drop-archive",
 ] as const satisfies readonly CommandKind[];
 
 const kindNumbers = new Map<CommandKind, number>(kinds.map((kind, number) => [kind, number]));

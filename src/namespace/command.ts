@@ -103,6 +103,23 @@ export type AbortWrite = Stamp & {
   readonly isDiscarded?: boolean;
 };
 
+/** Commits the staged write `id` as the copy that is first in the archive backlog of a mount. Else `cancelled`. */
+export type PublishArchive = Stamp & {
+  readonly kind: "publish-archive";
+  readonly mountId: MountId;
+  readonly sequence: number;
+  readonly id: FileVersionId;
+  readonly receipt: string;
+  readonly metadata: ContentMetadata;
+};
+
+/** Takes entries out of the archive backlog of a mount, if they are still there. */
+export type DropArchive = Stamp & {
+  readonly kind: "drop-archive";
+  readonly mountId: MountId;
+  readonly sequences: readonly number[];
+};
+
 /** Under a mount: an intent; the directory appears with `finish-intent`. */
 export type Mkdir = Stamp &
   Ownership & {
@@ -356,6 +373,8 @@ export type Command =
   | BeginWrite
   | CommitWrite
   | AbortWrite
+  | PublishArchive
+  | DropArchive
   | Mkdir
   | Symlink
   | Remove
@@ -439,6 +458,8 @@ export type CommandResults = {
     | { readonly ok: true; readonly inodeId: InodeId; readonly file: CommittedFile }
     | { readonly ok: true; readonly intentId: number };
   "abort-write": { readonly ok: true; readonly aborted: boolean };
+  "publish-archive": CommandResults["commit-write"];
+  "drop-archive": { readonly ok: true };
   mkdir: InodeDone & { readonly created: boolean };
   symlink: InodeDone;
   /** `kind` and `inodeId` of what went. */

@@ -121,6 +121,20 @@ export function describeKept(tree: Tree, { inodeId, contentVersion }: ContentKey
   return descriptor;
 }
 
+/** The descriptor of a content that its archive still lacks. Its file may have been overwritten since. */
+export function describeUnarchived(tree: Tree, { inodeId, contentVersion }: ContentKey): FileDescriptor | undefined {
+  const id = fileVersionId(inodeId, contentVersion);
+  const entry = tree.archives.copyOf(id);
+  const mount = entry && tree.registry.mount(entry.mountId);
+  if (entry === undefined || mount === undefined) return undefined;
+  const { sizeBytes, mountId, key, sha256, sinceMs } = entry;
+  return {
+    ...{ id, inodeId, contentVersion, path: joinPath(mount.path, key), sizeBytes, mountId, key },
+    ...{ blockSizeBytes: blockSizeBytesDefault, etag: sha256, modifiedMs: sinceMs, pinned: false },
+    digest: { algorithm: "sha256", value: sha256 },
+  };
+}
+
 /** The directory that pins what lies in `directory`; 0: none. */
 export function pinIdBelow(tree: Tree, directory: Inode | undefined): number {
   if (directory === undefined) return 0;

@@ -7,7 +7,7 @@
 import { isSealed } from "../base/auth/sealed.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { newestFeatureLevel } from "../base/feature-level-max.ts";
-import { isWorkerStorage } from "../base/worker-storage.ts";
+import { archiveOf, isWorkerStorage } from "../base/worker-storage.ts";
 import type { Command, CommandKind } from "./command.ts";
 
 /** The level of a new state. */
@@ -44,6 +44,9 @@ export const symlinksLevel = 8;
 /** From this level on, `file://` etags include the change time, and a rename may give a content a new etag. */
 export const changeTimesLevel = 9;
 
+/** From this level on, a `workers://` mount may have an archive. */
+export const archiveLevel = 10;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -55,6 +58,8 @@ const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "commit-write": stagedWritesLevel,
   "abort-write": stagedWritesLevel,
   symlink: symlinksLevel,
+  "publish-archive": archiveLevel,
+  "drop-archive": archiveLevel,
 };
 
 /** From this level on, a new leader honours the read leases of the previous one. */
@@ -68,6 +73,7 @@ export function featureLevelOf(command: Command): number {
   if (command.kind === "set-setting" && command.value !== null && command.key.startsWith("read-lease/"))
     return readLeasesLevel;
   if (command.kind === "mount") {
+    if (archiveOf(command) !== undefined) return archiveLevel;
     if (command.replaces === true) return hubRecordsLevel;
     if (isWorkerStorage(command)) return workerStorageLevel;
     // Older software takes it for an option of the under store, which has none of that name.

@@ -30,6 +30,10 @@ export const credentialPrefix = Buffer.from("W");
 export const egressPrefix = Buffer.from("E");
 /** Request ids by time. */
 export const requestTimePrefix = Buffer.from("q");
+/** Write-back (`archive-backlog.ts`): entries by sequence, files by inode, and the last sequence. */
+export const archiveEntryPrefix = Buffer.from("b");
+export const archivedFilePrefix = Buffer.from("B");
+export const archiveSequenceKey = Buffer.from("a");
 
 export function rowKey(prefix: Buffer, ...numbers: readonly number[]): Buffer {
   const key = Buffer.allocUnsafe(1 + 6 * numbers.length);

@@ -19,9 +19,10 @@ import {
 import { baseName, joinPath, lastSlash, type Path, parentPath, rootPath } from "../base/path.ts";
 import { MiB } from "../base/units.ts";
 import { type ApplyObserver, applyPayload } from "./apply/apply.ts";
+import type { ArchiveBacklog } from "./archive-backlog.ts";
 import type { CommandResult } from "./command.ts";
 import { idOf, type KnownContent, type Repository } from "./contents.ts";
-import { describeFiles, describeKept, descriptorOf, statusOf } from "./describe.ts";
+import { describeFiles, describeKept, describeUnarchived, descriptorOf, statusOf } from "./describe.ts";
 import { Documents, type Revision } from "./documents.ts";
 import { hasSettings, wasCreated } from "./explicit-directories.ts";
 import { quote } from "./failure.ts";
@@ -295,6 +296,10 @@ export class Namespace {
     return this.#tree.writes.all();
   }
 
+  get archives(): Pick<ArchiveBacklog, "isEmpty" | "of" | "copyOf"> {
+    return this.#tree.archives;
+  }
+
   /** Where a version is being written, and the replica target that applies there. Undefined: its write has ended. */
   writeTarget(id: FileVersionId): Pick<FileStatus, "path" | "replicas"> | undefined {
     const write = this.#tree.writes.get(id);
@@ -401,14 +406,16 @@ export class Namespace {
     return first;
   }
 
-  /** Where the bytes of a content are, at most `limit` places: files that have it, then a kept revision. Throws `invalid`. */
+  /** Where the bytes of a content are, at most `limit` places: files that have it, then a kept revision or an archive backlog. Throws `invalid`. */
   places(version: FileVersionId, limit: number): FileDescriptor[] {
     const content = parseFileVersionId(version);
-    const kept = describeKept(this.#tree, content);
-    return [...describeFiles(this.#tree, content), ...(kept === undefined ? [] : [kept])].slice(0, limit);
+    const files = describeFiles(this.#tree, content);
+    const kept =
+      describeKept(this.#tree, content) ?? (files.length > 0 ? undefined : describeUnarchived(this.#tree, content));
+    return [...files, ...(kept === undefined ? [] : [kept])].slice(0, limit);
   }
 
-  /** Whether files or kept revisions name their bytes by this id. It may be that of a file whose bytes are cached under another one's now. */
+  /** Whether files, kept revisions or archive backlogs name their bytes by this id. It may be that of a file whose bytes are cached under another one's now. */
   isUsed(version: FileVersionId): boolean {
     const content = parseFileVersionId(version);
     for (const inode of this.#tree.contents.names(content)) {
@@ -416,7 +423,7 @@ export class Namespace {
       const isSame = inodeId === content.inodeId && contentVersion === content.contentVersion;
       if (isSame && this.#tree.placeOf(inode) !== undefined) return true;
     }
-    return describeKept(this.#tree, content) !== undefined;
+    return describeKept(this.#tree, content) !== undefined || this.#tree.archives.copyOf(version) !== undefined;
   }
 
   /** Contents of the same digest and size, by repository: they may be cached under several ids. */

@@ -5,6 +5,7 @@
 
 import type { InodeId, MountId } from "../base/ids.ts";
 import { joinPath, lastSlash, type Path, pathNames, rootPath } from "../base/path.ts";
+import { ArchiveBacklog } from "./archive-backlog.ts";
 import type { Failed, RevisionFile } from "./command.ts";
 import { Contents } from "./contents.ts";
 import { fail, nameProblem, pathProblem, quote } from "./failure.ts";
@@ -29,6 +30,7 @@ export class Tree {
   readonly registry: Registry;
   readonly contents: Contents;
   readonly writes: StagedWrites;
+  readonly archives: ArchiveBacklog;
   readonly policies: PolicyTable;
   readonly #directories: PathCache;
 
@@ -37,6 +39,7 @@ export class Tree {
     this.registry = new Registry(state.rows);
     this.contents = new Contents(state, this.registry);
     this.writes = new StagedWrites(state.rows);
+    this.archives = new ArchiveBacklog(state.rows);
     this.policies = new PolicyTable(state.rows);
     this.#directories = new PathCache(cachedDirectoriesMax);
   }
@@ -261,6 +264,8 @@ export class Tree {
       if (this.registry.directoryOfRevisions(inode.id) === inode.id) this.dropRevisions(inode.id, 0);
     } else {
       this.contents.leave(inode);
+      // Files outside mounts have no etag.
+      if (inode.etag !== "") this.archives.setFile(inode.id, undefined);
       header.fileCount--;
       header.sizeBytes -= inode.sizeBytes;
     }

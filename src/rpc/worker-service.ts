@@ -39,7 +39,7 @@
 
 import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
 import { readerIdLengthMax } from "../base/reader-id.ts";
-import { Count, FileVersionIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
+import { Count, FileVersionIdSchema, MountIdSchema, PathSchema, Type, WorkerIdSchema } from "../base/schema.ts";
 import {
   addressed,
   DiskProbeReply,
@@ -52,7 +52,7 @@ import {
   WorkerFacts,
 } from "./bench-schemas.ts";
 import { LogLevelChange, LogLevelStatus, NodeReport } from "./diagnostics-schemas.ts";
-import { bytes, service, unary } from "./method.ts";
+import { bytes, service, stream, unary } from "./method.ts";
 
 /** Whether a worker's copy of a file has matched the file's digest. `unknown`: the worker is older than 0.4.0. */
 export type DigestState = "verified" | "pending" | "unknown";
@@ -140,6 +140,22 @@ export const workerService = service("headpond.worker", 1, {
   renewLease: unary("renewLease", LeaseKey, Type.Object({})),
   /** Succeeds if the lease has ended. */
   releaseLease: unary("releaseLease", LeaseKey, Type.Object({})),
+  /**
+   * For the leader: stages the content `id` in the under store of a mount, for an archive. Reports its progress twice a
+   * second. The last item has the receipt. Since 0.6.0.
+   */
+  stageCopy: stream(
+    "stageCopy",
+    Type.Object({
+      id: FileVersionIdSchema,
+      sizeBytes: Count,
+      sha256: Type.String({ maxLength: 64 }),
+      mountId: MountIdSchema,
+      key: Type.String({ maxLength: 4096 }),
+      handle: Type.String({ maxLength: 4096 }),
+    }),
+    Type.Object({ sentBytes: Count, receipt: Type.Optional(Type.String()) }),
+  ),
   // Measurements for `headpond bench`. A worker runs one at a time, and refuses others with `overloaded`.
   benchInspect: unary("benchInspect", InspectRequest, WorkerFacts),
   benchDisks: unary("benchDisks", DiskProbeRequest, DiskProbeReply),

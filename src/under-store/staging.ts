@@ -16,6 +16,9 @@ export type PublishedObject = { readonly sizeBytes: number; readonly etag: strin
 /** `receipt` is opaque text for `publish`. */
 export type StagedObject = { readonly sizeBytes: number; readonly receipt: string };
 
+/** An object of the same store. */
+export type CopySource = { readonly key: string; readonly etag: string; readonly sizeBytes: number };
+
 export type PublishOptions = CallOptions & {
   readonly receipt: string;
   /** Throws `already-exists` if the key exists. */
@@ -29,6 +32,11 @@ export interface ObjectStaging {
   begin(key: string, options?: CallOptions): Promise<string>;
   /** Changes nothing that `list`, `head` or `read` can observe. */
   stage(key: string, handle: string, options: StageOptions): Promise<StagedObject>;
+  /**
+   * As `stage`, with the bytes of an object that the store copies itself. Throws `not-found` or `version-mismatch` if the
+   * source has changed. After an error, `stage` may still be called. Absent: the store cannot copy.
+   */
+  stageCopy?(key: string, handle: string, source: CopySource, options?: CallOptions): Promise<StagedObject>;
   /**
    * Atomically replaces the key's content; creates parent directories. Can be repeated: it succeeds if the key has this
    * write's object. Throws `not-found` if the staged object is gone and the key has another one. An error whose

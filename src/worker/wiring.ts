@@ -69,6 +69,7 @@ import { Pace } from "./peers/pace.ts";
 import { PlainBlocks } from "./peers/plain-blocks.ts";
 import type { AccessState } from "./serve/access-state.ts";
 import { Admission } from "./serve/admission.ts";
+import { archiveHandlers } from "./serve/archive-handlers.ts";
 import { benchHandlers } from "./serve/bench-handlers.ts";
 import { CopyRoutes } from "./serve/copy-routes.ts";
 import { DataServer } from "./serve/data-server.ts";
@@ -756,6 +757,7 @@ function makeServing(
     admission,
     rpc: {
       ...workerHandlers({ admission, cache, fetcher, buffers, reader, waits, descriptors }),
+      ...archiveHandlers({ admission, descriptors, reader, objects, clock }),
       ...benchHandlers(id, admission, bench),
       ...diagnosticsHandlers(id, admission, given.diagnostics),
       ...leaseHandlers({ id, admission, files: given.files, report: () => links.beaten() }),

@@ -1,7 +1,6 @@
-/** `fs mkdir|touch|rm|mv|pin|unpin|ttl|replicas|chmod|chown|attr|sync|persist`: commands that change the namespace. */
+/** `fs mkdir|touch|rm|mv|pin|unpin|ttl|replicas|chmod|chown|attr|sync`: commands that change the namespace. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { FileStatus } from "../../base/file.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatCount, parseDurationMs } from "../../base/units.ts";
 import { type Commands, habit, leaf } from "../core/command.ts";
@@ -12,6 +11,7 @@ import { namedPaths } from "../core/path-arguments.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { addFsLink } from "./links.ts";
 import { parseCount } from "./list.ts";
+import { addFsPersist } from "./persist.ts";
 
 export function addFsChange(commands: Commands): void {
   addNames(commands);
@@ -19,7 +19,7 @@ export function addFsChange(commands: Commands): void {
   addAttributes(commands);
   addCacheSettings(commands);
   addSync(commands);
-  addPersist(commands);
+  addFsPersist(commands);
 }
 
 function addNames({ fs, signal }: Commands): void {
@@ -195,44 +195,6 @@ function addSync({ fs, signal }: Commands): void {
           } else if (context.output.interactive) context.output.transient(`\r${files} files seen`);
         }
       });
-    });
-}
-
-/** Writes reach the under store before they are acknowledged, so this only checks for unfinished ones. */
-function addPersist({ fs, signal }: Commands): void {
-  leaf(
-    fs,
-    "persist",
-    "Check that a file or tree is completely in its under store",
-    "headpond fs persist /models/org/name",
-    {
-      details:
-        "Writes go through to the under store, so only files that are still being written can be missing. Exits with code 5 if there are any.",
-    },
-  )
-    .argument("<path>", "File or directory")
-    .run(signal, async (context, _flags, word: string) => {
-      const path = parsePath(word);
-      const status = await context.client().stat(path, { signal });
-      if (status.mount === undefined) {
-        throw new HeadpondError("no-mount", `${path} is under no mount: there is no under store to persist it to`);
-      }
-      const open: string[] = [];
-      let files = 0;
-      const count = (row: FileStatus): void => {
-        if (row.kind !== "file") return;
-        files++;
-        if (!row.complete) open.push(row.path);
-      };
-      count(status);
-      if (status.kind === "directory") {
-        for await (const row of context.client().list(path, { recursive: true, signal })) count(row);
-      }
-      context.output.result({ path, files, open }, () => {
-        context.output.line(`${files - open.length} of ${files} files are in ${status.mount}'s under store`);
-        for (const name of open) context.output.line(`being written: ${name}`);
-      });
-      return open.length === 0 ? 0 : 5;
     });
 }
 

@@ -5,6 +5,7 @@ import { etagMismatch } from "../../base/content-metadata.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Attributes, FileKind, FileStatus, MountInfo, TtlAction } from "../../base/file.ts";
 import { parsePath } from "../../base/path.ts";
+import type { ArchiveStatus } from "../../base/status/archives.ts";
 import { linkTargetProblem } from "../../base/symlinks.ts";
 import type { CreatedFile, InodeRef } from "../../rpc/master/namespace-changes.ts";
 import type { ChangeEvent, SyncProgress } from "../../rpc/master/namespace-reads.ts";
@@ -12,6 +13,7 @@ import { masterService } from "../../rpc/master-service.ts";
 import { followLinks } from "../links.ts";
 import { listRows } from "../listing.ts";
 import type { CallOptions } from "../master-calls.ts";
+import { type PersistOptions, persist } from "../persist.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
 import { type WatchOptions, watchChanges } from "../watch.ts";
 import { type ClientCore, isMarkedImmutable } from "./core.ts";
@@ -353,5 +355,17 @@ export abstract class NamespaceApi {
    */
   sync(path: string, options: CallOptions & { readonly recursive?: boolean } = {}): AsyncIterable<SyncProgress> {
     return this.#core.masters.openStream(methods.sync, { path, ...defined({ recursive: options.recursive }) }, options);
+  }
+
+  /**
+   * Waits until every file that was written at or below `path` before the call is in the archive of its `workers://`
+   * mount. Returns the archives that it has waited for: none where writes go straight to an under store, or where a mount
+   * has no archive. Throws `under-store` if the store refuses a file, or fails for five minutes. The copy continues then.
+   *
+   * @example
+   * await client.persist("/runs/job-7/step-100", { onProgress: ([archive]) => console.log(archive?.files) });
+   */
+  persist(path: string, options: PersistOptions = {}): Promise<ArchiveStatus[]> {
+    return persist(this.#core, path, options);
   }
 }

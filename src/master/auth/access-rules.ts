@@ -20,6 +20,7 @@ import { rightFor, type TicketSubject } from "../../rpc/tickets.ts";
 import type { Requester } from "./access.ts";
 import {
   shownAlias,
+  shownArchive,
   shownCluster,
   shownEgress,
   shownJob,
@@ -295,6 +296,12 @@ export const rules: Rules = {
       show: ({ mounts }) => ({ mounts: mounts.filter(({ path }) => requester.may("read", path)) }),
     }),
   },
+  persist: {
+    ...to("read"),
+    view: (requester) => ({
+      show: (reply) => ({ ...reply, archives: reply.archives.map((each) => shownArchive(each, requester)) }),
+    }),
+  },
   why: {
     allows: (requester, { path, job }, where) =>
       member.allows(requester, {}, where) &&
@@ -405,7 +412,7 @@ export const rules: Rules = {
   transferLeadership: administrator,
   raiseFeatureLevel: administrator,
 
-  clusterStatus: { ...member, view: () => ({ show: shownCluster }) },
+  clusterStatus: { ...member, view: (requester) => ({ show: (cluster) => shownCluster(cluster, requester) }) },
   journalStatus: member,
   journalCheckpoint: administrator,
   // Exposes the whole state, including encrypted secrets.

@@ -66,6 +66,7 @@ const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
   modelSummaries: "quiet",
   activity: "quiet",
   mountHealth: "quiet",
+  persist: "quiet",
   why: "quiet",
   load: "change",
   free: "change",

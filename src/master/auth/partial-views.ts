@@ -6,6 +6,7 @@ import type { EgressStatement } from "../../base/egress/egress.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
+import type { ArchiveStatus } from "../../base/status/archives.ts";
 import type { NamedReader, Wait } from "../../base/status/waits.ts";
 import type { Requester } from "./access.ts";
 
@@ -35,9 +36,19 @@ export function shownMaster(master: MasterStatus): MasterStatus {
   return master.problems === undefined ? master : { ...master, problems: redactProblems(master.problems) };
 }
 
-export function shownCluster(cluster: ClusterStatus): ClusterStatus {
+/** An error may name any file of the mount, and the store behind its archive. */
+export function shownArchive(status: ArchiveStatus, requester: Requester): ArchiveStatus {
+  const { path, archive, error } = status;
+  if (error === undefined || (requester.may("read", path) && requester.may("read", archive))) return status;
+  const message = `archiving fails (${error.code}): the details need \`read\` on the mount and its archive`;
+  return { ...status, error: { ...error, message } };
+}
+
+export function shownCluster({ archives = [], ...cluster }: ClusterStatus, requester: Requester): ClusterStatus {
+  const shown = archives.filter(({ path }) => requester.may("read", path)).map((each) => shownArchive(each, requester));
   return {
     ...cluster,
+    ...(shown.length === 0 ? {} : { archives: shown }),
     masters: cluster.masters.map(shownMaster),
     workers: cluster.workers.map((worker) => ({ ...worker, problems: redactProblems(worker.problems) })),
   };

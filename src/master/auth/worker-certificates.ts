@@ -94,6 +94,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   modelSummaries: false,
   activity: false,
   mountHealth: false,
+  persist: false,
   // The CSI driver asks why a pod's load waits.
   why: "own-waits",
   load: true,

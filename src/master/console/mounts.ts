@@ -2,8 +2,9 @@
 
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import { baseName, type Path, parentPath, parsePath } from "../../base/path.ts";
+import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
 import { type MountHealth, noRequests, type StoreRequests, sumRequests } from "../../base/status/store-requests.ts";
-import { formatBytes, formatCount } from "../../base/units.ts";
+import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import { rate } from "./chart.ts";
 import {
   actionLink,
@@ -27,9 +28,10 @@ const failingShare = 0.05;
 
 export const mounts: View = async (visit) => {
   const { api, context, may } = visit;
-  const [{ mounts: all }, reported] = await Promise.all([
+  const [{ mounts: all }, reported, { archives = [] }] = await Promise.all([
     api.mounts({ consistency: "local" }, context),
     api.mountHealth({}, context),
+    api.clusterStatus({}, context),
   ]);
   const health = new Map(reported.mounts.map((mount) => [mount.path, mount]));
   const isTroubled = ({ path }: MountInfo): number => Number(["bad", "warn"].includes(stateOf(health.get(path))[1]));
@@ -49,35 +51,74 @@ export const mounts: View = async (visit) => {
     section: "mounts",
     subtitle: "Requests to each under store in the last five minutes: the workers' reads, and this master's lookups.",
     actions: html`<a class="button" href="./files">Browse files</a>`,
-    body: card(formatCount(all.length, "mount"), [
-      table(
-        "Mounts",
-        rows,
-        [
-          { title: "Mount", cell: (mount) => describeMount(mount, health.get(mount.path)) },
-          { title: "State", cell: ofHealth((known) => badge(...stateOf(known))) },
-          { title: "First byte", cell: ofHealth(({ reads }) => latencyOf(reads)), isNumber: true },
-          { title: "Lookups", cell: ofHealth(({ lookups }) => latencyOf(lookups)), isNumber: true },
-          { title: "Errors", cell: ofHealth(errorsOf), isNumber: true },
-          { title: "Throttled", cell: ofHealth((known) => requestsOf(known).throttled), isNumber: true },
-          { title: "Reading", cell: ofHealth(readingOf), isNumber: true },
-          {
-            title: "Last listing",
-            cell: ofHealth(({ listedMs }) => (listedMs === undefined ? quiet("none") : ago(visit, listedMs))),
-            isNumber: true,
-          },
-          {
-            title: "Actions",
-            cell: ({ path }) => may("load", path) && actionLink("sync", { path }, "Sync", `Sync ${path}`),
-            isNumber: true,
-          },
-        ],
-        html`Nothing is mounted. Run <code>headpond mount /models s3://BUCKET</code>.`,
-      ),
-      pager,
-    ]),
+    body: [
+      archives.length > 0 && archivesCard(archives),
+      card(formatCount(all.length, "mount"), [
+        table(
+          "Mounts",
+          rows,
+          [
+            { title: "Mount", cell: (mount) => describeMount(mount, health.get(mount.path)) },
+            { title: "State", cell: ofHealth((known) => badge(...stateOf(known))) },
+            { title: "First byte", cell: ofHealth(({ reads }) => latencyOf(reads)), isNumber: true },
+            { title: "Lookups", cell: ofHealth(({ lookups }) => latencyOf(lookups)), isNumber: true },
+            { title: "Errors", cell: ofHealth(errorsOf), isNumber: true },
+            { title: "Throttled", cell: ofHealth((known) => requestsOf(known).throttled), isNumber: true },
+            { title: "Reading", cell: ofHealth(readingOf), isNumber: true },
+            {
+              title: "Last listing",
+              cell: ofHealth(({ listedMs }) => (listedMs === undefined ? quiet("none") : ago(visit, listedMs))),
+              isNumber: true,
+            },
+            {
+              title: "Actions",
+              cell: ({ path }) => may("load", path) && actionLink("sync", { path }, "Sync", `Sync ${path}`),
+              isNumber: true,
+            },
+          ],
+          html`Nothing is mounted. Run <code>headpond mount /models s3://BUCKET</code>.`,
+        ),
+        pager,
+      ]),
+    ],
   };
 };
+
+function archivesCard(archives: readonly ArchiveStatus[]): Content {
+  const describe = ({ path, archive, error }: ArchiveStatus): Content => [
+    link("files", { path }, path),
+    html` to ${link("files", { path: archive }, archive)}`,
+    error !== undefined && html`<p class="bad note">${sentence(error.message)}</p>`,
+  ];
+  const backlog = ({ bytes, bytesMax }: ArchiveStatus): Content =>
+    html`${formatBytes(bytes)}<p class="quiet">of ${formatBytes(bytesMax)}</p>`;
+  return card(
+    "Archives",
+    table(
+      "Archives",
+      archives,
+      [
+        { title: "Mount", cell: describe },
+        { title: "State", cell: (status) => badge(...archiveStateOf(status)) },
+        { title: "Files to copy", cell: ({ files }) => files.toLocaleString("en"), isNumber: true },
+        { title: "Backlog", cell: backlog, isNumber: true },
+        {
+          title: "Oldest",
+          cell: ({ oldestAgeMs }) => (oldestAgeMs === 0 ? quiet("–") : formatDuration(oldestAgeMs)),
+          isNumber: true,
+        },
+      ],
+      "No mount has an archive.",
+    ),
+  );
+}
+
+function archiveStateOf(status: ArchiveStatus): readonly [text: string, tone: Tone] {
+  if (status.error !== undefined) return ["failing", "bad"];
+  if (status.isFull) return ["full", "bad"];
+  if (checkArchive(status).state !== "ok") return ["behind", "warn"];
+  return [status.files + status.oldNames === 0 ? "complete" : "copying", "good"];
+}
 
 function describeMount({ path, uri, spot, readOnly, options }: MountInfo, health: MountHealth | undefined): Content {
   const notes = [

@@ -2,6 +2,7 @@
 
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { type BudgetStatus, formatAmount } from "../../base/egress/budget.ts";
+import { checkArchive } from "../../base/status/archives.ts";
 import { checkStates, checkVoters } from "../../base/status/master-checks.ts";
 import { address } from "./html.ts";
 
@@ -28,6 +29,13 @@ export function problemsOf({ cluster, budgets, policies }: Findings): Problem[] 
   return [
     ...masterProblems(cluster),
     ...workerProblems(cluster),
+    ...(cluster.archives ?? [])
+      .map(checkArchive)
+      .filter(({ state }) => state !== "ok")
+      .map(({ check, state, message }) => ({
+        ...warning(`${check}: ${message}`, "mounts"),
+        isSevere: state === "problem",
+      })),
     ...budgets.flatMap(budgetProblem),
     ...policies.flatMap(({ name, problems }) => problems.map((text) => warning(`policy ${name}: ${text}`, "models"))),
     ...(cluster.hubWarnings ?? []).map((text) => warning(text, "mounts")),

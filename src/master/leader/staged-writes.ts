@@ -81,7 +81,10 @@ export class StagedWriteService {
   }
 
   /** Throws `unsupported` if the client must write directly: below the feature level, or for a store without staging. */
-  async begin(request: Request<"beginWrite">, { signal }: RequestContext): Promise<Reply<"beginWrite">> {
+  async begin(
+    request: Request<"beginWrite">,
+    { signal }: Pick<RequestContext, "signal">,
+  ): Promise<Reply<"beginWrite">> {
     const { leadership, workersWithSpace } = this.#deps;
     const { namespace, proposer } = leadership;
     const path = parsePath(request.path);

@@ -244,7 +244,7 @@ export class WorkerOrders {
     const isStoredReplica = (worker: WorkerId, id: FileVersionId): boolean => {
       const { inodeId, contentVersion } = parseFileVersionId(id);
       if (!blockMap.isPinned(worker, inodeId, contentVersion)) return false;
-      const file = leadership.namespace.current(id);
+      const file = leadership.namespace.current(id) ?? leadership.namespace.archives.copyOf(id);
       return file !== undefined && isWorkerStorage(leadership.mountById(file.mountId));
     };
     const free = Array.from(

@@ -10,6 +10,7 @@ import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { type Path } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
+import { makeArchiver, withBacklogLimit } from "../archive/make-archiver.ts";
 import { Access } from "../auth/access.ts";
 import { AccessService } from "../auth/access-service.ts";
 import { recorded } from "../auth/audit-middleware.ts";
@@ -116,6 +117,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     logger,
     limits: limits.writes,
   });
+  const archiver = makeArchiver(context, { leadership, writes, stores, registry, blockMap, orders });
   const records = new HubRecords({ namespace, proposer });
   const hubAccess = new HubAccess({
     records,
@@ -257,6 +259,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   const handlers = masterHandlers({
     waits,
     mountHealth: health,
+    archiver,
     activity,
     summaries: new ModelSummaries({ models, policies, jobs, blockMap }),
     readLeases,
@@ -309,6 +312,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       upgrade,
       orders,
       hubWarnings: () => [...hubMountSettings.warnings(), ...hubMonitor.warnings()],
+      archives: () => archiver.statuses(),
     }),
     upgrade,
     members,
@@ -337,7 +341,13 @@ export function makeServices(context: MasterContext, parts: Components) {
   };
   const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
   const trees = new RevisionTrees({ namespace, blockMap });
-  const pinned = pinnedReads(handlers, { trees, leadership, data, models, policies });
+  const pinned = pinnedReads(withBacklogLimit(handlers, { archiver, leadership }), {
+    trees,
+    leadership,
+    data,
+    models,
+    policies,
+  });
   const authorized = guarded(pinned, { access, where, catchUp: () => leadership.barrier({}) });
   const leased = withReadLeases(aliased(authorized, { aliases, leadership }), { leases: readLeases, leadership });
   const limited = limitWorkerCertificates(redacted(markImmutable(leased, leadership), access, where), {
@@ -351,7 +361,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, activity, waits, housekeeping, access, accessService };
+  return { handlers: audited, activity, waits, housekeeping, archiver, access, accessService };
 }
 
 export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {

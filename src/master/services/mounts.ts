@@ -6,7 +6,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
-import { isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
+import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -15,6 +15,7 @@ import type { RequestContext } from "../../rpc/server.ts";
 import { isClusterUri } from "../../under-store/cluster/uri.ts";
 import { locationOfStore } from "../../under-store/location.ts";
 import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
+import { checkArchiveOptions } from "../archive/archive-target.ts";
 import type { HubAccess } from "../hub/access.ts";
 import { isHubMount } from "../hub/records.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
@@ -86,11 +87,16 @@ export class MountService {
   async apply(request: Request<"mount">, signal: AbortSignal): Promise<Reply<"mount">> {
     const leadership = this.#leadership;
     const path = parsePath(request.path);
-    const options = request.options ?? {};
-    syncPolicy(options);
-    verifiesBeforeRead(options);
-    originBudget(options);
+    const given = request.options ?? {};
+    syncPolicy(given);
+    verifiesBeforeRead(given);
+    originBudget(given);
     const uri = this.#names.normalise(request.uri);
+    const options = await checkArchiveOptions(
+      { leadership, stores: this.#stores },
+      { path, uri, options: given },
+      signal,
+    );
     if (isWorkerStorage({ uri })) refuseStoreOptions(options);
     locationOfStore({ uri, options });
     const redacted = this.#names.redact(uri, storeOptions(options));
@@ -241,6 +247,8 @@ export class MountService {
   #refuseLoss(path: Path): void {
     const mount = this.#leadership.mountOf(path);
     if (mount?.path !== path || !isWorkerStorage(mount)) return;
+    // The namespace describes a backlog itself.
+    if (this.#leadership.namespace.archives.of(mount.id).bytes > 0) return;
     let [files, bytes, rows] = [0, 0, 0];
     for (const page of this.#leadership.namespace.walk(path, countedAtOnce)) {
       for (const { kind, sizeBytes } of page) if (kind === "file") [files, bytes] = [files + 1, bytes + sizeBytes];
@@ -249,10 +257,13 @@ export class MountService {
     }
     if (files === 0) return;
     const least = rows >= countedMax ? "at least " : "";
+    const kept = `${path} keeps ${least}${formatCount(files, "file")} (${formatBytes(bytes)})`;
+    const archive = this.#leadership.namespace.archives.of(mount.id).size === 0 ? archiveOf(mount) : undefined;
     throw new HeadpondError(
       "not-empty",
-      `${path} keeps ${least}${formatCount(files, "file")} (${formatBytes(bytes)}) and nothing else does: unmounting loses what is there. ` +
-        "Copy what you need, and remove the rest or force it",
+      archive === undefined
+        ? `${kept} and nothing else does: unmounting loses what is there. Copy what you need, and remove the rest or force it`
+        : `${kept}: unmounting leaves only their copies in ${archive}. Remove them, or force it`,
     );
   }
 }
@@ -260,11 +271,12 @@ export class MountService {
 /** Refuses options that only apply to mounts with an under store. */
 function refuseStoreOptions(options: Options): void {
   const [name] = Object.keys(options).filter(
-    (option) => option !== "verify" && !Object.hasOwn(storeOptions(options), option),
+    (option) =>
+      !["verify", "archive", "archiveBacklog"].includes(option) && !Object.hasOwn(storeOptions(options), option),
   );
   if (name === undefined) return;
   throw new HeadpondError(
     "invalid",
-    `${workersUri} has no option ${name}, because it has no under store. Its options are copies and verify`,
+    `${workersUri} has no option ${name}, because it has no under store. Its options are copies, verify, archive and archiveBacklog`,
   );
 }

@@ -4,6 +4,7 @@ import { isLoopback } from "../../base/address.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { toHeadpondError } from "../../base/errors.ts";
+import type { ArchiveStatus } from "../../base/status/archives.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf } from "../../rpc/method.ts";
 import type { Leadership } from "../leader/leadership.ts";
@@ -25,6 +26,7 @@ export type StatusServiceDependencies = {
   readonly upgrade: Pick<UpgradeService, "status">;
   readonly orders: Pick<WorkerOrders, "isSettled">;
   readonly hubWarnings: () => string[];
+  readonly archives: () => ArchiveStatus[];
 };
 
 export class StatusService {
@@ -42,6 +44,7 @@ export class StatusService {
     const { type, role, term } = leadership.journal.status();
     const { files, directories } = leadership.namespace.counters;
     const hubWarnings = this.#deps.hubWarnings();
+    const archives = this.#deps.archives();
     const leader = role === "leader" ? life.addresses().rpc : leadership.journal.leaderAddress;
     return {
       clusterId,
@@ -60,6 +63,7 @@ export class StatusService {
       ...upgrade.status(),
       ...(role === "leader" && !orders.isSettled ? { awaitsWorkers: true } : {}),
       ...(hubWarnings.length === 0 ? {} : { hubWarnings }),
+      ...(archives.length === 0 ? {} : { archives }),
     };
   }
 

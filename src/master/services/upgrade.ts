@@ -36,6 +36,7 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       release: "0.5.0",
       enables: "detecting files on file:// mounts that are replaced with the same size and time",
     },
+    { level: 10, release: "0.6.0", enables: "workers:// mounts with an archive" },
   ];
 
 /** Maximum nodes named in one message. */

@@ -5,7 +5,7 @@ import { type Path, rootPath } from "../../base/path.ts";
 import type { Command } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 
-export type ScopeState = Pick<Namespace, "get" | "intent" | "mountWithSecrets">;
+export type ScopeState = Pick<Namespace, "get" | "intent" | "mountWithSecrets" | "stagedWrite">;
 
 const nothing: readonly Path[] = [];
 const everything: readonly Path[] = [rootPath];
@@ -34,6 +34,8 @@ export function changeScope(command: Command, state: ScopeState): readonly Path[
       return ofInode(command.directoryInodeId);
     case "move-root":
       return [state.mountWithSecrets(command.mountId)?.path ?? rootPath];
+    case "publish-archive":
+      return [state.stagedWrite(command.id)?.path ?? rootPath];
     case "finish-intent": {
       const { path = rootPath, toPath = path } = state.intent(command.intentId) ?? {};
       return [path, toPath];
@@ -49,6 +51,7 @@ export function changeScope(command: Command, state: ScopeState): readonly Path[
     case "symlink":
     case "begin-write":
     case "abort-write":
+    case "drop-archive":
     case "ttl":
     case "replicas":
     case "seal-mount":

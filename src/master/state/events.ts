@@ -222,6 +222,8 @@ export class EventLog {
 const withoutFiles: ReadonlySet<Command["kind"]> = new Set([
   "begin-write",
   "abort-write",
+  "publish-archive",
+  "drop-archive",
   "open-session",
   "renew-sessions",
   "put-job",

@@ -61,6 +61,7 @@ export class FeatureLevels {
 function nameOf(command: Command): string {
   if (command.kind === "put-job") return "a load with --weights, --include or --exclude";
   if (command.kind === "symlink") return "a symbolic link";
+  if (command.kind === "mount" && command.options["archive"] !== undefined) return "a mount with an archive";
   const isNamed = command.kind === "set-setting" && command.key.includes("/");
   return isNamed ? command.key.replace("/", " ") : command.kind;
 }

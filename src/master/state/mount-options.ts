@@ -101,6 +101,8 @@ export function storeOptions(options: Readonly<Record<string, string>>): Readonl
     sync: _sync,
     verify: _verify,
     place: _place,
+    archive: _archive,
+    archiveBacklog: _backlog,
     originRate: _rate,
     originRequests: _requests,
     originRequestsPerSecond: _perSecond,

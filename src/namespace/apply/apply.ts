@@ -16,6 +16,7 @@ import type { Intent } from "../registry.ts";
 import { type Session, unacknowledgedMax } from "../session-table.ts";
 import type { Tree } from "../tree.ts";
 import { applyChangeAccess } from "./access.ts";
+import { applyDropArchive, applyPublishArchive } from "./archive-commands.ts";
 import { applyPin, applyReplicas, applySetAttributes, applyTtl } from "./attributes.ts";
 import { applyShareContents } from "./contents.ts";
 import {
@@ -220,6 +221,10 @@ function dispatch(tree: Tree, command: Command): CommandResult {
       return applyCommitWrite(tree, command);
     case "abort-write":
       return applyAbortWrite(tree, command);
+    case "publish-archive":
+      return applyPublishArchive(tree, command);
+    case "drop-archive":
+      return applyDropArchive(tree, command);
     case "mkdir":
       return applyMkdir(tree, command);
     case "symlink":

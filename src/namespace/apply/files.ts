@@ -7,6 +7,7 @@ import { attributesProblem, fail, isFailed, nameProblem, pathProblem, quote } fr
 import { type Inode, noAttributes } from "../inode.ts";
 import { type Intent, intentsMax, keyOf, type MountRow } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";
+import { archiveWritten, refuseArchivedRename } from "./archives.ts";
 
 export function applyCreate(tree: Tree, command: CommandOf<"create">): ResultOf<"create"> {
   const { state } = tree;
@@ -129,6 +130,7 @@ export function applyComplete(tree: Tree, command: CommandOf<"complete">): Resul
   inode.version = state.header.version;
   // The writer may have cached it.
   tree.contents.note(inode);
+  archiveWritten(tree, inode, path);
   const intent = registry.intentAt(path);
   if (intent?.kind === "create" && intent.inodeId === inodeId) registry.removeIntent(intent);
   return { ok: true, inodeId, version: inode.version };
@@ -270,7 +272,10 @@ export function applyRename(tree: Tree, command: CommandOf<"rename">): ResultOf<
     tree.move(inode, parent, name);
     return renamed(inode, header.version, target);
   }
-  const refusal = refuseChange(tree, mount, from, true) ?? refuseChange(tree, mount, to, true);
+  const refusal =
+    refuseChange(tree, mount, from, true) ??
+    refuseChange(tree, mount, to, true) ??
+    refuseArchivedRename(tree, inode, from);
   if (refusal !== undefined) return refusal;
   const intentId = beginIntent(tree, command, {
     kind: "rename",

@@ -7,6 +7,7 @@ import { changeTimesLevel } from "../feature-level.ts";
 import type { Inode } from "../inode.ts";
 import { type Intent, undoneError } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";
+import { archiveRemoved, archiveRenamed } from "./archives.ts";
 import { frozenAttributes, renamed, undoContent } from "./files.ts";
 import { finishSymlink } from "./symlinks.ts";
 import { finishPublish } from "./writes.ts";
@@ -93,7 +94,9 @@ function finishRemove(tree: Tree, intent: Intent): ResultOf<"remove"> {
     removed: intent.isDirectory ? ("directory" as const) : ("file" as const),
   };
   // A sync may already have removed it, which also fulfills the request.
-  if (inode !== undefined) tree.detach(inode, false);
+  if (inode === undefined) return done;
+  archiveRemoved(tree, inode, intent.path);
+  tree.detach(inode, false);
   return done;
 }
 
@@ -106,6 +109,7 @@ function finishRename(tree: Tree, intent: Intent, etag: string | undefined): Res
   const parent = tree.directory(parentPath);
   if (parent === undefined) return tree.missing(parentPath);
   const target = tree.state.inodes.child(parent, name);
+  archiveRenamed(tree, inode, intent.path, to, target);
   if (target !== undefined) tree.detach(target, false);
   tree.move(inode, parent, name);
   if (etag !== undefined && tree.state.header.featureLevel >= changeTimesLevel) {

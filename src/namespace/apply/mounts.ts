@@ -3,12 +3,13 @@
 import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
-import { copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
+import { archiveOf, copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import { type CommandOf, type Failed, type ResultOf, syncRowsMax } from "../command.ts";
 import { fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import type { MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";
+import { changeArchive, refuseArchiveUnmount } from "./archives.ts";
 
 export const mountsMax = 1000;
 const optionsBytesMax = 64 * 1024;
@@ -66,11 +67,15 @@ export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"m
 /** Changes options in place, where remounting would lose files (`workers://`) or pins and cached data (`replaces`). */
 function changeMount(tree: Tree, mount: MountRow, command: CommandOf<"mount">): ResultOf<"mount"> {
   const { options, secretOptions, readOnly, uri } = command;
-  const isSame = readOnly === mount.readOnly && copiesOf(command) === copiesOf(mount);
+  const isSameArchive =
+    archiveOf(command) === archiveOf(mount) && options["archiveBacklog"] === mount.options["archiveBacklog"];
+  const isSame = readOnly === mount.readOnly && copiesOf(command) === copiesOf(mount) && isSameArchive;
   const mayChange = command.replaces === true || (isWorkerStorage(mount) && !isSame);
   if (!mayChange || uri !== mount.uri) {
     return fail("already-exists", `${quote(mount.path)} is a mount already`);
   }
+  const refusal = changeArchive(tree, mount, command);
+  if (refusal !== undefined) return refusal;
   tree.registry.setMount({ ...mount, options, readOnly, ...(command.replaces === true ? { secretOptions } : {}) });
   tree.changedTree();
   return { ok: true, inodeId: mount.inodeId, version: tree.state.header.version, mountId: mount.id };
@@ -87,6 +92,8 @@ export function applyUnmount(
   if (mount === undefined) return fail("not-found", `${quote(path)} is no mount`);
   const inner = registry.mounts().find((other) => other.id !== mount.id && isWithin(other.path, path));
   if (inner !== undefined) return fail("invalid", `the mount ${quote(inner.path)} lies inside: unmount that first`);
+  const backlog = force ? undefined : refuseArchiveUnmount(tree, mount);
+  if (backlog !== undefined) return backlog;
   const intents = registry.intents().filter((intent) => intent.mountId === mount.id);
   const writes = tree.writes.all().filter((write) => write.mountId === mount.id);
   const underWay = intents.length + writes.filter((write) => write.state === "open").length;
@@ -105,6 +112,7 @@ export function applyUnmount(
   }
   for (const intent of intents) giveUp(intent.id);
   for (const write of writes) tree.writes.delete(write.id);
+  tree.archives.clear(mount.id);
   if (mount.revisionsId !== undefined) tree.dropRevisions(mount.revisionsId, 0);
   const parent = tree.parentOf(point) as Inode;
   registry.removeMount(mount.id);

@@ -7,6 +7,7 @@ import type { Inode } from "../inode.ts";
 import { detachedPrefix, keyNumber, requestIdPrefix, requestTimePrefix, rowKey, textKey, ttlPrefix } from "../keys.ts";
 import { intentsMax, keyOf } from "../registry.ts";
 import type { Tree } from "../tree.ts";
+import { awaitsArchive } from "./archives.ts";
 import { setTtl } from "./attributes.ts";
 import { countContents, isCounting } from "./contents.ts";
 
@@ -137,6 +138,10 @@ function beginRemoval(tree: Tree, inode: Inode, { path, inodeId }: TouchedInode)
     setTtl(tree, inode, header.nowMs + ttlPutOffMs, "delete");
     return 0;
   }
+  if (awaitsArchive(tree, inode, path)) {
+    setTtl(tree, inode, header.nowMs + archivePutOffMs, "delete");
+    return 0;
+  }
   // Several may begin in one command, so its version alone is no id.
   const id = header.nextIntentId++;
   tree.registry.addIntent({
@@ -154,6 +159,8 @@ function beginRemoval(tree: Tree, inode: Inode, { path, inodeId }: TouchedInode)
 }
 
 const ttlPutOffMs = 60_000;
+/** A TTL that waits for the archive is checked again after this time. */
+const archivePutOffMs = 5000;
 
 function sliceLimit(limit: number): number | undefined {
   return Number.isSafeInteger(limit) && limit >= 1 && limit <= sliceMax ? limit : undefined;

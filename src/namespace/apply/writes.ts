@@ -13,6 +13,7 @@ import type { Inode } from "../inode.ts";
 import { type Intent, keyOf, type MountRow } from "../registry.ts";
 import { type StagedWrite, stagedWritesMax } from "../staged-writes.ts";
 import { splitPath, type Tree } from "../tree.ts";
+import { archivePublished, archiveWritten } from "./archives.ts";
 import { beginIntent, directoryInTheWay, frozenAttributes, noMount, refuseChange, undoContent } from "./files.ts";
 
 type Target = WriteCondition & { readonly path: Path; readonly recursive: boolean };
@@ -156,6 +157,8 @@ function install(
   const attributes = Object.entries({ ...inode.attributes, ...metadataAttributes(metadata, inode.contentVersion) });
   inode.attributes = frozenAttributes(Object.fromEntries(attributes.sort(([a], [b]) => (a < b ? -1 : 1))));
   tree.contents.adopt(inode, id);
+  archivePublished(tree, id);
+  archiveWritten(tree, inode, path);
   const { id: inodeId, version, contentVersion } = inode;
   return { ok: true, inodeId, file: { inodeId, version, contentVersion, sizeBytes, etag } };
 }

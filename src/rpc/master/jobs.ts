@@ -5,6 +5,7 @@ import { DrainStatus, JobStatus, LoadPlan, ModelStatus } from "../../base/cluste
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
 import { Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
+import { ArchiveStatus } from "../../base/status/archives.ts";
 import { MountHealth } from "../../base/status/store-requests.ts";
 import { ClusterEvent, ModelSummary, ThroughputSample } from "../../base/status/summaries.ts";
 import { Wait } from "../../base/status/waits.ts";
@@ -73,6 +74,15 @@ export const jobMethods = {
   ),
   /** Latency, errors and throttling of each mount's under store in the last five minutes. Any master answers. Since 0.4.0. */
   mountHealth: unary("mountHealth", Empty, Type.Object({ mounts: Type.Array(MountHealth) })),
+  /**
+   * The archive backlogs that hold changes at or below a path. A request without `asOf` starts these changes at once.
+   * With the `asOf` of its reply, later requests leave out newer changes. Since 0.6.0.
+   */
+  persist: unary(
+    "persist",
+    Type.Object({ path: PathText, asOf: Type.Optional(Count) }),
+    Type.Object({ asOf: Count, archives: Type.Array(ArchiveStatus) }),
+  ),
   /** Why readers, loads and rollouts are waiting, most urgent first. `worker` is an id, a host or an address. Since 0.3.0. */
   why: unary(
     "why",

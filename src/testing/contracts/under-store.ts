@@ -417,6 +417,22 @@ function holdsStagingContract(harness: StoreHarness, holds: Holds): void {
     }
   });
 
+  holds("a copy inside the store is staged like an upload, and only from the named version", async ({ store }) => {
+    const { staging } = store;
+    if (staging?.stageCopy === undefined) return;
+    for (const size of [1, ...(harness.writeSizes ?? []).slice(-1)]) {
+      const bytes = new Random(size).bytes(size);
+      const { etag } = await (await stage(store, "old", bytes)).publish();
+      const [key, source] = [`new${size}/a`, { key: "old", etag, sizeBytes: size }];
+      const handle = await staging.begin(key);
+      await rejectsWith("version-mismatch", staging.stageCopy(key, handle, { ...source, etag: '"other"' }));
+      const { receipt } = await staging.stageCopy(key, handle, source);
+      assert.equal(await store.head(key), undefined);
+      await staging.publish(key, handle, { receipt });
+      assert.ok((await contentOf(store, key)).equals(bytes) && (await contentOf(store, "old")).equals(bytes));
+    }
+  });
+
   holds("a name that listings would hide cannot be created", async ({ store }) => {
     const reserved = stagedName("abcdefgh");
     await store.write("a", { body: bodyOf("x") });

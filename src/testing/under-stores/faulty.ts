@@ -99,6 +99,7 @@ export class FaultyUnderStore implements UnderStore {
     this.staging = staging && {
       begin: (key, options) => staging.begin(key, options),
       stage: (key, handle, options) => harmed("write", key, options.signal, () => staging.stage(key, handle, options)),
+      ...(staging.stageCopy && { stageCopy: staging.stageCopy.bind(staging) }),
       publish: (key, handle, options) =>
         harmed("publish", key, options.signal, () => staging.publish(key, handle, options)),
       discard: (key, handle, options) =>

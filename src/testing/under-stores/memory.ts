@@ -62,6 +62,13 @@ export class MemoryUnderStore implements UnderStore {
       this.staged.set(handle, bytes);
       return { sizeBytes: bytes.length, receipt: "" };
     },
+    stageCopy: async (_key, handle, source) => {
+      const { info, bytes } = this.#objects.get(source.key) ?? {};
+      if (bytes === undefined) throw new HeadpondError("not-found", `${source.key} is gone`);
+      if (info?.etag !== source.etag) throw new HeadpondError("version-mismatch", `${source.key} has changed`);
+      this.staged.set(handle, bytes);
+      return { sizeBytes: bytes.length, receipt: "" };
+    },
     publish: async (key, handle, { ifAbsent, ifEtag }) => {
       const [bytes, current] = [this.staged.get(handle), this.#objects.get(key)?.info];
       if (current !== undefined && this.#handles.get(current) === handle) return current;

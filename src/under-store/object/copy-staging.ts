@@ -63,6 +63,15 @@ export function copyStaging(protocol: ObjectProtocol, rootKey: (name: string) =>
       if (mark !== undefined) return { sizeBytes, receipt: mark };
       throw metadataDropped();
     },
+    stageCopy: async (objectKey, handle, source, signal) => {
+      // The copy keeps the mark of its source, which must tell it from the object that it replaces.
+      const { sizeBytes, mark } = source;
+      if (mark === undefined || (await head(objectKey, signal))?.mark === mark) {
+        throw new HeadpondError("unsupported", `a copy of ${source.objectKey} would have no mark of its own`);
+      }
+      await protocol.copy(source, stagedKey(handle), signal);
+      return { sizeBytes, receipt: mark };
+    },
     publish: async (objectKey, handle, options) => {
       const { receipt, signal } = options;
       const [source, before] = await Promise.all([head(stagedKey(handle), signal), head(objectKey, signal)]);

@@ -46,6 +46,12 @@ export type StoredObject = ListedKey & { readonly etag: string; readonly mark?: 
 export type ProtocolStaging = {
   begin(objectKey: string, signal: AbortSignal | undefined): Promise<string>;
   stage(objectKey: string, handle: string, options: StageOptions): Promise<StagedObject>;
+  stageCopy(
+    objectKey: string,
+    handle: string,
+    source: StoredObject,
+    signal: AbortSignal | undefined,
+  ): Promise<StagedObject>;
   publish(objectKey: string, handle: string, options: PublishOptions): Promise<StoredObject>;
   discard(objectKey: string, handle: string, signal: AbortSignal | undefined): Promise<void>;
 };
@@ -252,6 +258,12 @@ export class ObjectUnderStore implements UnderStore {
       },
       stage: async (key, handle, options) =>
         staging.stage(objectKey(key), handle, options).catch((error: unknown) => Promise.reject(unwrapCaller(error))),
+      stageCopy: async (key, handle, source, options) => {
+        const found = await this.#protocol.head(objectKey(source.key), options?.signal);
+        if (found === undefined || found === "directory") throw new HeadpondError("not-found", `${source.key} is gone`);
+        if (found.etag !== source.etag) throw new HeadpondError("version-mismatch", `${source.key} has changed`);
+        return staging.stageCopy(objectKey(key), handle, found, options?.signal);
+      },
       publish: async (key, handle, options) => staging.publish(objectKey(key), handle, options),
       discard: async (key, handle, options) => staging.discard(objectKey(key), handle, options?.signal),
     };

@@ -183,6 +183,8 @@ class S3Objects implements ObjectProtocol {
     return {
       begin: (objectKey, signal) => upload.begin(objectKey, signal),
       stage: (objectKey, handle, options) => upload.stage(objectKey, handle, options),
+      stageCopy: (objectKey, handle, { etag, ...source }, signal) =>
+        upload.stageCopy(objectKey, handle, { ...source, etag: isOfS3(etag) ? etag : undefined }, signal),
       publish: (objectKey, handle, options) => this.#publish(objectKey, handle, options),
       discard: (objectKey, handle, signal) => upload.discard(objectKey, handle, signal),
     };

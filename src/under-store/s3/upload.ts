@@ -51,6 +51,7 @@ type Commit = {
   readonly send: () => Promise<Committed>;
 };
 
+type SourceObject = { readonly objectKey: string; readonly sizeBytes: number; readonly etag: string | undefined };
 type ObjectTarget = { readonly Bucket: string; readonly Key: string };
 /** The handle of a staged object is the JSON of its `Upload`, and the receipt that of its size and its parts' ETags. */
 type Upload = { readonly UploadId: string | undefined; readonly mark: WriteMark };
@@ -165,36 +166,53 @@ export class S3Upload {
    * Server-side copy within the bucket, conditional on `source.etag`. An object that Headpond has written in parts is
    * copied in the same parts. Most stores then give it the same ETag, so a renamed file stays cached.
    */
-  async copy(
-    key: string,
-    source: { readonly objectKey: string; readonly sizeBytes: number; readonly etag: string | undefined },
-    targetKey: string,
-    signal: AbortSignal | undefined,
-  ): Promise<void> {
-    const { client, place } = this.#connection;
-    const target = { Bucket: place.bucket, Key: targetKey };
-    const CopySource = encodeKey(`${place.bucket}/${source.objectKey}`);
-    const from = { CopySource, ...(source.etag === undefined ? {} : { CopySourceIfMatch: source.etag }) };
-    const pieceBytes = Math.max(this.#partSizeBytes, Math.ceil(source.sizeBytes / partsMax));
-    const pieceCount = Math.max(1, Math.ceil(source.sizeBytes / pieceBytes));
-    const hasSameParts = source.sizeBytes > 0 && source.etag?.endsWith(`-${pieceCount}"`) === true;
+  async copy(key: string, source: SourceObject, targetKey: string, signal: AbortSignal | undefined): Promise<void> {
+    const { count, ranges, send } = this.#copyParts(key, source, targetKey);
+    const hasSameParts = source.sizeBytes > 0 && source.etag?.endsWith(`-${count}"`) === true;
     if (source.sizeBytes <= this.#copySizeBytesMax && !(hasSameParts && (await this.#isOwn(key, source, signal)))) {
-      const command = new CopyObjectCommand({ ...target, ...from });
-      await this.#call("copy", key, signal, () => client.send(command, sending(signal)));
+      const command = new CopyObjectCommand(this.#copyRequest(source, targetKey));
+      await this.#call("copy", key, signal, () => this.#connection.client.send(command, sending(signal)));
       return;
     }
-    const pieces = async function* (): AsyncGenerator<string> {
+    await this.#multipart(targetKey, ranges, { signal }, send);
+  }
+
+  /** Stages a server-side copy of an object that is not empty. */
+  async stageCopy(
+    key: string,
+    handle: string,
+    source: SourceObject,
+    signal: AbortSignal | undefined,
+  ): Promise<StagedObject> {
+    const { sizeBytes } = source;
+    const { ranges, send } = this.#copyParts(key, source, this.#target(key).Key);
+    const etags = await this.#sendParts(key, parse<Upload>(handle), ranges, signal, send);
+    return { sizeBytes, receipt: JSON.stringify({ sizeBytes, etags } satisfies Receipt) };
+  }
+
+  #copyParts(key: string, source: SourceObject, targetKey: string) {
+    const pieceBytes = Math.max(this.#partSizeBytes, Math.ceil(source.sizeBytes / partsMax));
+    const count = Math.max(1, Math.ceil(source.sizeBytes / pieceBytes));
+    const ranges = async function* (): AsyncGenerator<string> {
       for (let first = 0; first < source.sizeBytes; first += pieceBytes) {
         yield `bytes=${first}-${Math.min(first + pieceBytes, source.sizeBytes) - 1}`;
       }
     };
-    await this.#multipart(targetKey, pieces(), { signal }, async (piece, part, partSignal) => {
+    const send: SendPart<string> = async (piece, part, signal) => {
       // S3 refuses a range of a small object.
-      const range = pieceCount > 1 ? { CopySourceRange: piece } : {};
-      const command = new UploadPartCopyCommand({ ...target, ...from, ...part, ...range });
-      const answer = await this.#call("copy-part", key, partSignal, () => client.send(command, sending(partSignal)));
+      const range = count > 1 ? { CopySourceRange: piece } : {};
+      const command = new UploadPartCopyCommand({ ...this.#copyRequest(source, targetKey), ...part, ...range });
+      const { client } = this.#connection;
+      const answer = await this.#call("copy-part", key, signal, () => client.send(command, sending(signal)));
       return answer.CopyPartResult?.ETag;
-    });
+    };
+    return { count, ranges: ranges(), send };
+  }
+
+  #copyRequest({ objectKey, etag }: SourceObject, targetKey: string) {
+    const { bucket } = this.#connection.place;
+    const condition = etag === undefined ? {} : { CopySourceIfMatch: etag };
+    return { Bucket: bucket, Key: targetKey, CopySource: encodeKey(`${bucket}/${objectKey}`), ...condition };
   }
 
   /** Objects of other programs may have metadata, which a copy in parts would lose. */

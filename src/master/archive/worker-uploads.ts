@@ -1,0 +1,118 @@
+/** Has a worker stage a `workers://` content in an under store. The bytes never pass through the master. */
+
+import { parseAddress } from "../../base/address.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Network } from "../../io/network.ts";
+import { archiveLevel } from "../../namespace/feature-level.ts";
+import { RpcClient } from "../../rpc/client.ts";
+import type { PeerInfo } from "../../rpc/hello.ts";
+import type { RequestOf } from "../../rpc/method.ts";
+import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
+
+export type WorkerUploadsDependencies = {
+  readonly registry: Pick<WorkerRegistry, "serving">;
+  readonly blockMap: Pick<BlockMap, "isComplete">;
+  readonly network: Network;
+  readonly self: PeerInfo;
+  readonly clock: Clock;
+  readonly logger: Logger;
+};
+
+type Upload = RequestOf<WorkerMethods["stageCopy"]>;
+
+/** An upload that sends nothing for this long is given up, and started again. */
+const uploadStallMs = 120_000;
+
+export class WorkerUploads {
+  readonly #deps: WorkerUploadsDependencies;
+  readonly #running = new Map<WorkerId, number>();
+  /** Monotonic times. A worker that has just failed is tried last, because it may be the one that lacks the store. */
+  readonly #failedMs = new WeakMap<RegisteredWorker, number>();
+
+  constructor(dependencies: WorkerUploadsDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Whether a live worker has the whole content. An empty one needs none. */
+  isAvailable(content: Pick<Upload, "id" | "sizeBytes">): boolean {
+    return this.#holders(content).length > 0;
+  }
+
+  /** Returns the receipt of the staged object. */
+  async stage(upload: Upload, onProgress: (sentBytes: number) => void, signal: AbortSignal): Promise<string> {
+    const worker = this.#choose(upload);
+    this.#count(worker.id, 1);
+    try {
+      return await this.#call(worker, upload, onProgress, signal);
+    } catch (error) {
+      if (!signal.aborted) this.#failedMs.set(worker, this.#deps.clock.monotonicMs());
+      if (!isHeadpondError(error)) throw error;
+      const { code, message, retryable } = error;
+      throw new HeadpondError(code, `worker ${worker.id}: ${message}`, { cause: error, retryable });
+    } finally {
+      this.#count(worker.id, -1);
+    }
+  }
+
+  async #call(
+    { address }: RegisteredWorker,
+    upload: Upload,
+    onProgress: (sentBytes: number) => void,
+    signal: AbortSignal,
+  ): Promise<string> {
+    const { network, self, clock, logger } = this.#deps;
+    const to = parseAddress(address.data);
+    const client = new RpcClient({ network, address: to, service: workerService, self, clock, logger });
+    let last = { sentBytes: 0, atMs: clock.monotonicMs() };
+    try {
+      for await (const { sentBytes, receipt } of client.openStream(workerService.methods.stageCopy, upload, {
+        signal,
+      })) {
+        onProgress(sentBytes);
+        if (receipt !== undefined) return receipt;
+        if (sentBytes > last.sentBytes) last = { sentBytes, atMs: clock.monotonicMs() };
+        // The last parts of a large file can take long, and the store's own timeouts cover them.
+        if (sentBytes < upload.sizeBytes && clock.monotonicMs() - last.atMs > uploadStallMs) break;
+      }
+      throw new HeadpondError("timeout", `the upload stalled after ${last.sentBytes} of ${upload.sizeBytes} bytes`);
+    } finally {
+      await client.close();
+    }
+  }
+
+  /** The least busy holder. If all holders run an older release, another worker reads the content from them. */
+  #choose(upload: Upload): RegisteredWorker {
+    const holders = this.#holders(upload);
+    if (holders.length === 0) {
+      const remedy = "start its workers again, or remove the file";
+      throw new HeadpondError("unavailable", `no live worker has a replica: ${remedy}`);
+    }
+    const isAble = ({ featureLevel = 0 }: RegisteredWorker): boolean => featureLevel >= archiveLevel;
+    const able = (holders.some(isAble) ? holders : this.#deps.registry.serving()).filter(isAble);
+    const recentMs = this.#deps.clock.monotonicMs() - uploadStallMs;
+    const failedMs = (worker: RegisteredWorker): number => Math.max(recentMs, this.#failedMs.get(worker) ?? recentMs);
+    const running = ({ id }: RegisteredWorker): number => this.#running.get(id) ?? 0;
+    const [worker] = able.toSorted((a, b) => failedMs(a) - failedMs(b) || running(a) - running(b));
+    if (worker !== undefined) return worker;
+    throw new HeadpondError("unsupported", "all live workers run a release without archives: upgrade them");
+  }
+
+  #holders({ id, sizeBytes }: Pick<Upload, "id" | "sizeBytes">): RegisteredWorker[] {
+    const { registry, blockMap } = this.#deps;
+    const { inodeId, contentVersion } = parseFileVersionId(id);
+    return registry
+      .serving()
+      .filter((each) => sizeBytes === 0 || blockMap.isComplete(each.id, inodeId, contentVersion));
+  }
+
+  #count(worker: WorkerId, change: number): void {
+    const count = (this.#running.get(worker) ?? 0) + change;
+    if (count === 0) this.#running.delete(worker);
+    else this.#running.set(worker, count);
+  }
+}

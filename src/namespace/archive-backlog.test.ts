@@ -1,0 +1,278 @@
+/** The rules of the archive backlog in the state machine. The tests play the leader and the store. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Path } from "../base/path.ts";
+import { Random } from "../base/random.ts";
+import { workersUri } from "../base/worker-storage.ts";
+import { code, NamespaceHarness, ok, Shell, type StoreKind } from "../testing/namespace-harness.ts";
+import type { CopyEntry } from "./archive-backlog.ts";
+import { archiveLevel } from "./feature-level.ts";
+import { archivedFilePrefix, archiveEntryPrefix } from "./keys.ts";
+import { rowsTable } from "./store/store.ts";
+import { verifyStore } from "./verify.ts";
+
+const seed = Number(process.env["SEED"] ?? 906458752);
+const shardBytes = 10_000_000;
+
+/** `/runs` is archived to `/bucket`. A content is a number. */
+class World {
+  readonly harness: NamespaceHarness;
+  readonly shell: Shell;
+  /** What the store shows. */
+  readonly store = new Map<string, number>();
+  readonly #bucket;
+  readonly #runs;
+  /** The copy that the store is publishing. */
+  #publishing: { readonly entry: CopyEntry; readonly intentId: number } | undefined;
+
+  constructor(harness: NamespaceHarness) {
+    this.harness = harness;
+    this.shell = new Shell(harness);
+    ok(harness.run("set-feature-level", { level: archiveLevel }));
+    this.#bucket = ok(this.shell.mount("/bucket")).mountId;
+    this.#runs = ok(this.shell.mount("/runs", { uri: workersUri, options: { archive: "/bucket" } })).mountId;
+  }
+
+  static async open(kind: StoreKind = "memory"): Promise<World> {
+    return new World(await NamespaceHarness.open(kind, { backgroundFlush: false }));
+  }
+
+  get queue() {
+    return this.harness.namespace.archives.of(this.#runs);
+  }
+
+  get backlog(): string[] {
+    return Array.from(this.queue.entries(), (entry) =>
+      entry.kind === "copy" ? `${entry.key}=${Number(entry.sha256)}` : `${entry.kind} ${entry.key}`,
+    );
+  }
+
+  write(key: string, content: number, sizeBytes = 1): void {
+    const [path, sha256] = [`/runs/${key}` as Path, String(content).padStart(64, "0")];
+    const { id } = ok(this.harness.run("begin-write", { path, recursive: true, mountId: this.#runs }));
+    const stored = { sizeBytes, etag: sha256, modifiedMs: 1 };
+    ok(this.harness.run("commit-write", { id, path, recursive: true, content: { sha256, metadata: {} }, stored }));
+  }
+
+  rename(from: string, to: string): void {
+    this.finish(ok(this.shell.rename(`/runs/${from}`, `/runs/${to}`)).intentId);
+  }
+
+  remove(key: string): void {
+    this.finish(ok(this.shell.remove(`/runs/${key}`, { recursive: true })).intentId);
+  }
+
+  finish(intentId = 0): void {
+    const stored = { sizeBytes: 1, etag: "e", modifiedMs: 1 };
+    const isPublish = this.harness.namespace.intent(intentId)?.kind === "publish";
+    ok(this.harness.run("finish-intent", { intentId, outcome: "done", ...(isPublish ? { stored } : {}) }));
+  }
+
+  publish({ key, sequence }: CopyEntry) {
+    const path = `/bucket/${key}` as Path;
+    const { id } = ok(this.harness.run("begin-write", { path, recursive: true, mountId: this.#bucket, handle: "h" }));
+    return this.harness.run("publish-archive", { mountId: this.#runs, sequence, id, receipt: "", metadata: {} });
+  }
+
+  /** One step of the leader. A copy takes two, so other commands can come in between. False: nothing is left. */
+  step(): boolean {
+    const { head } = this.queue;
+    if (this.#publishing !== undefined) {
+      const { entry, intentId } = this.#publishing;
+      this.#publishing = undefined;
+      this.store.set(entry.key, Number(entry.sha256));
+      this.finish(intentId);
+    } else if (head?.kind === "copy") {
+      const done = ok(this.publish(head));
+      this.#publishing = { entry: head, intentId: "intentId" in done ? done.intentId : assert.fail() };
+    } else if (head !== undefined) {
+      if (head.kind === "remove" && this.store.get(head.key) === Number(head.sha256)) this.store.delete(head.key);
+      ok(this.harness.run("drop-archive", { mountId: this.#runs, sequences: [head.sequence] }));
+    } else return false;
+    return true;
+  }
+
+  drain(): void {
+    while (this.step());
+  }
+}
+
+test("only the first entry can be published, so a late leader cannot put an old version over a new one", async () => {
+  const world = await World.open();
+  world.write("a", 1);
+  world.write("b", 2);
+  world.write("a", 3);
+  const [first, second] = [...world.queue.entries()] as [CopyEntry, CopyEntry];
+  assert.equal(code(world.publish(second)), "cancelled");
+  world.drain();
+  assert.equal(code(world.publish(first)), "cancelled");
+  assert.deepEqual(Object.fromEntries(world.store), { a: 3, b: 2 });
+});
+
+test("a file that keeps changing has at most two entries, and its oldest version keeps its turn", async () => {
+  const world = await World.open();
+  world.write("log", 1);
+  world.write("log", 2);
+  assert.deepEqual(world.backlog, ["log=2"]);
+  for (let content = 3; content < 10; content++) {
+    world.harness.nowMs += 5000;
+    world.write("log", content);
+  }
+  assert.deepEqual(world.backlog, ["log=2", "log=9"]);
+});
+
+test("an overwritten content is kept until it is archived, and a deleted one is not", async () => {
+  const world = await World.open();
+  world.write("a", 1);
+  world.write("b", 2);
+  const [a, b] = [...world.queue.entries()] as [CopyEntry, CopyEntry];
+  world.write("a", 3);
+  world.remove("b");
+  const { namespace } = world.harness;
+  assert.deepEqual(
+    [namespace.describe(a.id).path, namespace.isUsed(a.id), namespace.isUsed(b.id)],
+    ["/runs/a", true, false],
+  );
+  world.drain();
+  assert.equal(namespace.isUsed(a.id), false);
+});
+
+test("a marker pauses behind a deleted shard, so that deleting a checkpoint file by file publishes nothing", async () => {
+  const world = await World.open();
+  world.write("d/shard", 1);
+  world.write("d/DONE", 2);
+  world.remove("d/shard");
+  assert.deepEqual(world.backlog, ["pause d/shard", "d/DONE=2"]);
+});
+
+test("an old version of a pointer is dropped with the checkpoint that it names", async () => {
+  const world = await World.open();
+  for (const step of [1, 2]) {
+    world.write(`step-${step}/shard`, step, shardBytes);
+    world.write("latest", step);
+  }
+  world.remove("step-1");
+  assert.deepEqual(world.backlog, ["step-2/shard=2", "latest=2"]);
+});
+
+test("the old directory stays whole if the new one is deleted before it is complete", async () => {
+  const world = await World.open();
+  world.write("tmp/shard", 1);
+  world.write("tmp/DONE", 2);
+  world.drain();
+  world.rename("tmp", "step");
+  world.step();
+  world.remove("step/shard");
+  world.remove("step/DONE");
+  world.drain();
+  assert.deepEqual([...world.store.keys()], ["tmp/shard", "tmp/DONE", "step/shard"]);
+});
+
+test("a renamed directory gets its known markers last, even if a shard was written after them", async () => {
+  const world = await World.open();
+  for (const name of ["_SUCCESS", "model.safetensors.index.json", "shard"]) world.write(`tmp/${name}`, 1);
+  world.rename("tmp", "step");
+  assert.deepEqual(world.backlog, ["step/shard=1", "step/_SUCCESS=1", "step/model.safetensors.index.json=1"]);
+});
+
+test("a TTL deletes nothing before it is archived", async () => {
+  const world = await World.open();
+  const { harness } = world;
+  world.write("d/a", 1);
+  for (const path of ["/runs/d", "/runs/d/a"] as Path[]) ok(harness.run("ttl", { path, ttlMs: 1, action: "delete" }));
+  const expire = (): readonly number[] => {
+    harness.nowMs += 60_000;
+    return ok(harness.run("expire-ttl", { limit: 10 })).intents;
+  };
+  assert.deepEqual([expire(), expire()], [[], []]);
+  world.drain();
+  for (const intentId of expire()) world.finish(intentId);
+  assert.deepEqual([world.shell.names("/runs"), [...world.store.keys()]], [[], ["d/a"]]);
+});
+
+test("another archive gets all files again", async () => {
+  const world = await World.open();
+  world.write("z", 1);
+  world.write("d/a", 2);
+  world.drain();
+  ok(world.shell.mount("/runs", { uri: workersUri, options: { archive: "/bucket/other" } }));
+  assert.deepEqual(world.backlog, ["z=1", "d/a=2"]);
+});
+
+test("a checkpoint restores the backlog and what is archived, and removed files leave no rows", async () => {
+  const world = await World.open("lmdb");
+  const { harness } = world;
+  world.write("tmp/a", 1);
+  world.drain();
+  world.write("tmp/b", 2);
+  const { digest } = await harness.namespace.writeCheckpoint(harness.path("checkpoint"));
+  await harness.namespace.reset(harness.path("checkpoint"));
+  assert.equal(harness.namespace.digest(), digest);
+  world.rename("tmp", "step");
+  assert.deepEqual(world.backlog, ["step/a=1", "step/b=2", "remove tmp/a"]);
+  ok(harness.run("unmount", { path: "/runs" as Path, force: true }));
+  ok(harness.run("reclaim", { limit: 100 }));
+  await harness.namespace.flush();
+  harness.store.scan(rowsTable, Buffer.of(1), ([prefix]) => {
+    assert.ok(prefix !== archiveEntryPrefix[0] && prefix !== archivedFilePrefix[0]);
+    return true;
+  });
+  await harness.close();
+});
+
+test(`under random saves, renames, deletes and crashes, no marker precedes its shards (SEED=${seed})`, async () => {
+  const random = new Random(seed);
+  const shards = ["z", "sub/a"];
+  for (let round = 0; round < 30; round++) {
+    const world = await World.open();
+    const { harness, store } = world;
+    /** The generation of each complete directory. Its shards and its marker have that content. */
+    const saved = new Map<string, number>();
+    let generation = 0;
+    const work = (): void => {
+      for (let steps = random.pick([0, 0, 1, 2, 7]); steps > 0; steps--) {
+        world.step();
+        for (const [key, content] of store) {
+          if (!key.endsWith("/DONE")) continue;
+          const has = (shard: string): boolean => (store.get(key.replace("DONE", shard)) ?? 0) >= content;
+          assert.ok(shards.every(has), `${key} is shown without its shards: ${JSON.stringify([...store])}`);
+        }
+      }
+    };
+    const write = (key: string): void => {
+      const name = random.chance(0.3) ? `${key}.tmp` : key;
+      world.write(name, generation, key.endsWith("DONE") ? 1 : shardBytes);
+      work();
+      if (name !== key) world.rename(name, key);
+    };
+    for (let action = 0; action < 25; action++) {
+      harness.nowMs += random.pick([0, 6000]);
+      const fresh = `d${action}`;
+      const old = saved.size === 0 ? undefined : random.pick([...saved.keys()]);
+      const kind = old === undefined ? "save" : random.pick(["save", "overwrite", "rename", "rename", "remove"]);
+      if (old === undefined || kind === "save" || kind === "overwrite") {
+        const directory = kind === "save" ? fresh : (old ?? fresh);
+        saved.set(directory, ++generation);
+        for (const name of [...shards, "DONE"]) write(`${directory}/${name}`);
+      } else {
+        if (kind === "rename") saved.set(fresh, saved.get(old) ?? 0);
+        saved.delete(old);
+        if (kind === "rename") world.rename(old, fresh);
+        else world.remove(old);
+      }
+      work();
+      if (random.chance(0.2)) await harness.namespace.flush();
+      if (!random.chance(0.2)) continue;
+      const before = [harness.namespace.digest(), world.backlog];
+      await harness.crash();
+      assert.deepEqual([harness.namespace.digest(), world.backlog], before);
+    }
+    world.drain();
+    for (const [directory, content] of saved) {
+      for (const name of [...shards, "DONE"]) assert.equal(store.get(`${directory}/${name}`), content);
+    }
+    await harness.namespace.flush();
+    assert.deepEqual(verifyStore(harness.store), []);
+  }
+});

@@ -1,0 +1,75 @@
+/**
+ * The worker's part of write-back (docs/internals/write-back.md): at the leader's request, it stages verified bytes of a
+ * `workers://` content in an under store. Only the leader can publish them.
+ */
+
+import { MiB } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Handlers } from "../../rpc/server.ts";
+import type { WorkerMethods } from "../../rpc/worker-service.ts";
+import type { Descriptors } from "../masters/descriptors.ts";
+import type { Admission } from "./admission.ts";
+import { refuseWorker } from "./handlers.ts";
+import type { ObjectRoutes } from "./object-routes.ts";
+import type { Reader } from "./reader.ts";
+
+type Dependencies = {
+  readonly admission: Admission;
+  readonly descriptors: Pick<Descriptors, "find">;
+  readonly reader: Pick<Reader, "read">;
+  readonly objects: Pick<ObjectRoutes, "put">;
+  readonly clock: Clock;
+};
+
+const progressIntervalMs = 500;
+/** Read at once. No send buffer and no cache reservation is held while the upload waits for the store. */
+const pieceBytes = 4 * MiB;
+
+export function archiveHandlers(deps: Dependencies): Pick<Handlers<WorkerMethods>, "stageCopy"> {
+  const { admission, descriptors, reader, objects, clock } = deps;
+  return {
+    async *stageCopy({ id, sizeBytes, sha256, mountId, key, handle }, { certificate, peer, signal }) {
+      refuseWorker(certificate, "archive");
+      let sentBytes = 0;
+      const body = async function* (): AsyncGenerator<Uint8Array> {
+        if (sizeBytes === 0) return;
+        const file = await descriptors.find(id);
+        while (sentBytes < sizeBytes) {
+          const piece = new Uint8Array(Math.min(pieceBytes, sizeBytes - sentBytes));
+          let filled = 0;
+          const write = async (bytes: Uint8Array): Promise<void> => {
+            piece.set(bytes, filled);
+            filled += bytes.length;
+          };
+          await reader.read(file, { position: sentBytes, length: piece.length, signal, reader: "archive" }, { write });
+          yield piece;
+          sentBytes += piece.length;
+        }
+      };
+      const upload = { mountId, key, handle, sha256, sizeBytes, signal, file: undefined, ifAbsent: false };
+      const staged = admission.admit({
+        shown: { certificate, part: peer.token, ticket: undefined },
+        subject: undefined,
+        serve: () => objects.put({ ...upload, body: body() }),
+      });
+      let wake = (): void => {};
+      let isOver = false;
+      const onOver = (): void => {
+        isOver = true;
+        wake();
+      };
+      staged.then(onOver, onOver);
+      for (;;) {
+        const tick = Promise.withResolvers<void>();
+        const timer = clock.timer(progressIntervalMs, tick.resolve);
+        wake = tick.resolve;
+        if (!isOver) await tick.promise;
+        timer.clear();
+        if (isOver) break;
+        yield { sentBytes };
+      }
+      const { receipt = "" } = await staged;
+      yield { sentBytes, receipt };
+    },
+  };
+}
