@@ -4,7 +4,7 @@ import errno
 import json
 import os
 import sys
-import threading
+from concurrent.futures import ThreadPoolExecutor
 
 
 def at(path):
@@ -45,7 +45,6 @@ def answer(name, *arguments):
     print(json.dumps(result), flush=True)
 
 
-for line in sys.stdin:
-    thread = threading.Thread(target=answer, args=json.loads(line))
-    thread.start()
-    thread.join()
+threads = [ThreadPoolExecutor(1) for _ in range(5)]
+for count, line in enumerate(sys.stdin):
+    threads[count % len(threads)].submit(answer, *json.loads(line)).result()

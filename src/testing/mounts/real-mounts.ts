@@ -30,7 +30,7 @@ export type RealOptions = {
 };
 
 /** Without any call's beginning or end. */
-const idleMsMax = 120_000;
+const idleMsMax = 90_000;
 /** Packed with other small files, cached by its writer, and more than one read request. */
 const sizesBytes = [20, 9000, 70 * KiB, 300 * KiB];
 
@@ -56,12 +56,23 @@ export async function checkRealMounts(writing: WriteStage, options: RealOptions)
   };
   const watching = new AbortController();
   const hang = await Promise.race([check(), untilIdle(history, watching.signal)]).finally(() => watching.abort());
-  return { violation: findViolation(history) ?? hang, counts: history.counts };
+  const violation = findViolation(history) ?? hang;
+  return { violation: violation && `${violation}\n${await describeCluster(writing)}`, counts: history.counts };
 }
 
 async function untilIdle(history: History, signal: AbortSignal): Promise<string> {
-  for (let seen = -1; seen !== history.time; await sleep(idleMsMax, undefined, { signal })) seen = history.time;
+  for (let [seen, idleMs] = [0, 0]; idleMs < idleMsMax; idleMs += 1000) {
+    if (seen !== history.time) [seen, idleMs] = [history.time, 0];
+    await sleep(1000, undefined, { signal });
+  }
   return `a call or a killed process never ended\n${history.describe(undefined)}`;
+}
+
+/** What the mounts report, and the end of each log. */
+async function describeCluster({ stage }: WriteStage): Promise<string> {
+  const { master, workers } = stage.cluster;
+  const logs = [master, ...workers].map(({ process }) => process.log.split("\n").slice(-8).join("\n"));
+  return [(await stage.fuse(["status"])).stdout, ...logs].join("\n");
 }
 
 class RealStage implements Stage {

@@ -57,6 +57,11 @@ export class SimVfs {
     if (entry !== undefined) entry.untilMs = 0;
   }
 
+  invalidate(node: number): void {
+    const inode = this.#inodes.get(node);
+    if (inode !== undefined) this.#resize(inode, inode.sizeBytes);
+  }
+
   /** Forgets the files that are not open, as under memory pressure. */
   shrink(): void {
     if (this.#runningCount > 0) return;
@@ -184,9 +189,14 @@ export class SimVfs {
   async #atPath<T>(caller: Caller, path: string, use: (parent: Inode, name: string, isRetry: boolean) => Promise<T>) {
     const attempt = async (isRetry: boolean): Promise<T> => {
       const names = path.split("/");
-      let parent: Inode | undefined = this.#inode(rootNodeId);
-      for (const name of names.slice(0, -1)) parent &&= await this.#lookup(caller, parent, name, isRetry);
-      if (parent === undefined) throw new SystemError("ENOENT");
+      let parent = this.#inode(rootNodeId);
+      // The permissions of each directory are checked.
+      await this.#refresh(caller, parent);
+      for (const name of names.slice(0, -1)) {
+        const next = await this.#lookup(caller, parent, name, isRetry);
+        if (next === undefined) throw new SystemError("ENOENT");
+        await this.#refresh(caller, (parent = next));
+      }
       return use(parent, names.at(-1) ?? "", isRetry);
     };
     this.#runningCount++;

@@ -7,6 +7,7 @@
 import assert from "node:assert/strict";
 import { Random } from "../../base/random.ts";
 import type { ThreadInfo } from "../../gateway/fuse/session.ts";
+import type { MountAccess } from "../../gateway/fuse/tree.ts";
 import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { type KernelName, kernels } from "../fuse/kernels.ts";
 import { type MountProduct, SimMount } from "../fuse/sim-mount.ts";
@@ -46,12 +47,31 @@ export function simulateMounts(options: SimulationOptions): Promise<Verdict> {
   return new Simulation(options).run();
 }
 
+function processOf(thread: number): number {
+  return thread - (thread % threadsMax);
+}
+
+/** A cluster whose uploads can be made to wait. */
+class SlowNamespace extends SimNamespace {
+  uploadsResumed: Promise<void> | undefined;
+
+  override accessFor(survives: () => boolean): MountAccess {
+    const access = super.accessFor(survives);
+    const write = access.client.write.bind(access.client);
+    access.client.write = async (...args) => {
+      await this.uploadsResumed;
+      return write(...args);
+    };
+    return access;
+  }
+}
+
 class Simulation implements Stage {
   readonly #options: SimulationOptions;
   readonly #random: Random;
   readonly #clock = new ManualClock();
   readonly #history = new History();
-  readonly #namespace: SimNamespace;
+  readonly #namespace: SlowNamespace;
   readonly #mounts: Readonly<Record<MountName, { readonly mount: SimMount; readonly vfs: SimVfs }>>;
   /** By process. */
   readonly #endings = new Map<number, Partial<ThreadInfo>>();
@@ -61,7 +81,7 @@ class Simulation implements Stage {
   constructor(options: SimulationOptions) {
     this.#options = options;
     this.#random = new Random(options.seed);
-    this.#namespace = new SimNamespace(this.#random, () => {});
+    this.#namespace = new SlowNamespace(this.#random, () => {});
     this.#mounts = { A: this.#mount("A"), B: this.#mount("B") };
   }
 
@@ -75,6 +95,7 @@ class Simulation implements Stage {
         ? history.fault("lost requests, lost replies and restarts", () => workload.run())
         : workload.run());
       this.#namespace.isCalm = true;
+      await workload.createBesideUpload();
       await workload.readAll();
       await workload.killInOutage();
     };
@@ -126,6 +147,12 @@ class Simulation implements Stage {
     this.#isDown = false;
   }
 
+  readonly holdUploads = (during: () => Promise<void>): Promise<void> => {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.#namespace.uploadsResumed = promise;
+    return during().finally(resolve);
+  };
+
   async readStored(path: string): Promise<string | undefined> {
     return this.#namespace.inodes.get(`/${path}`)?.bytes?.toString();
   }
@@ -141,7 +168,8 @@ class Simulation implements Stage {
     const mount = new SimMount({
       ...{ id, product, clock: this.#clock, random: this.#random, namespace: this.#namespace, killChance: 0.002 },
       directWrites: kernels[kernel].flagBits > mapDirectHandlesBit,
-      describeThread: (pid) => ({ name: "trainer", isDying: false, ...this.#endings.get(pid - (pid % threadsMax)) }),
+      describeThread: (pid) => ({ name: "trainer", isDying: false, ...this.#endings.get(processOf(pid)) }),
+      keeper: { processOf: async (pid) => processOf(pid), invalidate: async (node) => vfs.invalidate(node) },
       expire: (parent, name) => vfs.expire(parent, name),
     });
     const vfs = new SimVfs(mount.kernel, this.#clock, kernels[kernel].minor);

@@ -55,6 +55,8 @@ export type Stage = {
   pause(calls: number): Promise<void>;
   /** The cluster answers nothing until `during` has ended. */
   outage(during: () => Promise<void>): Promise<void>;
+  /** No upload ends until `during` has. Absent if uploads cannot be held up alone. */
+  readonly holdUploads?: (during: () => Promise<void>) => Promise<void>;
   /** Bypasses the mounts. */
   readStored(path: string): Promise<string | undefined>;
   /** Absent if there is no under store. Headpond is not told before the returned function is called. */

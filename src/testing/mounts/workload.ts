@@ -63,7 +63,7 @@ export class Workload {
       await process.append(await process.open(crashLog, writeOnly | create | append), this.#record());
       await this.#kill(process, actor, actor.random.pick(["SIGTERM", "SIGKILL"] as const));
     },
-    "replace by a rename": (process, { random }) => this.#replace(process, random),
+    "replace by a rename": (process, { random }) => this.#replace(process, random, random.chance(0.4)),
     overwrite: (process, { random }) => this.#overwrite(process, random),
     remove: (process, { random }) => {
       const path = random.pick(states);
@@ -96,6 +96,21 @@ export class Workload {
         await this.#runOn(actor.random.pick(mounts), actor, this.#programs[name]);
       }
     });
+  }
+
+  /** While the rename of an open file waits for its upload, another process must be able to create an entry beside it. */
+  async createBesideUpload(): Promise<void> {
+    const { stage, random } = this.#parts;
+    const site = random.pick(mounts);
+    const run = (program: Program) => this.#withActors(1, (actor) => this.#runOn(site, actor, program));
+    let saving: Promise<void> | undefined;
+    await stage.holdUploads?.(async () => {
+      saving = run((process) => this.#replace(process, random, true));
+      await stage.pause(20);
+      const path = `directory-${++this.#serial}`;
+      await run((process) => process.call({ path }, "mkdir", path));
+    });
+    await saving;
   }
 
   /** A process with unpublished changes must end although the cluster does not answer. */
@@ -204,10 +219,9 @@ export class Workload {
   }
 
   /** As safetensors does, it may rename the file before it closes it. */
-  async #replace(process: RecordedProcess, random: Random): Promise<void> {
+  async #replace(process: RecordedProcess, random: Random, staysOpen: boolean): Promise<void> {
     const [path, content, temporary] = [random.pick(states), this.#content(random), `tmp-${++this.#serial}`];
     const file = await this.#writeTemporary(process, temporary, content, path);
-    const staysOpen = random.chance(0.4);
     if (!staysOpen) await process.close(file);
     const change = process.begin(path, content);
     await process.acknowledging([change], process.call({ path }, "rename", temporary, path));

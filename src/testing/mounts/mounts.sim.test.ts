@@ -1,0 +1,47 @@
+/** The mount checker in the simulator, with fixed seeds. `npm run soak -- mounts` runs others. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { kernelNames } from "../fuse/kernels.ts";
+import type { MountProduct } from "../fuse/sim-mount.ts";
+import { plantCopy } from "../simulators/planted-copy.ts";
+import { mountMutations } from "./mutations.ts";
+import { simulateMounts } from "./simulation.ts";
+
+/** A planted bug usually shows with the first or second. */
+const plantedSeedsMax = 30;
+
+for (const [index, kernel] of kernelNames.entries()) {
+  test(`kernel ${kernel}: random programs on two mounts keep the rules, with and without faults`, async () => {
+    for (const seed of [1, 2, 3].map((each) => 10 * index + each)) {
+      const { violation } = await simulateMounts({ seed, kernel, hasFaults: seed % 10 !== 1 });
+      assert.ok(violation === undefined, `seed ${seed}: ${violation}`);
+    }
+  });
+}
+
+test("a seed determines the history, in which writers conflict", async () => {
+  const options = { seed: 1, kernel: "current", hasFaults: true, programs: /^append$/ } as const;
+  const verdict = await simulateMounts(options);
+  assert.deepEqual(await simulateMounts(options), verdict);
+  assert.ok("error: ESTALE at close" in verdict.counts);
+});
+
+for (const { name, edit, programs, symptom, kernel = "current" } of mountMutations) {
+  test(`the checker finds that ${name}`, async () => {
+    const load = plantCopy(name, [edit]);
+    const product = {
+      ...(await load<Pick<MountProduct, "Session">>("gateway/fuse/session.ts")),
+      ...(await load<Pick<MountProduct, "WritableFileSystem">>("gateway/fuse/write/writable-file-system.ts")),
+    };
+    for (let seed = 1; seed <= plantedSeedsMax; seed++) {
+      const options = { seed, kernel, programs, hasFaults: false };
+      const { violation } = await simulateMounts({ ...options, product });
+      if (violation === undefined) continue;
+      assert.match(violation, symptom);
+      assert.equal((await simulateMounts(options)).violation, undefined, `seed ${seed} passes without the bug`);
+      return;
+    }
+    assert.fail(`${plantedSeedsMax} seeds show no violation`);
+  });
+}
