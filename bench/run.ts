@@ -37,6 +37,7 @@ import { permissionsCost } from "./secure.ts";
 import { snapshot } from "./snapshot.ts";
 import { tlsCost } from "./tls.ts";
 import { tracingCost } from "./tracing.ts";
+import { writeBack } from "./write-back.ts";
 
 const benchmarks: readonly Benchmark[] = [
   failover,
@@ -51,6 +52,7 @@ const benchmarks: readonly Benchmark[] = [
   filesRead,
   filesOpen,
   fuse,
+  writeBack,
   podStart,
   s3Read,
   s3Clients,

@@ -49,7 +49,10 @@ export async function persist(core: ClientCore, path: string, options: PersistOp
 
 function throwIfStuck(status: ArchiveStatus): void {
   const { error } = status;
-  if (error === undefined || (error.retryable && error.failingMs < persistFailingMaxMs)) return;
+  if (error === undefined) return;
+  // One refusal proves little: the staged object may have expired, or a worker may not know a new mount yet.
+  const isRefused = !error.retryable && error.attempts > 1;
+  if (!isRefused && error.failingMs < persistFailingMaxMs) return;
   const message = `${status.path} has ${describeBacklog(status)}: ${error.message}; the leader keeps trying`;
   // The code of the store's error would read as one about the caller's own path or permissions.
   throw new HeadpondError("under-store", message, { retryable: error.retryable, details: { storeCode: error.code } });

@@ -22,7 +22,13 @@ export const ArchiveStatus = Type.Object({
   isFull: Type.Boolean(),
   /** Why archiving makes no progress. The leader keeps trying, also if it is not `retryable`. */
   error: Type.Optional(
-    Type.Object({ code: Type.String(), message: Type.String(), retryable: Type.Boolean(), failingMs: Count }),
+    Type.Object({
+      code: Type.String(),
+      message: Type.String(),
+      retryable: Type.Boolean(),
+      failingMs: Count,
+      attempts: Count,
+    }),
   ),
 });
 export type ArchiveStatus = Static<typeof ArchiveStatus>;

@@ -254,11 +254,10 @@ export class Archiver {
     const bounds = { bytesMax: backlogBytesMax(mount.options), isFull: this.#isFull(mount) };
     const status = { path: mount.path, archive, ...totals, ...bounds };
     if (failure === undefined) return status;
-    const { code, message, retryable } = failure.error;
-    return {
-      ...status,
-      error: { code, message, retryable, failingMs: Math.max(0, Math.round(nowMs - failure.sinceMs)) },
-    };
+    const { error, sinceMs, attempts } = failure;
+    const { code, message, retryable } = error;
+    const failingMs = Math.max(0, Math.round(nowMs - sinceMs));
+    return { ...status, error: { code, message, retryable, failingMs, attempts } };
   }
 
   /** An archive without a mount is reported before the first file needs it. */
@@ -267,7 +266,7 @@ export class Archiver {
       targetMountOf(this.#deps.leadership, archive);
       return undefined;
     } catch (error) {
-      return { error: toHeadpondError(error), sinceMs: nowMs };
+      return { error: toHeadpondError(error), sinceMs: nowMs, attempts: 0 };
     }
   }
 }

@@ -38,7 +38,8 @@ export type Step =
   /** The entry has left the backlog: stop its upload, and discard what is staged. */
   | { readonly kind: "cancel"; readonly sequence: number };
 
-export type Failure = { readonly error: HeadpondError; readonly sinceMs: number };
+/** The last error of `attempts` that have failed in a row. */
+export type Failure = { readonly error: HeadpondError; readonly sinceMs: number; readonly attempts: number };
 
 export type Backlog = {
   entries(): Iterable<ArchiveEntry>;
@@ -50,7 +51,6 @@ type Phase = "waiting" | "staging" | "staged" | "finishing";
 type Attempt = {
   phase: Phase;
   stagingSinceMs?: number;
-  failures: number;
   retryAtMs: number;
   /** The last failure, until the same step succeeds: a store may accept every upload and refuse every publish. */
   failure: (Failure & { readonly phase: Phase }) | undefined;
@@ -112,9 +112,10 @@ export class ArchiveSchedule {
     const attempt = this.#attempts.get(sequence);
     if (attempt === undefined) return;
     const { retryMinMs, retryMaxMs } = this.#limits;
-    attempt.failure = { error, sinceMs: attempt.failure?.sinceMs ?? nowMs, phase: attempt.phase };
+    const { sinceMs = nowMs, attempts = 0 } = attempt.failure ?? {};
+    attempt.failure = { error, sinceMs, attempts: attempts + 1, phase: attempt.phase };
     attempt.phase = "waiting";
-    attempt.retryAtMs = nowMs + Math.min(retryMaxMs, retryMinMs * 2 ** attempt.failures++);
+    attempt.retryAtMs = nowMs + Math.min(retryMaxMs, retryMinMs * 2 ** attempts);
   }
 
   /** A client waits for the changes up to `version`: start them now, and forget failures that it may have fixed. */
@@ -150,7 +151,7 @@ export class ArchiveSchedule {
   }
 
   #attemptOf({ sequence }: ArchiveEntry): Attempt {
-    const attempt = this.#attempts.get(sequence) ?? { phase: "waiting", failures: 0, retryAtMs: 0, failure: undefined };
+    const attempt = this.#attempts.get(sequence) ?? { phase: "waiting", retryAtMs: 0, failure: undefined };
     this.#attempts.set(sequence, attempt);
     return attempt;
   }

@@ -26,6 +26,7 @@ import { findS3Server, startS3Server } from "../processes/s3-server.ts";
 import { signHead } from "../signed-s3-requests.ts";
 import { plantedEnvironment } from "../simulators/planted-process.ts";
 import { writeMutations } from "../simulators/write-simulator-mutations.ts";
+import { archiveThroughCrashes } from "./write-back-crashes.ts";
 
 const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
 const rounds = Number(process.env["ROUNDS"] ?? 1);
@@ -150,7 +151,8 @@ test(
     server.makeBucket("objects");
     await withMasters(
       3,
-      async ({ directory, masters, workers, restartWorker }) => {
+      async (cluster) => {
+        const { directory, masters, workers, restartWorker } = cluster;
         await using client = connect({ masters: masters.addresses });
         const { endpoint, region, accessKeyId, secretAccessKey } = server;
         await mkdir(join(directory, "store"));
@@ -204,6 +206,9 @@ test(
           files.filter((name) => name.includes(".headpond-")),
           [],
           "no staged file is left",
+        );
+        await t.test("an archive gets every acknowledged file, and no marker before its shards, after kill -9", () =>
+          archiveThroughCrashes(cluster, server),
         );
       },
       { workers: 3, s3: true },

@@ -64,6 +64,46 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondFilesLost }]
   - interval: 1m
     input_series:
+      - { series: 'headpond_master_archive_failing{mount="/runs"}', values: "1x70" }
+      - { series: 'headpond_master_archive_backlog_full{mount="/runs"}', values: "0x70" }
+      - { series: 'headpond_master_archive_failing{mount="/saves"}', values: "0x70" }
+      - { series: 'headpond_master_archive_backlog_full{mount="/saves"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondArchiveBlocked
+        exp_alerts:
+          - exp_labels: { severity: critical, mount: /runs }
+            exp_annotations:
+              summary: Copies to an archive fail, or its backlog is full and writes are refused.
+              runbook: docs/operations/troubleshooting.md#an-archive-is-behind
+          - exp_labels: { severity: critical, mount: /saves }
+            exp_annotations:
+              summary: Copies to an archive fail, or its backlog is full and writes are refused.
+              runbook: docs/operations/troubleshooting.md#an-archive-is-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_archive_failing{mount="/runs"}', values: "0x70" }
+      - { series: 'headpond_master_archive_backlog_full{mount="/runs"}', values: "0x70" }
+      - { series: 'headpond_master_archive_failing{mount="/saves"}', values: "0x70" }
+      - { series: 'headpond_master_archive_backlog_full{mount="/saves"}', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondArchiveBlocked }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_archive_backlog_age_seconds{mount="/runs"}', values: "2000x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondArchiveBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, mount: /runs }
+            exp_annotations:
+              summary: A file has waited more than 30 minutes for its archive.
+              runbook: docs/operations/troubleshooting.md#an-archive-is-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_archive_backlog_age_seconds{mount="/runs"}', values: "600x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondArchiveBehind }]
+  - interval: 1m
+    input_series:
       - {
           series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}',
           values: "0+10x70",

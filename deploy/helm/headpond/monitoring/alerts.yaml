@@ -31,6 +31,13 @@ groups:
         annotations:
           summary: Files in worker storage have no replica on a live worker.
           runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
+      - alert: HeadpondArchiveBlocked
+        expr: max by (mount) (headpond_master_archive_failing + headpond_master_archive_backlog_full) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Copies to an archive fail, or its backlog is full and writes are refused.
+          runbook: docs/operations/troubleshooting.md#an-archive-is-behind
       - alert: HeadpondGatewayErrors
         expr: sum by (gateway) (rate(headpond_gateway_requests_total{result=~"unavailable|server_error"}[5m])) / sum by (gateway) (rate(headpond_gateway_requests_total[5m])) > 0.05
         for: 5m
@@ -138,6 +145,12 @@ groups:
         annotations:
           summary: Files in worker storage have too few replicas.
           runbook: docs/operations/troubleshooting.md#worker-storage-lacks-replicas
+      - alert: HeadpondArchiveBehind
+        expr: max by (mount) (headpond_master_archive_backlog_age_seconds) > 1800
+        labels: { severity: warning }
+        annotations:
+          summary: A file has waited more than 30 minutes for its archive.
+          runbook: docs/operations/troubleshooting.md#an-archive-is-behind
       - alert: HeadpondFrequentElections
         expr: max(changes(headpond_journal_term[15m])) > 3
         labels: { severity: warning }
