@@ -31,7 +31,8 @@ async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> 
     const metrics = names.filter((name) => wanted.includes(name));
     if (metrics.length === 0) continue;
     const needsPeers = size !== "smoke" && metrics.some((name) => /^(fallback|find)_/.test(name));
-    const peers = kind === "checkpoint" ? await findS3Programs(note) : needsPeers ? await findPeers(note) : {};
+    const needsS3 = kind === "checkpoint" || kind === "shards";
+    const peers = needsS3 ? await findS3Programs(note) : needsPeers ? await findPeers(note) : {};
     if (peers === undefined) continue;
     note(metrics.join(", "));
     await withDirectory(async (directory) => {

@@ -35,6 +35,7 @@ export const fuseMetrics: Readonly<Record<string, readonly string[]>> = {
     ...["mmap_backwards", "reclaimed_fault", "cold_file", "cold_file_jumps", "eight_readers", "find_stat"],
   ],
   checkpoint: ["checkpoint_s3", "checkpoint_s3_shaped"],
+  shards: ["shards_one_directory"],
 };
 
 export function emit(result: Result): void {

@@ -1,4 +1,4 @@
-"""The readers of the FUSE benchmark. Takes `[name, arguments...]` as JSON, and prints the seconds of that function."""
+"""The readers and writers of the FUSE benchmark. Takes `[name, arguments...]` as JSON, and prints the seconds of that function."""
 
 import json
 import mmap
@@ -7,6 +7,7 @@ import random
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 PIECE_BYTES = 4 * 1024 * 1024
 PAGE_BYTES = 4096
@@ -117,6 +118,22 @@ def find_stat(directory, expected):
     found = len(subprocess.check_output(["find", directory, "-type", "f", "-size", "0", "-printf", "."]))
     if found != expected:
         raise RuntimeError(f"found {found} files instead of {expected}")
+    return time.perf_counter() - began
+
+
+def save_shards(directories, shard_bytes):
+    """Each rank sets the size of a temporary file, fills it, and renames it before it closes it."""
+    shards = [os.urandom(shard_bytes) for _ in directories]
+
+    def save(rank):
+        with open(f"{directories[rank]}/.tmp{rank}", "xb", buffering=0) as file:
+            file.truncate(shard_bytes)
+            file.write(shards[rank])
+            os.rename(file.name, f"{directories[rank]}/shard-{rank}")
+
+    began = time.perf_counter()
+    with ThreadPoolExecutor(len(directories)) as pool:
+        list(pool.map(save, range(len(directories))))
     return time.perf_counter() - began
 
 

@@ -58,6 +58,33 @@ test("writable mounts", options, (t) =>
       assert.match(await problems(root.there), /"operation":"publish".*exists/);
     });
 
+    await t.test("an append fails if another node, or a program in the store, has changed the file", step, async () => {
+      await writing.run("conflicts", remote);
+      const { path, here, there } = await writing.directory("disk");
+      await writing.start("conflicts", here, there, join(cluster.directory, "store", basename(path))).succeeds();
+      assert.match(await problems(root.here), /renamed was changed by another writer.*open it again/);
+      assert.equal(await stage.metric("publish_conflicts_total"), remote.length + 2);
+    });
+
+    await t.test("readers on both mounts follow a file that grows", step, () => writing.run("follow", ["disk"]));
+
+    await t.test("renames and a removal wait for uploads without the lock of their directory", step, async (t) => {
+      if (s3 === undefined) return t.skip("no S3 server can be installed");
+      const writer = writing.start("busy_directory", (await writing.directory("bucket")).here);
+      await writer.nextLine();
+      s3.freeze();
+      try {
+        for (const count of [3, 4]) {
+          await writer.ask();
+          await until(`${count} calls wait`, async () => (await stage.metric("waiting_requests")) === count);
+        }
+        await writer.ask();
+      } finally {
+        s3.thaw();
+      }
+      await writer.succeeds();
+    });
+
     await t.test("what cannot be stored is refused at once", step, async () => {
       await mkdir(join(cluster.directory, "frozen"));
       await client.mount("/data/frozen", `file://${join(cluster.directory, "frozen")}`, { readOnly: true });
@@ -317,7 +344,7 @@ test("writable mounts", options, (t) =>
       assert.match(refused.stderr, /names a revision of a model.*without -o rw/);
     });
 
-    await t.test("an unmount publishes the files that were just closed, and removes the spool", step, async () => {
+    await t.test("an unmount leaves the closed files published, and removes the spool", step, async () => {
       const { path, here } = await writing.directory("disk");
       await namespace.shell(`for i in $(seq 20); do : > '${here}'/$i; done`);
       const spools = () => readdir(join(cluster.directory, "worker-0", "spool"));

@@ -23,12 +23,14 @@ export const opcodes = {
   init: 26,
   opendir: 27,
   releasedir: 29,
+  fsyncdir: 30,
   create: 35,
   interrupt: 36,
   batchForget: 42,
   fallocate: 43,
   readdirplus: 44,
   rename2: 45,
+  syncfs: 50,
 } as const;
 
 /** A positive error number, or the reply's body. */

@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 MiB = 1 << 20
@@ -45,9 +46,7 @@ def close_to_open(here, there):
         os.mkdir(f"{here}/{size}")
         assert os.listdir(f"{there}/{size}") == []
         data = os.urandom(size)
-        # A close that follows no write publishes in the background, unless the file is synced.
-        with open(f"{here}/{size}/file", "wb") as file:
-            file.write(data) if size > 0 else os.fsync(file.fileno())
+        put(f"{here}/{size}/file", data)
         for side in [here, there]:
             assert os.stat(f"{side}/{size}/file").st_size == size
             assert get(f"{side}/{size}/file") == data
@@ -79,6 +78,13 @@ def publish_points(here, there):
         pass
     subprocess.run(["sh", "-c", '{ echo a; /bin/echo b; echo c; } > "$0"', path], check=True)
     assert get(seen) == b"a\nb\nc\n"
+    subprocess.run(["sh", "-c", '{ test -s "$1" && true; } > "$0"', path, seen], check=True)
+    assert get(seen) == b"", "a redirection publishes at its end, also if nothing was written"
+    for flag in [os.O_SYNC, os.O_DSYNC]:
+        fd = os.open(path, os.O_WRONLY | os.O_TRUNC | flag)
+        os.write(fd, b"%d" % flag)
+        assert get(seen) == b"%d" % flag
+        os.close(fd)
     killed = "import os, sys; os.write(os.open(sys.argv[1], os.O_WRONLY | os.O_TRUNC), b'so far'); os.kill(os.getpid(), 9)"
     subprocess.run([sys.executable, "-c", killed, path])
     while get(seen) != b"so far":
@@ -175,6 +181,68 @@ def exclusive(here, there):
     os.close(first)
     fails(errno.EEXIST, os.close, second)
     assert get(f"{there}/file") == b"first"
+
+
+def conflicts(here, there, store=None):
+    os.mkdir(f"{here}/d")
+    idle, log = (os.open(f"{side}/d/log", os.O_WRONLY | os.O_CREAT | os.O_APPEND) for side in [there, here])
+    os.write(log, b"1")
+    os.fsync(log)
+    os.close(idle)
+    # The store may give the file another etag, which is no conflict.
+    for old, new in [("d/log", "d/renamed"), ("d", "e")]:
+        os.rename(f"{here}/{old}", f"{here}/{new}")
+        os.write(log, b"2")
+        os.fsync(log)
+    os.write(log, b"late")
+    put(f"{there}/e/renamed", b"3", "ab")
+    fails(errno.ESTALE, os.close, log)
+    assert get(f"{here}/e/renamed") == b"1223"
+    if store is not None:
+        log = os.open(f"{here}/e/renamed", os.O_WRONLY | os.O_APPEND)
+        os.write(log, b"late")
+        put(f"{store}/e/renamed", b"4", "ab")
+        fails(errno.ESTALE, os.close, log)
+        assert get(f"{store}/e/renamed") == b"12234"
+
+
+def follow(here, there):
+    # Large enough to be cached when it is written.
+    put(f"{here}/log", bytes(100_000))
+    with open(f"{here}/log", "rb", buffering=0) as near, open(f"{there}/log", "rb", buffering=0) as far:
+        assert near.read() == far.read()
+        for side in [here, there, here]:
+            put(f"{side}/log", b"line", "ab")
+            for reader in [near, far]:
+                while (added := reader.read(100)) == b"":
+                    time.sleep(0.1)
+                assert added == b"line"
+
+
+def busy_directory(here):
+    """The store is away between the pauses. mkdir takes the directory's lock, and finds the name on this mount."""
+    os.chdir(here)
+    for name in ["absolute", "relative"]:
+        put(name, b"old")
+    files = {name: open(f".{name}", "xb", buffering=0) for name in ["absolute", "relative", "removed", "probe"]}
+    for file in files.values():
+        file.write(b"new")
+    with ThreadPoolExecutor(4) as pool:
+        pause("written")
+        calls = [
+            pool.submit(os.rename, f"{here}/.absolute", f"{here}/absolute"),
+            pool.submit(os.rename, ".relative", "relative"),
+            pool.submit(files["removed"].close),
+        ]
+        pause("begun")
+        calls.append(pool.submit(os.unlink, ".removed"))
+        pause("begun")
+        fails(errno.EEXIST, os.mkdir, ".probe")
+        assert not any(call.done() for call in calls)
+        pause("free")
+        for call in calls:
+            call.result()
+    assert sorted(os.listdir()) == [".probe", "absolute", "relative"] and get("absolute") == get("relative") == b"new"
 
 
 def refusals(root):
