@@ -70,6 +70,17 @@ test("a rename does not delete a source that was replaced during the copy", asyn
   assert.deepEqual(deletes(), [ifEtag]);
 });
 
+test("a store that refuses its own multipart ETag for a copy still renames, unless the object has changed", async (context) => {
+  const { server, store, deletes } = await open(context);
+  const [etag, refusal] = ['"parts-2"', refuses(412, "PreconditionFailed")];
+  server.answer(has(etag), refusal, has('"new-2"'));
+  await rejectsWith("version-mismatch", store.rename("from", "to", { ifEtag: etag }));
+  const copied = { status: 200, body: '<CopyObjectResult><ETag>"copy"</ETag></CopyObjectResult>' };
+  server.answer(has(etag), refusal, has(etag), copied, has(etag), deleted);
+  await store.rename("from", "to", { ifEtag: etag });
+  assert.deepEqual(deletes(), [etag]);
+});
+
 test("a directory rename goes on when an earlier attempt has moved a listed object", async (context) => {
   const { server, store } = await open(context);
   const listing = (...keys: readonly string[]): ScriptedAnswer => {

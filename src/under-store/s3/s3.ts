@@ -213,13 +213,20 @@ class S3Objects implements ObjectProtocol {
     throw replacedSince(objectKey);
   }
 
-  copy(
+  async copy(
     { objectKey, sizeBytes, etag = "" }: ListedKey,
     targetKey: string,
     signal: AbortSignal | undefined,
   ): Promise<void> {
     const source = { objectKey, sizeBytes, etag: isOfS3(etag) ? etag : undefined };
-    return this.#upload.copy(objectKey, source, targetKey, signal);
+    try {
+      await this.#upload.copy(objectKey, source, targetKey, signal);
+    } catch (error) {
+      // SeaweedFS refuses the ETag of an object that was written in parts as the condition of a copy.
+      const isUnchanged = async (): Promise<boolean> => (await this.head(objectKey, signal))?.etag === etag;
+      if (!isHeadpondError(error, "version-mismatch") || !/-\d+"$/.test(etag) || !(await isUnchanged())) throw error;
+      await this.#upload.copy(objectKey, { ...source, etag: undefined }, targetKey, signal);
+    }
   }
 
   async remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {

@@ -13,7 +13,11 @@ import { errno } from "../protocol.ts";
 const { readOnly, writeOnly, readWrite, create, exclusive, truncate, append, dataSync } = openFlags;
 const [appending, replacing] = [writeOnly | create | append, writeOnly | create | truncate];
 /** Two threads of one process, and another process. */
-const [main, thread, child] = [100, 101, 200].map((pid) => ({ pid, owner: BigInt(pid - (pid % 100)) })) as [Caller, Caller, Caller];
+const [main, thread, child] = [100, 101, 200].map((pid) => ({ pid, owner: BigInt(pid - (pid % 100)) })) as [
+  Caller,
+  Caller,
+  Caller,
+];
 const stale = { errno: "ESTALE" };
 
 type Scene = {
@@ -35,7 +39,16 @@ async function play(program: (scene: Scene) => Promise<void>, parts: Partial<Sim
   const [clock, random] = [new ManualClock(), new Random(1)];
   const namespace = Object.assign(new SimNamespace(random, () => {}), { isCalm: true });
   const keeper = { processOf: async (pid: number) => pid - (pid % 100), ...parts.keeper };
-  const mount = new SimMount({ id: "A", clock, random, namespace, killChance: 0, directWrites: true, ...parts, keeper });
+  const mount = new SimMount({
+    id: "A",
+    clock,
+    random,
+    namespace,
+    killChance: 0,
+    directWrites: true,
+    ...parts,
+    keeper,
+  });
   const vfs = new SimVfs(mount.kernel, clock, 40);
   const using = async <T>(name: string, flags: number, use: (file: OpenFile) => Promise<T>): Promise<T> => {
     const file = await vfs.open(child, name, flags);
@@ -46,7 +59,8 @@ async function play(program: (scene: Scene) => Promise<void>, parts: Partial<Sim
     ...{ vfs, mount, namespace, clock },
     stored: (name) => namespace.inodes.get(`/${name}`)?.bytes?.toString(),
     put: (name, text) => namespace.put(`/${name}`, Buffer.from(text)),
-    save: (name, flags, text) => using(name, flags, async (file) => (text === "" ? undefined : vfs.write(child, file, text))),
+    save: (name, flags, text) =>
+      using(name, flags, async (file) => (text === "" ? undefined : vfs.write(child, file, text))),
     load: (name) => using(name, readOnly, (file) => vfs.read(child, file)),
   });
   const finish = (): boolean => (isDone = true);
@@ -62,7 +76,11 @@ async function play(program: (scene: Scene) => Promise<void>, parts: Partial<Sim
 
 test("an append fails if the file has been created, changed or removed elsewhere, and a new open can repeat it", () =>
   play(async ({ vfs, namespace, stored, put, save }) => {
-    for (const change of [() => put("log", "first "), () => put("log", "second "), () => namespace.inodes.delete("/log")]) {
+    for (const change of [
+      () => put("log", "first "),
+      () => put("log", "second "),
+      () => namespace.inodes.delete("/log"),
+    ]) {
       const file = await vfs.open(main, "log", appending);
       await vfs.write(main, file, "late");
       change();
