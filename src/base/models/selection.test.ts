@@ -38,6 +38,12 @@ const layouts = {
     text_encoder/model.onnx text_encoder/openvino_model.bin +unet/config.json +unet/diffusion_pytorch_model.safetensors
     unet/diffusion_pytorch_model.fp16.safetensors unet/diffusion_pytorch_model.non_ema.bin unet/diffusion_flax_model.msgpack
     +vae/diffusion_pytorch_model.bin`,
+  "diffusers, with an adapter": `+model_index.json base.safetensors +offset-lora_1.0.safetensors
+    +unet/diffusion_pytorch_model.safetensors unet/model.onnx unet/model.onnx_data +vae_decoder/model.onnx`,
+  "speech, with components that exist only as ONNX": `+llm.pt +flow.pt flow.onnx +text/config.json +text/model.safetensors
+    +campplus.onnx +speech_tokenizer_v2.onnx +assets/vad/model.onnx +assets/vad/model.onnx.data +tagger/model.h5`,
+  "a component beside the main weights": `+config.json +model.safetensors model_quantized.onnx decoder_model_merged.onnx
+    +speech_tokenizer.onnx Q4/model-Q4_0.gguf`,
   "a trainer's output": `+adapter_config.json +adapter_model.safetensors adapter_model.bin training_args.bin optimizer.pt
     checkpoint-500/adapter_model.safetensors runs/May01/events.out.tfevents.1.host`,
   "safetensors beside a GGUF": "+config.json +model.safetensors gemma-2b.gguf",

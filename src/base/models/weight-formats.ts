@@ -25,6 +25,8 @@ const sideFolder =
 /** Weights that PyTorch engines do not read. */
 const foreignWeights =
   /\.(?:gguf|ggml|llamafile|onnx|onnx[._]data(?:_\d+)?|ort|h5|keras|msgpack|ot|tflite|mlmodel|engine|nemo|pdparams)$|(?:^|\/)(?:openvino_[^/]*\.(?:bin|xml)|ggml-[^/]*\.bin|(?:tf_model\.h5|flax_model\.msgpack)\.index\.json)$/i;
+/** Names that ONNX exporters give a whole model, as opposed to a component such as `speech_tokenizer.onnx`. */
+const onnxModelName = /^(?:(?:en|de)coder(?:_with_past)?_)?model(?:[-_.]|$)/i;
 /** Illustrations, training logs and quantization statistics. */
 const neverRead = /\.(?:png|jpe?g|gif|webp|mp4|mov|webm|pdf|ipynb|imatrix)$|\.tfevents\.|(?:^|\/)imatrix[^/]*$/i;
 /** The quantizations that `llama-server -hf` tries when none is named. */
@@ -102,9 +104,24 @@ function chooseTorch(paths: readonly string[], wanted: string | undefined): read
   const dropped = new Set<string>();
   for (const group of Map.groupBy(files, ({ folder, stem }) => folder + stem).values()) {
     const best = group.reduce((least, file) => (file.isIndex ? least : Math.min(least, rank(file))), Infinity);
-    for (const file of group) if (rank(file) !== best || (isPipeline && file.folder === "")) dropped.add(file.path);
+    for (const file of group) {
+      const isSingleFile = isPipeline && file.folder === "" && !/lora/i.test(file.stem);
+      if (rank(file) !== best || isSingleFile) dropped.add(file.path);
+    }
   }
-  return paths.filter((path) => !dropped.has(path) && !foreignWeights.test(path));
+  const byFolder = Map.groupBy(files, ({ folder }) => folder);
+  return paths.filter((path) => !dropped.has(path) && !isConversion(path, byFolder.get(folderOf(path)) ?? []));
+}
+
+/** Whether a file has the same weights as the PyTorch files `beside` it, for another runtime. */
+function isConversion(path: string, beside: readonly TorchFile[]): boolean {
+  if (!foreignWeights.test(path)) return false;
+  // Quantizations often have folders of their own.
+  if (/\.(?:gguf|ggml|llamafile)$|(?:^|\/)ggml-[^/]*$/i.test(path)) return true;
+  const name = /^(.*)\.(?:onnx(?:[._]data(?:_\d+)?)?|ort)$/i.exec(path.slice(folderOf(path).length))?.[1];
+  if (name === undefined) return beside.length > 0;
+  // PyTorch programs often run some components with ONNX Runtime.
+  return beside.some(({ stem }) => stem === name || (stem.endsWith("model") && onnxModelName.test(name)));
 }
 
 function torchFiles(paths: readonly string[]): TorchFile[] {
