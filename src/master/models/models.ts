@@ -1,17 +1,17 @@
 /**
  * Lists models (base/models/model-roots.ts) and their state on each worker. READY means that the block map currently
  * shows every file of the model, or of a selection that it was loaded with, as complete on that worker. The set of
- * models is cached until the namespace changes, and briefly beyond that.
+ * models is cached until the namespace changes, and briefly beyond that. A request for one repository scans only that.
  */
 
 import type { ModelStatus, SelectionStatus } from "../../base/cluster.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { appendTo, getOrCreate } from "../../base/maps.ts";
-import { type IsSeries, modelOf, modelRoots } from "../../base/models/model-roots.ts";
+import { type IsSeries, modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import { isWithin, joinPath, type Path, relativePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
@@ -54,7 +54,6 @@ type Filter = {
 };
 
 type Found = {
-  readonly path: Path;
   readonly version: number;
   readonly selectionsTag: string;
   readonly atMs: number;
@@ -97,7 +96,7 @@ export class Models {
 
   /** Models at or below `path`, sorted by path. Throws `not-found` if a selection picks no weights of any of them. */
   async list(path: Path, limit: number, { readyOn, selection }: Filter = {}): Promise<ModelStatus[]> {
-    const { models } = await this.#all();
+    const { models } = await this.#around(path);
     const within = narrowed(
       models.filter((model) => isWithin(model.path, path)),
       selection,
@@ -158,6 +157,18 @@ export class Models {
     return this.#deps.blockMap.isComplete(worker, inodeId, contentVersion);
   }
 
+  /** At least the models within `path`. Those of a repository are current, however many other models there are. */
+  async #around(path: Path): Promise<Found> {
+    const { leadership, hubRoot, selectionsTag } = this.#deps;
+    const found = this.#found;
+    if (found?.version === leadership.namespace.version && found.selectionsTag === selectionsTag()) return found;
+    const repository = repositoryOf(joinPath(path, "file"), hubRoot);
+    if (repository === undefined) return this.#all();
+    // Weights in a directory above a repository make it a part of that model.
+    const above = modelAbove((found ?? (await this.#all())).byPath, repository);
+    return above === undefined || above.path === repository ? this.#find(repository) : this.#all();
+  }
+
   async #all(): Promise<Found> {
     const found = this.#found;
     if (found?.selectionsTag === this.#deps.selectionsTag()) {
@@ -165,13 +176,15 @@ export class Models {
       const rememberedMs = Math.min(this.#limits.rememberedMs, found.costMs * cacheTimeFactor);
       if (this.#deps.clock.monotonicMs() - found.atMs < rememberedMs) return found;
     }
-    this.#finding ??= this.#find().finally(() => {
-      this.#finding = undefined;
-    });
+    this.#finding ??= this.#find(rootPath)
+      .then((all) => (this.#found = all))
+      .finally(() => {
+        this.#finding = undefined;
+      });
     return this.#finding;
   }
 
-  async #find(): Promise<Found> {
+  async #find(path: Path): Promise<Found> {
     const { clock, leadership } = this.#deps;
     const atMs = clock.monotonicMs();
     const { version } = leadership.namespace;
@@ -179,7 +192,7 @@ export class Models {
     let visited = 0;
     try {
       await this.#deps.files.forEach(
-        "/" as Path,
+        path,
         (status) => {
           if (++visited > this.#limits.visitedMax) throw new TooMany();
           const file = this.#deps.files.describe(status);
@@ -189,7 +202,7 @@ export class Models {
         undefined,
       );
     } catch (error) {
-      if (!(error instanceof TooMany)) throw error;
+      if (!(error instanceof TooMany) && !isHeadpondError(error, "not-found", "not-a-directory")) throw error;
     }
     const selectionsTag = this.#deps.selectionsTag();
     const selectionsOf = this.#deps.selections();
@@ -198,8 +211,7 @@ export class Models {
       roots: this.rootsOf(files),
       mountOf: (id) => leadership.mountById(id),
     }).map((model) => withSubsets(model, selectionsOf(model.path)));
-    const found = {
-      path: "/" as Path,
+    return {
       version,
       selectionsTag,
       atMs,
@@ -207,8 +219,6 @@ export class Models {
       models,
       byPath: new Map(models.map((model) => [model.path, model])),
     };
-    this.#found = found;
-    return found;
   }
 
   #statusOf(model: Model): ModelStatus {
