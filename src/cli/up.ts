@@ -235,7 +235,10 @@ function configOf({ input, directory, hub }: UpOptions, node: Partial<Record<Set
       flags: { ...input.flags, ...flags },
       stored: (config) => storedForRole({ ...config, "master.dir": join(directory, "master") }, "master"),
     });
-  const [given, { config }] = [load({}), load(own)];
+  const given = load({});
+  // Whoever tries Headpond on one machine wants `headpond run` to work there.
+  const exported = given.sources["worker.files"] === "default" ? { "worker.files": "ready" } : {};
+  const { config } = load({ ...exported, ...own });
   for (const key of Object.keys(own) as SettingKey[]) {
     const source = given.sources[key];
     // Commands read `worker.masters` to find this cluster, and `--hub` overrides `hub.endpoint` as any option does.
