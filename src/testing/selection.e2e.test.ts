@@ -126,6 +126,25 @@ test("run gives an engine the selected files by name, leases them for its life, 
     const signals = `for name in PIPE XFSZ; do sh -c "ulimit -c 0; kill -$name \\$\\$; echo $name is ignored"; done; echo end`;
     const inherited = await runCli(["run", "acme/m@prod", ...flags, "--", "sh", "-c", signals], directory);
     assert.equal(inherited.stdout, "end\n", inherited.stderr);
+
+    const run = (script: string, ...more: readonly string[]) =>
+      runCli(["run", "acme/m@prod", ...more, ...flags, "--", "sh", "-c", script], directory);
+    const read = (name: string, file: string): string =>
+      `cd "$HF_HUB_CACHE/models--acme--${name}"; cat "snapshots/$(cat refs/main)/${file}"`;
+    await run(`${read("m", "config.json")}; rm snapshots/*/config.json; echo other >refs/main`);
+    assert.equal((await run(read("m", "config.json"))).stdout, "acme/m/v2", "each start restores the cache of links");
+    await writeModel(join(directory, "store/acme/code"), { "tools/modeling.py": "pass" });
+    const withCode = await run(read("code", "tools/modeling.py"), "--with", "acme/code");
+    assert.equal(withCode.stdout, "pass", withCode.stderr);
+
+    await until("the leases end", async () => (await client.leases.list()).length === 0);
+    // It returns although the helper goes on, which has then seen the launcher's exit.
+    const server = Number((await run("sleep 300 </dev/null >/dev/null 2>&1 & echo $!")).stdout);
+    try {
+      assert.equal((await client.leases.list()).length, 1, "a server that outlives its launcher keeps the lease");
+    } finally {
+      process.kill(server);
+    }
     const failed = await runCli(
       ["run", "acme/m@prod", "--with", "acme/absent", ...flags, "--", "echo", "started"],
       directory,

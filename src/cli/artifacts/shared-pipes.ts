@@ -4,7 +4,7 @@
  */
 
 import { spawnSync } from "node:child_process";
-import { openSync } from "node:fs";
+import { closeSync, openSync } from "node:fs";
 
 /** Node resets inherited pipes when it spawns a child. Later writes of this process may block. */
 export function makePipesBlocking(): void {
@@ -17,5 +17,14 @@ export function openErrorOutput(): number {
     return openSync("/proc/self/fd/2", "a");
   } catch {
     return 2;
+  }
+}
+
+/** Sends this process's output to `/dev/null`, so that a caller that reads the pipes to their end does not wait for it. */
+export function leavePipes(): void {
+  // A new descriptor gets the lowest free number.
+  for (const descriptor of [1, 2]) {
+    closeSync(descriptor);
+    openSync("/dev/null", "w");
   }
 }

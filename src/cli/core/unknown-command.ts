@@ -34,6 +34,13 @@ export function explainWrongVerbs(group: Command, defaultCommand: Command): void
   });
 }
 
+/** For a command that starts a program, whose options would otherwise be taken for its own. */
+export function explainForeignOptions(command: Command): void {
+  explain(command, (message, code) =>
+    code === "commander.unknownOption" ? `${message}\n(the engine's command and its options go after --)` : message,
+  );
+}
+
 function explain(command: Command, explained: (message: string, code: string | undefined) => string): void {
   const error = command.error.bind(command);
   command.error = (message, options) => error(explained(message, options?.code), options);

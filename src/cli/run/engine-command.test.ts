@@ -1,7 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
-import { enginePackageOf, layoutOf, selectionOf, withEnvironmentOptions, withModels } from "./engine-command.ts";
+import {
+  companionWeights,
+  enginePackageOf,
+  layoutOf,
+  selectionOf,
+  withEnvironmentOptions,
+  withModels,
+} from "./engine-command.ts";
 
 const argv = (line: string): string[] => line.split(" ");
 
@@ -41,7 +48,7 @@ test("the engine and its layout are recognized in the spellings of vLLM and SGLa
 });
 
 test("model arguments become names that engines accept, and other arguments stay as they are", () => {
-  const models = [{ word: "hf://a/b@v1", name: "a/b", directory: "/d$&" }];
+  const models = [{ word: "hf://a/b@v1", name: "a/b", commit: "1", directory: "/d$&" }];
   assert.deepEqual(
     withModels(
       argv("e hf://a/b@v1 --model=hf://a/b@v1:Q8_0 --served-model-name hf://a/b@v1 x={model_dir}/f a/c"),
@@ -49,4 +56,20 @@ test("model arguments become names that engines accept, and other arguments stay
     ),
     argv("e a/b --model=a/b:Q8_0 --served-model-name hf://a/b@v1 x=/d$&/f a/c"),
   );
+});
+
+test("a further version of a model is passed by its path, also in JSON, and the names that clients use stay", () => {
+  const models = ["1", "2"].map((n) => ({ word: `a/b@v${n}`, name: "a/b", commit: n, directory: `/d/${n}` }));
+  const filled = (line: string): string => withModels(argv(line), models).join(" ");
+  assert.equal(filled("e --lora-modules=old=a/b@v1 team/new=a/b@v2"), "e --lora-modules=old=a/b team/new=/d/2");
+  assert.equal(filled("e --speculative-config.model=a/b@v1"), "e --speculative-config.model=a/b");
+  assert.equal(filled('e {"name":"a/b@v2","path":"a/b@v2"}'), 'e {"name":"a/b@v2","path":"/d/2"}');
+  assert.equal(filled("e --served-model-name=a/b@v1 {model_dir}"), "e --served-model-name=a/b@v1 /d/1");
+});
+
+test("a companion gets the quantization that the engine's arguments name for it, and no other", () => {
+  const command = argv("llama-server -hf a/big:Q4_0 -hfd a/draft:Q8_0 --lora x=a/lora@prod:F16");
+  assert.equal(companionWeights(command, "a/draft", "a/draft"), "gguf:Q8_0");
+  assert.equal(companionWeights(command, "a/lora@prod", "a/lora"), "gguf:F16");
+  assert.equal(companionWeights(command, "a/other", "a/other"), "auto");
 });

@@ -5,6 +5,8 @@ import { basename } from "node:path";
 /** Stands for the model's directory in an engine's arguments. */
 export const directoryPlaceholder = "{model_dir}";
 
+type NamedModel = { readonly word: string; readonly name: string; readonly commit: string; readonly directory: string };
+
 const parallelOptions = [
   ["tp", ["-tp", "--tensor-parallel-size", "--tp", "--tp-size"]],
   ["pp", ["-pp", "--pipeline-parallel-size", "--pp", "--pp-size"]],
@@ -76,14 +78,28 @@ function ggufInModel(arg: string): string[] {
   return /\.gguf$/i.test(path) ? [path] : [];
 }
 
-function weightsOf(argv: readonly string[], word: string, name: string | undefined, fileTag?: string): string {
+/** The weights of a model other than the main one. Of the engine's arguments, only those that name it apply. */
+export function companionWeights(argv: readonly string[], word: string, name: string | undefined): string {
+  const tag = quantizationOf(argv, word, name);
+  return tag === undefined ? "auto" : `gguf:${tag}`;
+}
+
+function quantizationOf(argv: readonly string[], word: string, name: string | undefined): string | undefined {
+  const given = splitQuantization(word);
   const named = argv
-    .map((each) => splitQuantization(each.replace(/^--[\w-]+=/, "")))
-    .filter(({ model }) => model === name);
-  const quantization = [splitQuantization(word), ...named].find(
-    (each) => each.quantization !== undefined,
-  )?.quantization;
-  const tag = quantization ?? fileTag;
+    .map((each) => splitQuantization(splitAssignment(each).value))
+    .filter(({ model }) => model === name || model === given.model);
+  return [given, ...named].find((each) => each.quantization !== undefined)?.quantization;
+}
+
+/** Splits `--model=X`, `sql=X` as for vLLM's `--lora-modules`, and `--lora-modules=sql=X`. */
+function splitAssignment(arg: string): { readonly prefix: string; readonly value: string } {
+  const [, prefix = "", value = ""] = /^((?:[\w./-]+=)*)(.*)$/s.exec(arg) ?? [];
+  return { prefix, value };
+}
+
+function weightsOf(argv: readonly string[], word: string, name: string | undefined, fileTag?: string): string {
+  const tag = quantizationOf(argv, word, name) ?? fileTag;
   if (tag !== undefined) return `gguf:${tag}`;
   const format = optionValue(argv, ["--load-format"]);
   if (format === "mistral") return "safetensors:consolidated";
@@ -107,19 +123,29 @@ export function layoutOf(argv: readonly string[]): string {
 
 /**
  * Replaces each model argument, such as `hf://org/name@v2`, with the name under which the engine finds that version,
- * and the placeholder with the directory of the first model.
+ * and the placeholder with the directory of the first model. A name leads to one version, so further ones get their path.
  */
-export function withModels(
-  [program = "", ...args]: readonly string[],
-  models: readonly { readonly word: string; readonly name: string; readonly directory: string }[],
-): string[] {
-  const fill = (arg: string): string => {
-    // Also in `--model=X`, and in `sql=X` as for vLLM's `--lora-modules`.
-    const [, prefix = "", value = ""] = /^([\w-]+=)?(.*)$/s.exec(arg) ?? [];
+export function withModels([program = "", ...args]: readonly string[], models: readonly NamedModel[]): string[] {
+  const replace = (value: string): string | undefined => {
     const { model, quantization } = splitQuantization(value);
     const found = models.find(({ word }) => splitQuantization(word).model === model);
-    if (found === undefined) return arg.split(directoryPlaceholder).join(models[0]?.directory);
-    return `${prefix}${found.name}${quantization === undefined ? "" : `:${quantization}`}`;
+    if (found === undefined) return undefined;
+    const hasName = models.find(({ name }) => name === found.name)?.commit === found.commit;
+    return `${hasName ? found.name : found.directory}${quantization === undefined ? "" : `:${quantization}`}`;
   };
-  return [program, ...args.map((arg, i) => (args[i - 1] === "--served-model-name" ? arg : fill(arg)))];
+  const fill = (arg: string): string => {
+    const { prefix, value } = splitAssignment(arg);
+    // JSON, as for vLLM's `--speculative-config`. A `name` is what clients request.
+    const inJson = (all: string, key: string, text: string): string => {
+      const replaced = replace(text);
+      return replaced === undefined || /^"(?:base_model_)?name"/.test(key) ? all : key + JSON.stringify(replaced);
+    };
+    const filled = value.startsWith("{") ? value.replaceAll(/("\w+"\s*:\s*)"([^"\\]*)"/g, inJson) : replace(value);
+    return (prefix + (filled ?? value)).split(directoryPlaceholder).join(models[0]?.directory);
+  };
+  return [program, ...args.map((arg, i) => (isServedName(arg, args[i - 1]) ? arg : fill(arg)))];
+}
+
+function isServedName(arg: string, before: string | undefined): boolean {
+  return /^--served[-_]model[-_]name$/.test(before ?? "") || /^--served[-_]model[-_]name=/.test(arg);
 }

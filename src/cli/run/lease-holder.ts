@@ -1,18 +1,20 @@
 /**
- * The helper process that renews an engine's leases and releases them when the engine has exited. `run` acquires the
- * leases, starts the helper as its child and then becomes the engine. If the helper is killed too, the leases expire.
+ * The helper process that renews an engine's leases and releases them when the engine's last process has exited. `run`
+ * acquires the leases, starts the helper as its child and then becomes the engine. If the helper is killed too, the
+ * leases expire.
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { AcquireLeaseOptions, Lease } from "../../client/leases.ts";
 import { startHelper } from "../artifacts/engine-process.ts";
-import { makePipesBlocking } from "../artifacts/shared-pipes.ts";
+import { leavePipes, makePipesBlocking } from "../artifacts/shared-pipes.ts";
 import { type Commands, Leaf } from "../core/command.ts";
 import { type Context, withCommonFlags } from "../core/context.ts";
+import { EngineProcesses } from "./engine-processes.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
 export type HandedLease = Required<Pick<AcquireLeaseOptions, "worker" | "path" | "directory" | "holder" | "key">>;
-type Handover = { readonly enginePid: number; readonly leases: readonly HandedLease[] };
+type Handover = { readonly enginePid: number; readonly runVariable: string; readonly leases: readonly HandedLease[] };
 
 const commandName = "hold-leases";
 /** The keys are secrets, and arguments are visible to all users. */
@@ -21,8 +23,9 @@ const pollMs = 200;
 const retryMs = 5000;
 const requestTimeoutMs = 10_000;
 
-export function startLeaseHolder(context: Context, leases: readonly HandedLease[]): void {
-  const handover: Handover = { enginePid: process.pid, leases };
+/** `runVariable` is in the environment of the engine's processes. */
+export function startLeaseHolder(context: Context, leases: readonly HandedLease[], runVariable: string): void {
+  const handover: Handover = { enginePid: process.pid, runVariable, leases };
   startHelper(context, [commandName], { [handoverVariable]: JSON.stringify(handover) });
 }
 
@@ -37,9 +40,20 @@ export function addLeaseHolder({ program }: Commands): void {
     if (text === undefined) throw new HeadpondError("invalid", `${commandName} is started by headpond run`);
     // The engine is logging to the same pipes.
     makePipesBlocking();
-    const { enginePid, leases } = JSON.parse(text) as Handover;
-    await Promise.all(leases.map((lease) => hold(context, lease, () => process.ppid === enginePid)));
+    const { enginePid, runVariable, leases } = JSON.parse(text) as Handover;
+    let isRunning = true;
+    const held = Promise.all(leases.map((lease) => hold(context, lease, () => isRunning)));
+    await untilExited(context, new EngineProcesses(runVariable, enginePid));
+    isRunning = false;
+    await held;
   });
+}
+
+async function untilExited({ clock }: Context, engine: EngineProcesses): Promise<void> {
+  while (engine.isFirstRunning) await clock.sleep(pollMs);
+  if (!engine.isRunning) return;
+  leavePipes();
+  while (engine.isRunning) await clock.sleep(pollMs);
 }
 
 async function hold(context: Context, handed: HandedLease, isEngineRunning: () => boolean): Promise<void> {

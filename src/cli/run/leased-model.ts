@@ -2,9 +2,12 @@
 
 import { randomUUID } from "node:crypto";
 import { access } from "node:fs/promises";
+import type { LoadPlan } from "../../base/cluster.ts";
 import { errnoOf, HeadpondError, isErrorCode, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { isModelWeights } from "../../base/models/model-files.ts";
+import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -14,7 +17,7 @@ import { exportedDirectory, leaseDirectory, type ModelDirectory, waitForDirector
 import { follow } from "../models/load.ts";
 import type { HandedLease } from "./lease-holder.ts";
 
-export type LeasedModel = ModelDirectory & {
+type LeasedModel = ModelDirectory & {
   /** Undefined if the cluster predates leases. */
   readonly lease: HandedLease | undefined;
 };
@@ -23,6 +26,7 @@ type Wanted = { readonly worker: WorkerId; readonly holder: string; readonly sel
 
 /** Loads by `run`: a full cache may evict the model between the load and the lease. */
 const attemptsMax = 3;
+const namedFilesMax = 4;
 
 export async function loadAndLease(context: Context, model: ResolvedModel, wanted: Wanted): Promise<LeasedModel> {
   const key = randomUUID();
@@ -64,8 +68,7 @@ async function load(context: Context, path: Path, { worker, selection }: Wanted)
   const options = { to: `worker=${worker}`, signal: context.signal, ...(selection && { selection }) };
   const { plan, started } = await context.client().load(path, options);
   if (plan.cachedBytes < plan.bytes) {
-    const { bytes = 0 } = plan.skipped ?? {};
-    const skipped = bytes === 0 ? "" : `, skipping ${formatBytes(bytes)} that are not selected`;
+    const skipped = await describeSkipped(context, plan, selection);
     context.output.note(`headpond: loading ${formatBytes(plan.bytes - plan.cachedBytes)} of ${plan.path}${skipped}`);
   }
   const { id, state, failed, reason = state } = await follow(context, started);
@@ -75,6 +78,20 @@ async function load(context: Context, path: Path, { worker, selection }: Wanted)
     first !== undefined && isErrorCode(first.code) ? first.code : "unavailable",
     `${path} was not fully loaded by job ${id}: ${first?.message ?? reason}`,
   );
+}
+
+/** Names the skipped weights, because an engine that needs one only reports a missing file. */
+async function describeSkipped(context: Context, plan: LoadPlan, selection?: FileSelection): Promise<string> {
+  const { bytes = 0 } = plan.skipped ?? {};
+  if (bytes === 0 || selection === undefined) return "";
+  const listed = context.client().revision(plan.path, "main", { signal: context.signal });
+  // The load's own errors say more.
+  const paths = await listed.then(({ files }) => files.map(({ path }) => path)).catch(() => []);
+  const selected = new Set(paths.length === 0 ? [] : selectFiles(paths, selection));
+  const weights = paths.filter((path) => isModelWeights(path) && !selected.has(path));
+  const more = weights.length > namedFilesMax ? ` and ${weights.length - namedFilesMax} more` : "";
+  const names = weights.length === 0 ? "" : ` (${weights.slice(0, namedFilesMax).join(", ")}${more})`;
+  return `, skipping ${formatBytes(bytes)} that are not selected${names}: --include or --weights all adds them`;
 }
 
 async function requireVisible({ worker, directory }: ModelDirectory): Promise<void> {

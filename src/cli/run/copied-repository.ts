@@ -1,0 +1,42 @@
+/**
+ * Copies a repository without weights, such as remote code or a tokenizer, for an engine. Workers export only models,
+ * and a copy needs no lease.
+ */
+
+import { existsSync } from "node:fs";
+import { mkdir, mkdtemp, open, rm } from "node:fs/promises";
+import { dirname, join } from "node:path";
+import type { Revision } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { formatBytes, GiB } from "../../base/units.ts";
+import type { Context } from "../core/context.ts";
+import { publishDirectory } from "./hub-cache.ts";
+
+/** Code and tokenizers are far smaller. More is probably a directory that was named by mistake. */
+const copiedBytesMax = GiB;
+
+/** Returns the copy's directory below `root`. A commit is copied once. */
+export async function copyRepository(context: Context, { path, commit, files }: Revision, root: string) {
+  const directory = join(root, commit);
+  if (existsSync(directory)) return directory;
+  const bytes = files.reduce((sum, { file }) => sum + file.sizeBytes, 0);
+  if (bytes > copiedBytesMax) {
+    const sizes = `${formatBytes(bytes)}, and at most ${formatBytes(copiedBytesMax)} are copied for an engine`;
+    throw new HeadpondError("invalid", `${path} has no weights but ${sizes}: read it through headpond fuse mount`);
+  }
+  await mkdir(root, { recursive: true });
+  const staged = await mkdtemp(join(root, ".new-"));
+  try {
+    for (const { path: name, file } of files) {
+      await mkdir(dirname(join(staged, name)), { recursive: true });
+      await using target = await open(join(staged, name), "wx");
+      await using source = context.client().openVersion(file);
+      await source.sendTo({ write: (chunk) => target.writeFile(chunk) }, { signal: context.signal });
+      await target.sync();
+    }
+    await publishDirectory(staged, directory);
+    return directory;
+  } finally {
+    await rm(staged, { recursive: true, force: true });
+  }
+}
