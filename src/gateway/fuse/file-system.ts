@@ -14,7 +14,7 @@ import { GrowingFiles, growthLimits, type OpenContent } from "./growing-files.ts
 import type { FuseMetrics } from "./metrics.ts";
 import type { MountRecord, StateTables, Table } from "./mount-state.ts";
 import type { Node, Nodes } from "./nodes.ts";
-import { type ContentSource, OpenFiles } from "./open-files.ts";
+import { type Content, type ContentSource, OpenFiles } from "./open-files.ts";
 import { FuseError, type Request } from "./protocol.ts";
 import {
   attributesReply,
@@ -42,6 +42,8 @@ export type LocalChanges = {
   openContentOf(node: number): OpenContent | undefined;
   /** The files that are being written in this directory. */
   entriesIn(directory: Path): readonly NamedEntry[];
+  /** The files that are open for writing and still read as their published content, by node. */
+  contents(): readonly (readonly [node: number, content: Pick<Content, "preserve">])[];
   /** Runs `read` again if the mount has changed its path meanwhile. */
   read<T>(pathOf: () => Path, read: (path: Path) => Promise<T>): Promise<T>;
 };
@@ -81,6 +83,7 @@ const noChanges: LocalChanges = {
   entryOf: () => undefined,
   openContentOf: () => undefined,
   entriesIn: () => [],
+  contents: () => [],
   read: (pathOf, read) => read(pathOf()),
 };
 
@@ -161,7 +164,7 @@ export class FileSystem implements Operations {
    * a short time, and the store not at all. Never rejects.
    */
   async preserveReplaced(path: Path, isRemoved: boolean, signal: AbortSignal): Promise<void> {
-    for (const [id, content] of this.files.contents()) {
+    for (const [id, content] of [...this.files.contents(), ...this.#changes.contents()]) {
       const node = this.nodes.find(id);
       if (node === undefined || node.entry.isImmutable === true) continue;
       if (isRemoved ? !isWithin(node.path, path) : node.path !== path) continue;

@@ -95,6 +95,12 @@ test("a write is synchronous if it has O_DSYNC and the kernel will send no FSYNC
   );
 });
 
+test("the write-back of a mapping has no thread", () => {
+  const body = writeBody(1, 0, Buffer.of(1));
+  body.writeUInt32LE(1, 20);
+  assert.equal(parse(opcodes.write, body)?.pid, 0);
+});
+
 test("SETATTR changes exactly the fields that it flags, and a time always fits a date", () => {
   const id = fc.nat(2 ** 32 - 1);
   const check = (flags: number, size: number, seconds: bigint, mode: number, uid: number, gid: number): void => {

@@ -49,7 +49,7 @@ export type RequestHeader = {
   /** Identifies the request within its connection. */
   readonly unique: bigint;
   readonly node: number;
-  /** The calling thread, in the pid namespace of the process that mounted; 0 if it is not visible there. */
+  /** The calling thread, in the pid namespace of the process that mounted; 0 if it is not visible there, or unknown. */
   readonly pid: number;
 };
 
@@ -120,13 +120,13 @@ export type Request<Name extends Operation = Operation> = {
   [Op in Name]: RequestHeader & { readonly op: Op } & Arguments[Op];
 }[Name];
 
-type Parsed = { [Op in Operation]: { readonly op: Op } & Arguments[Op] }[Operation];
+type Parsed = { [Op in Operation]: { readonly op: Op; readonly pid?: 0 } & Arguments[Op] }[Operation];
 
 /** O_SYNC includes the bit of O_DSYNC. */
 const openFlags = { accessMode: 0o3, exclusive: 0o200, truncate: 0o1000, append: 0o2000, dataSync: 0o10000 };
 const setFlags = { mode: 1, uid: 2, gid: 4, size: 8, modified: 32, handle: 64, owner: 512 };
 const allocateFlags = { keepSize: 1, punchHole: 2, zeroRange: 16 };
-const writeHasOwner = 2;
+const writeFlags = { fromCache: 1, hasOwner: 2 };
 const renameNoReplace = 1;
 /** The last time that a `Date` can hold. */
 const timeMsMax = 8.64e15;
@@ -263,9 +263,18 @@ function parseSetAttributes(body: Buffer): Parsed {
 function parseWrite(body: Buffer): Parsed {
   const { handle, position, lengthBytes } = parseRange(body);
   if (body.length < 40 + lengthBytes) throw new FuseError("EINVAL");
-  const owner = (body.readUInt32LE(20) & writeHasOwner) === 0 ? undefined : body.readBigUInt64LE(24);
+  const owner = (body.readUInt32LE(20) & writeFlags.hasOwner) === 0 ? undefined : body.readBigUInt64LE(24);
   const isSynchronous = owner !== undefined && (body.readUInt32LE(32) & openFlags.dataSync) !== 0;
-  return { op: "write", handle, position, bytes: body.subarray(40, 40 + lengthBytes), owner, isSynchronous };
+  const write = {
+    op: "write",
+    handle,
+    position,
+    bytes: body.subarray(40, 40 + lengthBytes),
+    owner,
+    isSynchronous,
+  } as const;
+  // Pages of a mapping are written back by any thread, which need not be the one that changed them.
+  return (body.readUInt32LE(20) & writeFlags.fromCache) === 0 ? write : { ...write, pid: 0 };
 }
 
 function parseAllocate(body: Buffer): Parsed {

@@ -70,5 +70,6 @@ function identityOf({ etag = "", digest }: Partial<Pick<FileDescriptor, "etag" |
 }
 
 function describe(base: Base): string {
-  return typeof base === "string" ? "no file" : `${base.sizeBytes} bytes with etag ${base.etag}`;
+  if (typeof base === "string") return base === "absent" ? "no file" : "a directory or link";
+  return `${base.sizeBytes} bytes with etag ${base.etag}`;
 }

@@ -177,6 +177,10 @@ export class Drafts implements LocalChanges {
     return this.#drafts.get(node)?.entry;
   }
 
+  contents(): [number, Draft][] {
+    return [...this.#drafts].filter(([, draft]) => typeof draft.row.bytes === "object");
+  }
+
   openContentOf(node: number): OpenContent | undefined {
     return this.#drafts.get(node)?.openContent;
   }

@@ -282,10 +282,8 @@ export class FileChanges {
     const handle = await this.#openDraft<never>(request, "write", call, () => Promise.reject(new FuseError("EBADF")));
     try {
       const draft = drafts.get(request.node);
-      // Another writer is in the middle of the file, and will publish it.
-      const isShared = draft.writerCount > 1 && draft.isPending && draft.sizeBytes > 0;
       await draft.resize(sizeBytes, [], call);
-      if (!isShared) await this.#publish(draft, call);
+      await this.#publish(draft, call);
     } finally {
       if (!call.isStopping) drafts.close(handle);
     }
