@@ -173,7 +173,7 @@ test("a renamed directory gets its known markers last, even if a shard was writt
   const world = await World.open();
   for (const name of ["_SUCCESS", "model.safetensors.index.json", "shard"]) world.write(`tmp/${name}`, 1);
   world.rename("tmp", "step");
-  assert.deepEqual(world.backlog, ["step/shard=1", "step/_SUCCESS=1", "step/model.safetensors.index.json=1"]);
+  assert.deepEqual(world.backlog, ["step/shard=1", "step/model.safetensors.index.json=1", "step/_SUCCESS=1"]);
 });
 
 test("a TTL deletes nothing before it is archived", async () => {

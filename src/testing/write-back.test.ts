@@ -278,6 +278,28 @@ test("another replica is uploaded when a worker is gone", () =>
     assert.deepEqual([stored("a"), stored("b")], ["a", "b"]);
   }));
 
+test("a lost file holds up the archive and is named, but a lost overwritten version is skipped", () =>
+  withWorld({ ...onDemand, lostVersionMs: 0 }, async ({ cluster, client, changes, write, backlog }) => {
+    await client.mount("/runs", "workers://", { options: { ...options, copies: "1" } });
+    await write("a", "lost");
+    await client.create("/runs/empty");
+    const { holders } = await client.location("/runs/a");
+    const lost = cluster.workers.filter(({ worker }) => holders.some((holder) => holder.worker.id === worker.id));
+    assert.equal(lost.length, 1);
+    await lost[0]?.worker.close();
+    const stop = new AbortController();
+    const waiting = assert.rejects(client.persist("/runs", { signal: stop.signal }), failsWith("cancelled"));
+    await cluster.until("it is named", async () =>
+      /\/runs\/a .*no live worker has a replica/.test((await backlog()).message),
+    );
+    stop.abort();
+    await waiting;
+    assert.deepEqual(changes, []);
+    await write("a", "again");
+    await client.persist("/runs");
+    assert.deepEqual(changes, ["+empty", "+a"]);
+  }));
+
 test("persist reports progress, and does not wait for later writes", () =>
   withWorld(onDemand, async ({ client, write, stall, stored }) => {
     const resume = stall("write", "early");

@@ -6,6 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
+import { connect } from "../../client/connect.ts";
 import { withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "../../testing/processes/small-disk.ts";
 
@@ -34,6 +35,14 @@ test("a tree of links, as the Hub's cache keeps models, is copied with what they
     assert.match(partly.stderr, /left out: .*main\/dangling: a link to nothing/);
     assert.match(partly.stderr, /left out: .*main\/up\/main: a link to its own ancestor/);
     assert.equal(await readFile(join(store, "partly/model.safetensors"), "utf8"), "weights");
+
+    const names = ["z.safetensors", "model.index.json", "_SUCCESS"];
+    await writeModel(join(cluster.directory, "step"), Object.fromEntries(names.map((name) => [name, name])));
+    assert.equal((await cluster.run("fs", "cp", "-r", "./step", "/models/step")).code, 0);
+    await using client = connect({ masters: cluster.masterAddress });
+    const rows = await Promise.all(names.map((name) => client.stat(`/models/step/${name}`)));
+    const created = rows.toSorted((a, b) => a.inodeId - b.inodeId).map(({ path }) => path.split("/").at(-1));
+    assert.deepEqual(created, names, "markers are copied last");
   });
 });
 

@@ -10,6 +10,7 @@ import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
+import { markerRank } from "../../base/marker-files.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
@@ -53,8 +54,8 @@ export function addFsCopy({ fs, signal }: Commands): void {
 /** Exit code for partial success. */
 const partlyDone = 5;
 
-/** Copies one file or creates one directory. The size is undefined for standard input. */
-type Step = { readonly sizeBytes: number | undefined; readonly run: () => Promise<unknown> };
+/** Copies one file or creates one directory. The size is undefined for standard input. A higher `rank` comes later. */
+type Step = { readonly sizeBytes: number | undefined; readonly rank?: number; readonly run: () => Promise<unknown> };
 
 type Body = (signal: AbortSignal, pause: Pause) => AsyncIterable<Uint8Array>;
 
@@ -81,6 +82,8 @@ class Copy {
     const steps: Step[] = [];
     try {
       for (const source of sources) for await (const step of this.#plan(source, to)) steps.push(step);
+      // Readers and archives must not see a marker or an index before its shards.
+      steps.sort((a, b) => (a.rank ?? 0) - (b.rank ?? 0));
     } catch (error) {
       // As with `cp`, the sources before a missing one are still copied.
       steps.push({ sizeBytes: 0, run: () => Promise.reject(error as Error) });
@@ -214,7 +217,11 @@ class Copy {
     });
     const target = await this.#destination(to, from.split("/").at(-1) ?? "");
     if (!local.isDirectory()) {
-      yield { sizeBytes: local.size, run: () => this.#uploadFile(from, target, local.size) };
+      yield {
+        sizeBytes: local.size,
+        rank: markerRank(baseName(target)),
+        run: () => this.#uploadFile(from, target, local.size),
+      };
       return;
     }
     this.#needRecursive(from);
@@ -226,7 +233,7 @@ class Copy {
       else {
         // The file may have changed since it was listed.
         const run = async (): Promise<void> => this.#uploadFile(entry.path, remote, (await stat(entry.path)).size);
-        yield { sizeBytes: entry.sizeBytes, run };
+        yield { sizeBytes: entry.sizeBytes, rank: markerRank(baseName(remote)), run };
       }
     }
   }
@@ -253,7 +260,7 @@ class Copy {
       const copy = path === status.path ? target : parsePath(`${target}/${relativePath(path, status.path)}`);
       if (kind === "directory") yield this.#makeDirectory(copy);
       else if (linkTarget !== undefined) yield { sizeBytes, run: () => this.#copyLink(linkTarget, copy) };
-      else yield { sizeBytes, run: () => this.#copyFile(path, copy) };
+      else yield { sizeBytes, rank: markerRank(baseName(copy)), run: () => this.#copyFile(path, copy) };
     }
   }
 

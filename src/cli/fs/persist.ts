@@ -31,11 +31,12 @@ export function addFsPersist({ fs, signal }: Commands): void {
         throw new HeadpondError("no-mount", `${path} is under no mount: there is no under store to persist it to`);
       }
       // Counted first, so that the result names no file that was written after the wait began.
-      const { files, open } = await countFiles(context, status);
+      const { open, links, ...counted } = await countFiles(context, status);
       const archives = await waitForArchives(context, path);
       const archive = archives.find((each) => each.path === status.mount)?.archive;
       const mount = (await client.mounts({ signal })).find((each) => each.path === status.mount);
-      output.result({ path, files, open, ...(archive === undefined ? {} : { archive }) }, () => {
+      const files = counted.files - (archive === undefined ? 0 : links);
+      output.result({ path, files, open, ...(archive === undefined ? {} : { archive, links }) }, () => {
         const where =
           archive !== undefined
             ? `in the archive ${archive}`
@@ -44,22 +45,28 @@ export function addFsPersist({ fs, signal }: Commands): void {
               : `in ${status.mount}'s under store`;
         output.line(`${files - open.length} of ${files} files are ${where}`);
         for (const name of open) output.line(`being written: ${name}`);
+        if (archive !== undefined && links > 0) output.note(`not archived: ${formatCount(links, "symbolic link")}`);
       });
       return open.length === 0 ? 0 : 5;
     });
 }
 
-async function countFiles(context: Context, status: FileStatus): Promise<{ files: number; open: string[] }> {
+/** `files` includes the links. */
+async function countFiles(
+  context: Context,
+  status: FileStatus,
+): Promise<{ files: number; links: number; open: string[] }> {
   const open: string[] = [];
-  let files = 0;
+  let [files, links] = [0, 0];
   const { signal } = context;
   const rows = status.kind === "file" ? [status] : context.client().list(status.path, { recursive: true, signal });
   for await (const row of rows) {
     if (row.kind !== "file") continue;
     files++;
+    if (row.linkTarget !== undefined) links++;
     if (!row.complete) open.push(row.path);
   }
-  return { files, open };
+  return { files, links, open };
 }
 
 async function waitForArchives(context: Context, path: string): Promise<readonly ArchiveStatus[]> {

@@ -18,6 +18,7 @@ import type { Leadership } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { ArchiveSteps, Route, Transfer } from "./archive-steps.ts";
 import { backlogBytesMax, targetMountOf } from "./archive-target.ts";
+import type { ArchiveCounters } from "./metrics.ts";
 import { ArchiveSchedule, type Failure, type ScheduleLimits, type Step, scheduleLimits } from "./schedule.ts";
 import type { WorkerUploads } from "./worker-uploads.ts";
 
@@ -37,7 +38,7 @@ export type ArchiverDependencies = {
   readonly steps: ArchiveSteps;
   readonly uploads: Pick<WorkerUploads, "isAvailable">;
   readonly orders: Pick<WorkerOrders, "isSettled">;
-  readonly count: Readonly<Record<"files" | "bytes" | "failures" | "refusedWrites", (amount?: number) => void>>;
+  readonly count: ArchiveCounters;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits?: Partial<ArchiveLimits> | undefined;

@@ -5,6 +5,7 @@
  */
 
 import { type FileVersionId, fileVersionId, type MountId } from "../../base/ids.ts";
+import { markerRank } from "../../base/marker-files.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf } from "../../base/worker-storage.ts";
@@ -25,8 +26,6 @@ type FoundFile = { readonly inode: Inode; readonly below: string };
 const coalesceMs = 5000;
 /** A file up to this size may name other files, as `latest` does. */
 const pointerBytesMax = MiB;
-/** Names that tell readers that their directory is complete. */
-const markerName = /^(?:_SUCCESS|\.metadata|.*\.index\.json)$/;
 /** The etag of a `workers://` file is its SHA-256. An empty file that a master created has no other digest. */
 const sha256Of = (inode: Inode): string => inode.etag;
 
@@ -216,7 +215,7 @@ function orderOf(tree: Tree, inode: Inode): number {
 /** The files appeared together, so markers can go last even if a shard was written again after them. */
 function inCommitOrder(tree: Tree, files: readonly FoundFile[]): FoundFile[] {
   return files
-    .map((file) => ({ file, rank: Number(markerName.test(file.inode.name)), order: orderOf(tree, file.inode) }))
+    .map((file) => ({ file, rank: markerRank(file.inode.name), order: orderOf(tree, file.inode) }))
     .sort((a, b) => a.rank - b.rank || a.order - b.order)
     .map(({ file }) => file);
 }

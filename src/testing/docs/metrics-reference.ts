@@ -13,6 +13,7 @@ import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { addKeeperMetrics, CsiMetrics } from "../../kubernetes/csi/metrics.ts";
+import { addArchiveMetrics } from "../../master/archive/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
@@ -48,6 +49,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addWaitMetrics(metrics, inert()),
     addHealthMetrics(inert({ metrics }), inert()),
     addHubMetrics(metrics, inert()),
+    addArchiveMetrics(metrics, () => []),
     addBudgetMetrics(metrics, inert()),
   ],
   "FUSE mounts": (metrics) => [new FuseMetrics(metrics, inert())],

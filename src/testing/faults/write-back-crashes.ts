@@ -75,10 +75,11 @@ export async function archiveThroughCrashes(cluster: TestMasters, server: S3Serv
   killed.resolve();
   await client.persist("/saves/tmp");
   await client.rename("/saves/tmp", "/saves/step-1");
+  await client.symlink("step-2", "/saves/last");
   const { uploadedBytes } = store;
   const result = await cluster.json("fs", "persist", "/saves");
 
-  assert.deepEqual(result, { path: "/saves", files: 8, open: [], archive: "/archive" });
+  assert.deepEqual(result, { path: "/saves", files: 8, open: [], archive: "/archive", links: 1 });
   assert.deepEqual(violations, []);
   for (const [key, body] of acknowledged) assert.ok(readFileSync(stored(key)).equals(body), key);
   assert.deepEqual(existsSync(stored("tmp")) ? readdirSync(stored("tmp")) : [], []);

@@ -1,0 +1,38 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { FileVersionId, MountId } from "../../base/ids.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import type { Network } from "../../io/network.ts";
+import { archiveLevel } from "../../namespace/feature-level.ts";
+import type { RegisteredWorker } from "../workers/worker-registry.ts";
+import { WorkerUploads } from "./worker-uploads.ts";
+
+const upload = { id: "5-1" as FileVersionId, sizeBytes: 1, sha256: "", mountId: 1 as MountId, key: "a", handle: "h" };
+
+/** No worker can be reached, so the error of an upload tells which one was chosen. */
+function uploadWith(levels: Readonly<Record<string, number>>, holders: readonly string[]): () => Promise<string> {
+  const workers = Object.entries(levels).map(
+    ([id, featureLevel]) => ({ id, featureLevel, address: { data: `${id}:1` } }) as RegisteredWorker,
+  );
+  const uploads = new WorkerUploads({
+    registry: { serving: () => workers },
+    blockMap: { isComplete: (worker) => holders.includes(worker) },
+    network: { connect: () => Promise.reject(new Error("refused")) } as unknown as Network,
+    self: { software: "test", role: "master", name: "m1" },
+    clock: new ManualClock(),
+    logger: silentLogger,
+  });
+  return () => uploads.stage(upload, () => {}, new AbortController().signal);
+}
+
+test("a worker that has the file uploads it, and another replica is tried after a failure", async () => {
+  const stage = uploadWith({ other: archiveLevel, a: archiveLevel, b: archiveLevel }, ["a", "b"]);
+  await assert.rejects(stage(), /worker a:/);
+  await assert.rejects(stage(), /worker b:/);
+});
+
+test("a worker of an older release is never asked: a newer one reads its replica", async () => {
+  await assert.rejects(uploadWith({ old: archiveLevel - 1, new: archiveLevel }, ["old"])(), /worker new:/);
+  await assert.rejects(uploadWith({ old: archiveLevel - 1 }, ["old"])(), /release without archives: upgrade them/);
+});
