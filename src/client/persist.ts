@@ -1,6 +1,6 @@
 /** Waits until the archives of `workers://` mounts have the changes that were made before the call. */
 
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError, throwIfCancelled } from "../base/errors.ts";
 import { type ArchiveStatus, describeBacklog } from "../base/status/archives.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { ClientCore } from "./api/core.ts";
@@ -43,7 +43,7 @@ export async function persist(core: ClientCore, path: string, options: PersistOp
     const waiting = archives.filter(({ files, oldNames }) => files + oldNames > 0);
     if (waiting.length === 0) return archives;
     for (const status of waiting) throwIfStuck(status);
-    await core.parts.clock.sleep(pollMs, options.signal);
+    await core.parts.clock.sleep(pollMs, options.signal).catch(() => throwIfCancelled(options.signal));
   }
 }
 
