@@ -4,7 +4,7 @@
  */
 
 import { once } from "node:events";
-import { mkdirSync } from "node:fs";
+import { mkdir } from "node:fs/promises";
 import { type AddressInfo, createConnection, createServer } from "node:net";
 import { join } from "node:path";
 import { pipeline } from "node:stream/promises";
@@ -47,7 +47,8 @@ const seconds = new Map([...layouts.keys()].map((layout) => [layout, [] as numbe
 for (let turn = 0; turn < turns; turn++) {
   for (const [layout, directoriesOf] of inTurn(layouts, turn)) {
     const directories = directoriesOf(turn);
-    for (const each of new Set(directories)) mkdirSync(each);
+    // Not synchronously: the store is reached through this process.
+    for (const each of new Set(directories)) await mkdir(each);
     seconds.get(layout)?.push(await timed("save_shards", directories, shardBytes));
   }
 }
