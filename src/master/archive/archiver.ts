@@ -183,10 +183,12 @@ export class Archiver {
       const transfer = { stop, signal: stop.signal, sentBytes: 0 };
       run.transfers.set(entry.sequence, transfer);
       const onProgress = (): void => run.schedule.progressed(entry.sequence, leadership.proposer.nowMs());
-      // The write may have begun after the transfer was ended.
-      await steps
-        .stage(route, entry, transfer, onProgress)
-        .finally(() => stop.signal.aborted && steps.discard(transfer));
+      try {
+        await steps.stage(route, entry, transfer, onProgress);
+      } finally {
+        // The write may have begun after the transfer was ended.
+        if (stop.signal.aborted) await steps.discard(transfer);
+      }
     }
   }
 
