@@ -197,16 +197,17 @@ export class FileSystem implements Operations {
 
   /**
    * If the node's content was replaced, ESTALE makes the kernel look the name up again and repeat the open. It does so
-   * only once, so that lookup fixes the content (`Node.opened`).
+   * only once, so that lookup fixes the content (`Node.opened`). A writer takes that even if the file has been removed since:
+   * its call may have O_CREAT, which the kernel does not pass on, and then must not fail with ENOENT.
    */
-  async contentNow(id: number, call: CallContext): Promise<Opened> {
+  async contentNow(id: number, call: CallContext, isWriter = false): Promise<Opened> {
     const open = (path: Path) => call.retrying(() => this.#parts.tree.open(path, call.signal));
     const now = await this.#changes.read(() => this.nodes.get(id).path, open).catch(orReplaced);
     const { path, entry, opened } = this.nodes.get(id);
     if (now !== undefined && contentOf(now).content === entry.content) return now;
-    if (now !== undefined && opened !== undefined) return opened;
+    if ((now !== undefined || isWriter) && opened !== undefined) return opened;
     this.#markChanging(path);
-    throw new FuseError(now === undefined && opened !== undefined ? "ENOENT" : "ESTALE");
+    throw new FuseError(opened === undefined ? "ESTALE" : "ENOENT");
   }
 
   childPath(parent: number, name: string): Path {

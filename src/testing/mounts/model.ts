@@ -65,15 +65,27 @@ function judgeReplaced(history: History, changes: readonly Change[], read: Read)
   if (content !== undefined && sources.length === 0) return `wrong bytes: ${summarize(content)}`;
   const ends = sources.filter((change) => !isRefused(history, change)).map(({ ended }) => ended);
   if (content !== undefined && ends.length === 0) return `a failed write took effect: ${summarize(content)}`;
-  const newer = acknowledgedBy(changes, read.began).find(({ began }) => began > Math.max(0, ...ends));
+  const newer = acknowledgedBy(changes, read.began).find(
+    (change) => change.began > Math.max(0, ...ends) && !mayRemoveDraft(changes, change),
+  );
   return newer && `an open got ${summarize(content)} after ${summarize(newer.content)} was acknowledged`;
+}
+
+/** The removal of a new file that is not published yet leaves alone what another node has published under its name. */
+function mayRemoveDraft(changes: readonly Change[], removal: Change): boolean {
+  const isDraft = (change: Change): boolean => change.writer !== undefined && overlap(draftSpan(change), removal);
+  return removal.content === undefined && changes.some((change) => change.site === removal.site && isDraft(change));
 }
 
 /** Faults are waited out, so only a conflict may fail a call. */
 function judgeFailure(history: History, failure: Failure): string | undefined {
   const { site, path, call, errno, isWriting } = failure;
   const span = { began: isWriting ? firstOpen(history, failure) : failure.began, ended: failure.ended };
-  const rivals = history.changes.filter((each) => each.path === path && each.site !== site && overlap(each, span));
+  const concurrent = history.changes.filter((each) => each.path === path && overlap(each, span));
+  // The kernel repeats an open only once if its file is renamed or removed under it.
+  const isOvertaken = concurrent.some((each) => each.site === site && each.writer === undefined);
+  if (call === "open" && errno === "ESTALE" && isOvertaken) return undefined;
+  const rivals = concurrent.filter((each) => each.site !== site);
   // The old content is gone if the store has replaced it and no cache has it.
   const mayBeGone = rivals.some((each) => each.site === "store") || history.faults.some((each) => overlap(each, span));
   const isExpected = errno === "EIO" ? mayBeGone : isWriting && errno === "ESTALE";

@@ -20,6 +20,13 @@ for (const [index, kernel] of kernelNames.entries()) {
   });
 }
 
+test("an open that may create its file succeeds although another node removes it meanwhile", async () => {
+  for (const seed of [2017, 2018, 2023]) {
+    const options = { seed, kernel: "6.1", hasFaults: true, programs: /rename|overwrite|remove|state/ } as const;
+    assert.equal((await simulateMounts(options)).violation, undefined);
+  }
+});
+
 test("a seed determines the history, in which writers conflict", async () => {
   const options = { seed: 1, kernel: "current", hasFaults: true, programs: /^append$/ } as const;
   const verdict = await simulateMounts(options);

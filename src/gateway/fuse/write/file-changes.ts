@@ -176,7 +176,7 @@ export class FileChanges {
     if (found?.isLookedUp === false) await this.#revalidate(found, call);
     const opened = this.#hasCurrentDraft(node)
       ? undefined
-      : await reads.contentNow(node, call).catch((error: unknown) => {
+      : await reads.contentNow(node, call, isWriter).catch((error: unknown) => {
           if (this.#hasCurrentDraft(node)) return undefined;
           if (isWriter) this.#awaitWriter(reads.nodes.get(node).path);
           throw error;
