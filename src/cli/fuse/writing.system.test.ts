@@ -66,7 +66,11 @@ test("writable mounts", options, (t) =>
       assert.equal(await stage.metric("publish_conflicts_total"), remote.length + 2);
     });
 
-    await t.test("readers on both mounts follow a file that grows", step, () => writing.run("follow", ["disk"]));
+    await t.test("readers on writable and read-only mounts follow a file that grows", step, async () => {
+      const { path, here, there } = await writing.directory("disk");
+      const { directory } = await stage.mount(path, ...servedBy(stage, 0));
+      await writing.start("follow", here, there, directory).succeeds();
+    });
 
     await t.test("renames and a removal wait for uploads without the lock of their directory", step, async (t) => {
       if (s3 === undefined) return t.skip("no S3 server can be installed");

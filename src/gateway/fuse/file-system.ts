@@ -10,7 +10,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { baseName, isWithin, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Directories } from "./directories.ts";
-import { GrowingFiles, growthLimits, type OpenContent } from "./growing-files.ts";
+import { GrowingFiles, type OpenContent } from "./growing-files.ts";
 import type { FuseMetrics } from "./metrics.ts";
 import type { MountRecord, StateTables, Table } from "./mount-state.ts";
 import type { Node, Nodes } from "./nodes.ts";
@@ -93,8 +93,7 @@ export class FileSystem implements Operations {
   readonly directories: Directories;
   readonly #parts: FileSystemParts;
   readonly #changes: LocalChanges;
-  /** Absent unless the mount shows files as they are now. */
-  readonly #growing: GrowingFiles | undefined;
+  readonly #growing: GrowingFiles;
   /** Files that an open found replaced, with the wall time until which their names are not cached. Oldest first. */
   readonly #changing: Table<Path, number>;
 
@@ -102,8 +101,9 @@ export class FileSystem implements Operations {
     lookup: (request, call) => this.#lookup(request, call),
     getattr: ({ node }, call) => {
       const reply = (): Buffer => attributesReply(this.entryOf(node));
-      const open = this.#growing && (this.files.openContentOf(node) ?? this.#changes.openContentOf(node));
-      return (open && this.#growing?.follow(node, open, call.signal)?.then(reply)) ?? reply();
+      if (this.nodes.get(node).entry.isImmutable === true) return reply();
+      const open = this.files.openContentOf(node) ?? this.#changes.openContentOf(node);
+      return (open && this.#growing.follow(node, open, call.signal)?.then(reply)) ?? reply();
     },
     readlink: async ({ node }, call) => {
       const read = (path: Path) => call.retrying(() => this.#parts.tree.readLink(path, call.signal));
@@ -137,8 +137,7 @@ export class FileSystem implements Operations {
     this.files = new OpenFiles(state, parts.contents);
     this.directories = new Directories(state, clock, parts.pageEntries);
     this.#changing = state.table("changing");
-    const isLive = parts.options.live === true || parts.changes !== undefined;
-    this.#growing = isLive ? new GrowingFiles({ ...parts, intervalMs: parts.options.cacheMs / 2 }) : undefined;
+    this.#growing = new GrowingFiles({ ...parts, intervalMs: parts.options.cacheMs / 2 });
   }
 
   forget(node: number, count: number): void {
@@ -189,7 +188,7 @@ export class FileSystem implements Operations {
     }
     const dropsPages = !isOpen && pages !== undefined;
     if (dropsPages) this.nodes.setPages(id, undefined);
-    const mayGrow = this.#growing !== undefined && contentOf(opened).sizeBytes <= growthLimits.openedBytesMax;
+    const mayGrow = this.#growing.expectsGrowth(this.nodes.get(id).entry, this.#parts.options.live === true);
     const mode = { ...(await this.files.open(unique, id, this.nodes.get(id).path, opened, mayGrow)), dropsPages };
     this.#parts.metrics.opened(mode.backingId === undefined ? "cached" : "passthrough");
     return { reply: openReply(mode), after: (isDelivered) => isDelivered || this.files.close(mode.handle) };

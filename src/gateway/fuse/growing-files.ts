@@ -13,7 +13,7 @@ import type { Content, ContentSource } from "./open-files.ts";
 import { transferBytesMax } from "./protocol.ts";
 import { replyHeaderBytes } from "./replies.ts";
 import type { CallContext } from "./session.ts";
-import { contentOf, type Opened, type Tree } from "./tree.ts";
+import { contentOf, type Entry, type Opened, type Tree } from "./tree.ts";
 
 /** What the readers of a node have now. */
 export type OpenContent = Pick<Content, "read"> & {
@@ -38,8 +38,10 @@ export type GrowingFilesParts = {
 };
 
 export const growthLimits = {
-  /** A reader follows a file that is no larger when it opens it. The kernel's passthrough could not, so it is not used. */
+  /** A reader follows a file that is no larger when it opens it. */
   openedBytesMax: 64 * MiB,
+  /** Without `-o live`, a file that has not changed for this long gets passthrough, and its readers do not follow it. */
+  quietMs: 24 * 3_600_000,
   /** A call gets the old size after this time, so that no reader waits for an outage. The check goes on. */
   waitMs: 1000,
 } as const;
@@ -58,6 +60,12 @@ export class GrowingFiles {
 
   constructor(parts: GrowingFilesParts) {
     this.#parts = parts;
+  }
+
+  /** Such a file is opened without passthrough, which would tie its readers to one content. */
+  expectsGrowth({ isImmutable, sizeBytes, modifiedMs }: Entry, isLive: boolean): boolean {
+    if (isImmutable === true || sizeBytes > growthLimits.openedBytesMax) return false;
+    return isLive || this.#parts.clock.wallMs() - modifiedMs < growthLimits.quietMs;
   }
 
   /** Undefined if there is nothing to wait for. Never rejects. */

@@ -206,17 +206,17 @@ def conflicts(here, there, store=None):
         assert get(f"{store}/e/renamed") == b"12234"
 
 
-def follow(here, there):
+def follow(here, there, read_only):
     # Large enough to be cached when it is written.
     put(f"{here}/log", bytes(100_000))
-    with open(f"{here}/log", "rb", buffering=0) as near, open(f"{there}/log", "rb", buffering=0) as far:
-        assert near.read() == far.read()
-        for side in [here, there, here]:
-            put(f"{side}/log", b"line", "ab")
-            for reader in [near, far]:
-                while (added := reader.read(100)) == b"":
-                    time.sleep(0.1)
-                assert added == b"line"
+    readers = [open(f"{side}/log", "rb", buffering=0) for side in [here, there, read_only]]
+    assert all(reader.read() == bytes(100_000) for reader in readers)
+    for side in [here, there, here]:
+        put(f"{side}/log", b"line", "ab")
+        for reader in readers:
+            while (added := reader.read(100)) == b"":
+                time.sleep(0.1)
+            assert added == b"line"
 
 
 def busy_directory(here):
