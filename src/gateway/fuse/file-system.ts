@@ -10,11 +10,11 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { baseName, isWithin, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Directories } from "./directories.ts";
-import { GrowingFiles, type OpenContent } from "./growing-files.ts";
+import { GrowingFiles } from "./growing-files.ts";
 import type { FuseMetrics } from "./metrics.ts";
 import type { MountRecord, StateTables, Table } from "./mount-state.ts";
 import type { Node, Nodes } from "./nodes.ts";
-import { type Content, type ContentSource, OpenFiles } from "./open-files.ts";
+import { type Content, type ContentSource, type OpenContent, OpenFiles } from "./open-files.ts";
 import { FuseError, type Request } from "./protocol.ts";
 import {
   attributesReply,

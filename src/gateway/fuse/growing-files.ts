@@ -9,24 +9,11 @@ import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Digest } from "../../io/hash/hash.ts";
 import type { Nodes } from "./nodes.ts";
-import type { Content, ContentSource } from "./open-files.ts";
+import type { Content, ContentSource, OpenContent } from "./open-files.ts";
 import { transferBytesMax } from "./protocol.ts";
 import { replyHeaderBytes } from "./replies.ts";
 import type { CallContext } from "./session.ts";
-import { contentOf, type Entry, type Opened, type Tree } from "./tree.ts";
-
-/** What the readers of a node have now. */
-export type OpenContent = Pick<Content, "read"> & {
-  /** The same object for as long as the node is open. */
-  readonly owner: object;
-  readonly sizeBytes: number;
-  /** Undefined unless it is exactly a published content. */
-  readonly opened: Opened | undefined;
-  /** The id of a published content that is older than it, although it may be longer. */
-  readonly older?: string | undefined;
-  /** Replaces it, unless it has changed meanwhile. `then` runs in the same step. */
-  grow(opened: Opened, then: () => void): void | Promise<void>;
-};
+import { contentOf, type Entry, type Tree } from "./tree.ts";
 
 export type GrowingFilesParts = {
   readonly nodes: Nodes;

@@ -6,7 +6,6 @@
  */
 
 import type { Path } from "../../base/path.ts";
-import type { OpenContent } from "./growing-files.ts";
 import type { StateTables, Table } from "./mount-state.ts";
 import { FuseError } from "./protocol.ts";
 import type { OpenMode } from "./replies.ts";
@@ -29,6 +28,19 @@ export interface ContentSource {
   /** Rejects if it must be repeated. */
   closeBacking(id: number): Promise<void>;
 }
+
+/** What the readers of a node have now. */
+export type OpenContent = Pick<Content, "read"> & {
+  /** The same object for as long as the node is open. */
+  readonly owner: object;
+  readonly sizeBytes: number;
+  /** Undefined unless it is exactly a published content. */
+  readonly opened: Opened | undefined;
+  /** The id of a published content that is older than it, although it may be longer. */
+  readonly older?: string | undefined;
+  /** Replaces it, unless it has changed meanwhile. `then` runs in the same step. */
+  grow(opened: Opened, then: () => void): void | Promise<void>;
+};
 
 type Handle = {
   readonly node: number;

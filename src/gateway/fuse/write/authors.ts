@@ -6,7 +6,6 @@
  */
 
 import { baseName, type Path } from "../../../base/path.ts";
-import type { Draft } from "./draft.ts";
 
 /** What the keeper reads in `/proc`. The methods never reject. */
 export type Processes = {
@@ -18,6 +17,14 @@ export type Processes = {
 
 /** `owner` identifies a process. Only some requests have it. `pid` is a thread, or 0 for the kernel and unknown ones. */
 type Caller = { readonly pid: number; readonly owner?: bigint | undefined };
+
+type ClosedDraft = {
+  readonly row: { readonly authors: readonly string[]; readonly failure?: object | undefined };
+  readonly entry: { readonly ino: number };
+  readonly isPending: boolean;
+  readonly sizeBytes: number;
+  readonly writerCount: number;
+};
 
 /** Authors that one draft remembers. With more, every close publishes it. */
 const authorsMax = 64;
@@ -39,7 +46,12 @@ export function withAuthors(known: readonly string[], added: readonly string[]):
   return known.length < authorsMax ? [...new Set([...known, ...added])] : [anyone];
 }
 
-export async function closePublishes(draft: Draft, path: Path, closer: Caller, processes: Processes): Promise<boolean> {
+export async function closePublishes(
+  draft: ClosedDraft,
+  path: Path,
+  closer: Caller,
+  processes: Processes,
+): Promise<boolean> {
   const { authors, failure } = draft.row;
   if (failure !== undefined) return true;
   if (!draft.isPending) return false;

@@ -1,5 +1,5 @@
 /**
- * What a publish is conditional on. The masters and the under store evaluate the condition at the commit. This file only
+ * The condition of a publish. The masters and the under store evaluate it at the commit. This file only
  * names it, and judges what a refused publish finds at its path. Pure.
  */
 

@@ -1,5 +1,5 @@
 /**
- * What a writable mount asks of its keeper, which sees the callers in `/proc` and writes the kernel's notifications. The
+ * The requests of a writable mount to its keeper, which sees the callers in `/proc` and writes the kernel's notifications. The
  * mount is correct without an answer, so a keeper that is away, slow or of an older release counts as not knowing.
  */
 

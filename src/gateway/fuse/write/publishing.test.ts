@@ -26,12 +26,12 @@ type Scene = {
   readonly namespace: SimNamespace;
   readonly clock: ManualClock;
   /** The published content. */
-  stored(name: string): string | undefined;
+  readonly stored: (name: string) => string | undefined;
   /** Publishes as another node would. */
-  put(name: string, text: string): void;
+  readonly put: (name: string, text: string) => void;
   /** Opens, writes and closes through the mount. */
-  save(name: string, flags: number, text: string): Promise<void>;
-  load(name: string): Promise<string>;
+  readonly save: (name: string, flags: number, text: string) => Promise<void>;
+  readonly load: (name: string) => Promise<string>;
 };
 
 /** Runs a program on a simulated mount, without faults. */
