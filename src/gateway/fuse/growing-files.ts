@@ -24,7 +24,7 @@ export type GrowingFilesParts = {
   readonly intervalMs: number;
 };
 
-export const growthLimits = {
+const growthLimits = {
   /** A reader follows a file that is no larger when it opens it. */
   openedBytesMax: 64 * MiB,
   /** Without `-o live`, a file that has not changed for this long gets passthrough, and its readers do not follow it. */

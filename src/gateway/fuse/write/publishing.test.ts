@@ -52,7 +52,9 @@ async function play(program: (scene: Scene) => Promise<void>, parts: Partial<Sim
   const vfs = new SimVfs(mount.kernel, clock, 40);
   const using = async <T>(name: string, flags: number, use: (file: OpenFile) => Promise<T>): Promise<T> => {
     const file = await vfs.open(child, name, flags);
-    return use(file).finally(() => vfs.close(child, file));
+    const result = await use(file);
+    await vfs.close(child, file);
+    return result;
   };
   let isDone = false;
   const playing = program({
