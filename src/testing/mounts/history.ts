@@ -1,5 +1,5 @@
 /**
- * What programs did to the files of two mounts, and what they saw. Times count events, so they only order them.
+ * The changes that programs made to the files of two mounts, and their reads. Times count events, so they only order them.
  * `model.ts` judges a history.
  */
 

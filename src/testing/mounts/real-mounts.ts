@@ -9,6 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
+import { reopenLimits } from "../../client/read-current.ts";
 import { retrying } from "../../gateway/fuse/failures.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import type { Directory, Store, WriteStage } from "../fuse/write-stage.ts";
@@ -38,7 +39,7 @@ const sizesBytes = [20, 9000, 70 * KiB, 300 * KiB];
 export async function checkRealMounts(writing: WriteStage, options: RealOptions): Promise<Verdict> {
   const { seed, store, programCount, programs, faultsMax, killsInOutage } = options;
   const [history, random] = [new History(), new Random(seed)];
-  const stage = new RealStage(writing, await writing.directory(store), store);
+  const stage = new RealStage(writing, await writing.directory(store), store, history);
   const workload = new Workload({ stage, history, random, programs, programCount, sizesBytes });
   const check = async (): Promise<undefined> => {
     const [ended, choices] = [new AbortController(), new Random(random.uint32())];
@@ -79,8 +80,10 @@ class RealStage implements Stage {
   readonly appendToStored?: NonNullable<Stage["appendToStored"]>;
   readonly #writing: WriteStage;
   readonly #directory: Directory;
+  readonly #history: History;
 
-  constructor(writing: WriteStage, directory: Directory, store: Store) {
+  constructor(writing: WriteStage, directory: Directory, store: Store, history: History) {
+    this.#history = history;
     this.#writing = writing;
     this.#directory = directory;
     if (store === "disk") this.appendToStored = (path, text) => this.#appendOnDisk(path, text);
@@ -92,10 +95,14 @@ class RealStage implements Stage {
     const command = this.#writing.stage.namespace.start(words);
     return {
       call: async (name, ...args) => {
+        const [began, startMs] = [this.#history.now(), performance.now()];
         const reply = JSON.parse(await command.ask(JSON.stringify([name, ...args]))) as {
           value: never;
           errno?: string;
         };
+        // An open waits only so long for a small file to be cached, so an overloaded machine counts as a fault.
+        const isSlow = name === "open" && performance.now() - startMs >= reopenLimits.probeMs;
+        if (isSlow) this.#history.faults.push({ began, ended: this.#history.now() });
         if (reply.errno !== undefined) throw new SystemError(reply.errno);
         return reply.value;
       },

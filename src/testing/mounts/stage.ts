@@ -1,4 +1,4 @@
-/** What the checker's programs run on: two writable mounts of one directory, simulated or real. */
+/** The interface on which the checker's programs run: two writable mounts of one directory, simulated or real. */
 
 export type MountName = "A" | "B";
 
