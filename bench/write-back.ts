@@ -1,22 +1,30 @@
 /**
- * Benchmark of write-back: the time to save a checkpoint to a `workers://` mount with an archive, while earlier saves
- * are being uploaded to an S3 server behind a 10 MB/s link. It is compared with a plain `workers://` mount beside an
- * idle link, and with writing to the same bucket directly.
+ * Benchmark of write-back to an S3 server behind a 10 MB/s link: the time to save a checkpoint to a `workers://` mount
+ * with an archive, against a plain one and against the bucket itself. Each turn saves twice. The first save finds the
+ * link idle, and the second runs beside the upload of the first, whose server shares this machine's cores and disk.
  */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../src/base/random.ts";
 import { MiB } from "../src/base/units.ts";
+import type { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../src/client/connect.ts";
 import { withCluster } from "../src/testing/processes/cluster.ts";
 import { findS3Server, startS3Server } from "../src/testing/processes/s3-server.ts";
-import { type SlowStore, startSlowStore } from "../src/testing/processes/slow-store.ts";
+import type { SlowStore } from "../src/testing/processes/slow-store.ts";
 import { type Benchmark, type BenchmarkContext, bySize, round } from "./lib/benchmark.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
+import { usageOf } from "./lib/process-usage.ts";
+import { startSlowStoreThread } from "./lib/slow-store-thread.ts";
 
 const bytesPerSecond = 10e6;
 const ranks = 4;
 const [plain, archived] = ["workers://", "workers:// with archive"];
+
+/** `cpuSeconds`: of the master and the workers, for everything that they did meanwhile. */
+type Save = { readonly directory: string; readonly seconds: number; readonly cpuSeconds: number };
+
+type Turn = { readonly first: Save; readonly second: Save };
 
 export const writeBack: Benchmark = {
   name: "write-back",
@@ -27,15 +35,20 @@ export const writeBack: Benchmark = {
     const server = await startS3Server(found);
     try {
       server.makeBucket("slow");
-      await using store = await startSlowStore({ endpoint: server.endpoint, bytesPerSecond });
-      await withCluster(2, async ({ masterAddress }) => {
+      await using store = await startSlowStoreThread({ endpoint: server.endpoint, bytesPerSecond });
+      await withCluster(2, async ({ masterAddress, master, workers }) => {
         await using client = connect({ masters: masterAddress, timeoutMs: 300_000 });
         const { region, accessKeyId, secretAccessKey } = server;
         const options = { endpoint: store.endpoint, region, accessKeyId, secretAccessKey };
         await client.mount("/bucket", "s3://slow", { options });
         await client.mount("/plain", "workers://");
         await client.mount("/archived", "workers://", { options: { archive: "/bucket/archive" } });
-        await measure(context, client, store);
+        await measure(
+          context,
+          client,
+          store,
+          [master, ...workers].map((role) => role.process),
+        );
       });
     } finally {
       await server.close();
@@ -47,53 +60,64 @@ async function measure(
   { size, emit, note }: BenchmarkContext,
   client: HeadpondClient,
   store: SlowStore,
+  roles: readonly ServerProcess[],
 ): Promise<void> {
   const shardBytes = bySize(size, { full: 16 * MiB, quick: 8 * MiB, smoke: MiB / 4 });
   const turns = bySize(size, { full: 16, quick: 6, smoke: 1 });
   const shard = new Random(1).bytes(shardBytes);
   let saves = 0;
-  /** Returns the directory and the seconds. */
-  const save = async (mount: string): Promise<readonly [string, number]> => {
-    const [directory, beganMs] = [`${mount}/step-${++saves}`, performance.now()];
-    await Promise.all(Array.from({ length: ranks }, (_, rank) => client.write(`${directory}/shard-${rank}`, shard)));
-    await client.write(`${directory}/_SUCCESS`, new Uint8Array());
-    return [directory, (performance.now() - beganMs) / 1000];
+  const save = async (mount: string): Promise<Save> => {
+    const directory = `${mount}/step-${++saves}`;
+    let seconds = 0;
+    const usage = await usageOf(roles, async () => {
+      const beganMs = performance.now();
+      await Promise.all(Array.from({ length: ranks }, (_, rank) => client.write(`${directory}/shard-${rank}`, shard)));
+      await client.write(`${directory}/_SUCCESS`, new Uint8Array());
+      seconds = (performance.now() - beganMs) / 1000;
+    });
+    return { directory, seconds, cpuSeconds: usage.reduce((sum, each) => sum + each.liveThreadSeconds, 0) };
   };
-  const saveBesideUpload = async (): Promise<number> => {
-    const [earlier] = await save("/archived");
-    const { uploadedBytes } = store;
-    const persisted = client.persist(earlier);
-    // The link is busy, and the first parts have been read.
-    const startedBytes = uploadedBytes + (ranks * shardBytes) / 10;
-    while (store.uploadedBytes < startedBytes) await Promise.race([sleep(10), persisted]);
-    const [directory, seconds] = await save("/archived");
-    await client.remove(directory, { recursive: true });
+  const archivedTurn = async (): Promise<Turn> => {
+    const first = await save("/archived");
+    const startedBytes = store.uploadedBytes + (ranks * shardBytes) / 10;
+    const persisted = client.persist(first.directory);
+    while (store.uploadedBytes < startedBytes) await Promise.race([sleep(10), persisted.then(() => sleep(10))]);
+    const second = await save("/archived");
+    await client.remove(second.directory, { recursive: true });
     await persisted;
-    await client.remove(earlier, { recursive: true });
-    return seconds;
+    await client.remove(first.directory, { recursive: true });
+    return { first, second };
   };
-  const savePlain = async (): Promise<number> => {
-    // The same steps, so that both measured saves follow another one.
-    const [earlier] = await save("/plain");
+  const plainTurn = async (): Promise<Turn> => {
+    const first = await save("/plain");
+    // As long as a tenth of the upload takes.
     await sleep((ranks * shardBytes * 100) / bytesPerSecond);
-    const [directory, seconds] = await save("/plain");
-    for (const each of [directory, earlier]) await client.remove(each, { recursive: true });
-    return seconds;
+    const second = await save("/plain");
+    for (const { directory } of [first, second]) await client.remove(directory, { recursive: true });
+    return { first, second };
   };
-  const seconds = new Map<string, number[]>([
+  const results = new Map<string, Turn[]>([
     [plain, []],
     [archived, []],
   ]);
   for (let turn = size === "smoke" ? 1 : 0; turn <= turns; turn++) {
     note(turn === 0 ? "warming up" : `turn ${turn} of ${turns}`);
-    for (const system of inTurn(seconds.keys(), turn)) {
-      const measured = await (system === plain ? savePlain() : saveBesideUpload());
-      if (turn > 0) seconds.get(system)?.push(measured);
+    for (const system of inTurn(results.keys(), turn)) {
+      const measured = await (system === plain ? plainTurn() : archivedTurn());
+      if (turn > 0) results.get(system)?.push(measured);
     }
   }
   const conditions = `${ranks} shards of ${shardBytes / MiB} MiB at once and a marker; 2 replicas; store at 10 MB/s`;
   const common = { metric: "save_seconds", unit: "s", conditions };
-  emitTurns(emit, common, seconds, [plain]);
-  const [, direct] = await save("/bucket");
+  const figures: Readonly<Record<string, (turn: Turn) => number>> = {
+    save_seconds: ({ first }) => first.seconds,
+    save_beside_upload_seconds: ({ second }) => second.seconds,
+    save_beside_upload_cpu_seconds: ({ second }) => second.cpuSeconds,
+  };
+  for (const [metric, figure] of Object.entries(figures)) {
+    const values = new Map(Array.from(results, ([system, all]) => [system, all.map(figure)]));
+    emitTurns(emit, { ...common, metric }, values, [plain]);
+  }
+  const { seconds: direct } = await save("/bucket");
   emit({ system: "s3:// directly", ...common, value: round(direct), runs: 1 });
 }

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFile, rm } from "node:fs/promises";
+import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { join } from "node:path";
@@ -67,7 +67,11 @@ test("workers go on with their caches after a restore, and what the backup does 
           await client.mount("/models", `http://127.0.0.1:${(origin.address() as AddressInfo).port}/`, {
             readOnly: true,
           });
-          await client.mount("/runs", "workers://", { options: { copies: "2" } });
+          await mkdir(join(directory, "store"));
+          await client.mount("/store", `file://${join(directory, "store")}`);
+          await client.mount("/runs", "workers://", { options: { copies: "2", archive: "/store/runs" } });
+          // A file in the way holds up the archive, so the backup has a backlog.
+          await writeFile(join(directory, "store/runs"), "");
           for (const name of ["/weights.bin", "/config.json"]) {
             const done = await (await client.load(`/models${name}`, { to: "all" })).done();
             assert.equal(done.state, "succeeded");
@@ -94,6 +98,10 @@ test("workers go on with their caches after a restore, and what the backup does 
         assert.ok((await read(client, "/models/config.json")).equals(config));
         assert.ok((await read(client, "/runs/one.bin")).equals(weights));
         assert.equal(originReads, readsBefore);
+        await rm(join(directory, "store/runs"));
+        for await (const _ of client.sync("/store"));
+        await client.persist("/runs");
+        assert.ok((await readFile(join(directory, "store/runs/one.bin"))).equals(weights));
         // Its name is gone with the masters, its bytes are not.
         await assert.rejects(client.stat("/runs/two.bin"), /no such path/);
         for (const index of workers.keys()) {

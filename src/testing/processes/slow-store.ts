@@ -30,7 +30,8 @@ export async function startSlowStore({ endpoint, bytesPerSecond, onRequest }: Sl
   async function* limited(body: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
     for await (const chunk of body) {
       busyUntilMs = Math.max(busyUntilMs, performance.now() - burstMs) + (chunk.length / bytesPerSecond) * 1000;
-      if (busyUntilMs > performance.now()) await sleep(busyUntilMs - performance.now());
+      const waitMs = busyUntilMs - performance.now();
+      if (waitMs > 0) await sleep(waitMs);
       uploadedBytes += chunk.length;
       yield chunk;
     }
