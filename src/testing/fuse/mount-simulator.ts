@@ -90,6 +90,11 @@ class MountSimulation {
     this.#kernel.send(opcodes.batchForget, 0, words(this.#lookups.size, ...[...this.#lookups].flat()));
     await this.#drive(this.#kernel.call(opcodes.getattr, root, words(0, 0)));
     const { fileSystem, session, held } = this.#server as Server;
+    // No process waits for a request that a killed server has answered and its successor runs again.
+    while (this.#delayed.length > 0) {
+      this.#delayed.shift()?.();
+      await this.#clock.advance(1);
+    }
     fileSystem.files.closeUnusedBackings();
     await this.#clock.advance(1);
     assert.deepEqual(fileSystem.files.counts, { passthrough: 0, cached: 0 }, "every handle is closed");
@@ -199,7 +204,8 @@ class MountSimulation {
     const entryOf = (name: string): Entry => {
       const version = this.#versions.get(name);
       if (version === undefined) throw new HeadpondError("not-found", name);
-      const content = `${name}@${version}`;
+      // No version begins with an earlier one, which its readers would follow.
+      const content = `${name}@${version}@`;
       return { kind: "file", ino: 2, sizeBytes: content.length, mode: 0o644, modifiedMs: 0, content };
     };
     return {
