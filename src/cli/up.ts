@@ -236,7 +236,7 @@ function configOf({ input, directory, hub }: UpOptions, node: Partial<Record<Set
       stored: (config) => storedForRole({ ...config, "master.dir": join(directory, "master") }, "master"),
     });
   const given = load({});
-  // Whoever tries Headpond on one machine wants `headpond run` to work there.
+  // `headpond run` needs it, and is the first command that a new user tries.
   const exported = given.sources["worker.files"] === "default" ? { "worker.files": "ready" } : {};
   const { config } = load({ ...exported, ...own });
   for (const key of Object.keys(own) as SettingKey[]) {
