@@ -49,7 +49,8 @@ export async function persist(core: ClientCore, path: string, options: PersistOp
 
 function throwIfStuck(status: ArchiveStatus): void {
   const { error } = status;
-  if (error === undefined) return;
+  // Without an attempt since this call began, the cause may be fixed.
+  if (error === undefined || error.attempts === 0) return;
   // One refusal proves little: the staged object may have expired, or a worker may not know a new mount yet.
   const isRefused = !error.retryable && error.attempts > 1;
   if (!isRefused && error.failingMs < persistFailingMaxMs) return;

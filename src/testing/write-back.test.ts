@@ -198,6 +198,32 @@ test("a delete cancels an upload, and never reaches the archive", () =>
     assert.equal(cluster.memory("/bucket").staged.size, 0);
   }));
 
+test("deleting files that are being uploaded, or are uploaded and wait for their turn, holds up no later file", () =>
+  withWorld({}, async ({ cluster, client, changes, write, stall, backlog }) => {
+    const resume = stall("write", "first");
+    cluster.store("/bucket").inject({ operation: "write", key: "runs/slow", fault: { kind: "hang" } });
+    for (const name of ["first", "staged", "slow", "last"]) await write(name);
+    await cluster.until("two are uploaded", async () => (await backlog()).uploadedBytes === "stagedlast".length);
+    for (const name of ["staged", "slow"]) await client.remove(`/runs/${name}`);
+    resume();
+    await cluster.until("the others are archived", async () => (await backlog()).files === 0);
+    assert.deepEqual(changes, ["+first", "+last"]);
+    await cluster.until("the uploads are discarded", () => cluster.memory("/bucket").staged.size === 0);
+  }));
+
+test("a store that allows no deletes keeps the old directory of a rename whole, and gets later files", () =>
+  withWorld(onDemand, async ({ cluster, client, changes, write }) => {
+    for (const name of ["shard", "DONE"]) await write(`tmp/${name}`);
+    await client.persist("/runs");
+    changes.length = 0;
+    const error = new HeadpondError("denied", "AccessDenied");
+    cluster.store("/bucket").inject({ operation: "remove", key: "runs/tmp/DONE", fault: { kind: "error", error } });
+    await client.rename("/runs/tmp", "/runs/step");
+    await write("latest");
+    await client.persist("/runs");
+    assert.deepEqual(changes, ["+step/shard", "+step/DONE", "+latest"]);
+  }));
+
 test("an overwritten shard stays on the workers until it is archived, so its marker does not overtake it", () =>
   withWorld(onDemand, async ({ cluster, client, changes, write, stored }) => {
     const idOf = async (key: string) => (await client.location(`/runs/${key}`)).file.id;

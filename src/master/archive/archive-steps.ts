@@ -81,12 +81,35 @@ export class ArchiveSteps {
     const published = "intentId" in done ? await intents.settle(done.intentId) : undefined;
     sync.nameMade(write.path);
     if (published?.ok === false) throw errorFromDocument(published.error);
-    if (namespace.archives.of(mountId).get(entry.sequence) === undefined) return;
+    if (namespace.archives.of(mountId).get(entry.sequence)?.kind !== "copy") return;
     throw new HeadpondError("under-store", `${write.path} was not published`, { retryable: true });
   }
 
-  /** Leaves the old name alone if another program has written it since. */
+  /**
+   * A store that allows no deletes must still get later files. It keeps all remaining old names of the rename, so that
+   * no marker loses its shards.
+   */
   async remove(route: Route, entry: RemoveEntry): Promise<void> {
+    const { leadership, logger } = this.#deps;
+    let done = [entry];
+    try {
+      await this.#removeOldName(route, entry);
+    } catch (error) {
+      if (!isHeadpondError(error, "denied")) throw error;
+      done = [...leadership.namespace.archives.of(route.mountId).entries()]
+        .filter((each) => each.kind === "remove")
+        .filter(({ version }) => version === entry.version);
+      const path = joinPath(route.archive, entry.key);
+      logger.warn("the archive refuses deletes, so it keeps the old names of a rename", { path, error });
+    }
+    await this.drop(
+      route,
+      done.map(({ sequence }) => sequence),
+    );
+  }
+
+  /** Leaves the old name alone if another program has written it since. */
+  async #removeOldName(route: Route, entry: RemoveEntry): Promise<void> {
     const { leadership } = this.#deps;
     const path = joinPath(route.archive, entry.key);
     const mount = targetMountOf(leadership, path);
@@ -96,7 +119,6 @@ export class ArchiveSteps {
     const isPending = leadership.namespace.archives.of(route.mountId).get(entry.sequence) !== undefined;
     if (isPending && file?.digest?.value === entry.sha256) await this.#remove({ path, ifVersion: file.version });
     await this.#removeEmptyParents(route, path);
-    await this.drop(route, [entry.sequence]);
   }
 
   async drop({ mountId }: Route, sequences: readonly number[]): Promise<void> {

@@ -150,7 +150,7 @@ export class Archiver {
       run.schedule.succeeded(sequence);
     } catch (thrown) {
       this.#endTransfer(run, sequence);
-      const isWanted = leadership.namespace.archives.of(route.mountId).get(sequence) !== undefined;
+      const isWanted = leadership.namespace.archives.of(route.mountId).get(sequence)?.kind === step.entry.kind;
       if (!isWanted || this.#runs.get(route.mountId) !== run) return;
       const { code, message, retryable } = toHeadpondError(thrown);
       const [from, to] = [joinPath(route.path, key), joinPath(route.archive, key)];

@@ -87,6 +87,18 @@ test("a failed upload is over when a retry makes steady progress, but a failed p
   assert.equal(schedule.failureOf(1)?.error, error);
 });
 
+test("a waiting client gets a new attempt at once, but does not make a failure younger", async () => {
+  const { clock, schedule, add, after } = open();
+  add("copy");
+  await after(settleMs);
+  const sinceMs = clock.monotonicMs();
+  schedule.failed(1, error, sinceMs);
+  schedule.hurry(1);
+  assert.deepEqual(await after(1), ["stage 1"]);
+  schedule.failed(1, error, clock.monotonicMs());
+  assert.partialDeepStrictEqual(schedule.failureOf(1), { sinceMs, attempts: 1 });
+});
+
 test("a pause holds back the marker behind it, also for a waiting client", async () => {
   const { queue, schedule, add, after } = open();
   add("pause", "pause", "copy");

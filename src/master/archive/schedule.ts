@@ -35,7 +35,7 @@ export type Step =
   | { readonly kind: "remove"; readonly entry: RemoveEntry }
   /** Pauses that are over. The step is answered for the first. */
   | { readonly kind: "drop"; readonly entry: ArchiveEntry; readonly sequences: readonly number[] }
-  /** The entry has left the backlog: stop its upload, and discard what is staged. */
+  /** The entry has left the backlog, or has become a pause: stop its upload, and discard what is staged. */
   | { readonly kind: "cancel"; readonly sequence: number };
 
 /** The last error of `attempts` that have failed in a row. */
@@ -49,6 +49,8 @@ export type Backlog = {
 type Phase = "waiting" | "staging" | "staged" | "finishing";
 
 type Attempt = {
+  /** A deleted copy becomes a pause with the same sequence, and the attempt at the copy ends there. */
+  readonly kind: ArchiveEntry["kind"];
   phase: Phase;
   stagingSinceMs?: number;
   retryAtMs: number;
@@ -70,8 +72,8 @@ export class ArchiveSchedule {
   next(backlog: Backlog, nowMs: number): Step[] {
     const { uploadsMax, windowEntries } = this.#limits;
     const steps: Step[] = [];
-    for (const sequence of this.#attempts.keys()) {
-      if (backlog.get(sequence) !== undefined) continue;
+    for (const [sequence, { kind }] of this.#attempts) {
+      if (backlog.get(sequence)?.kind === kind) continue;
       this.#attempts.delete(sequence);
       steps.push({ kind: "cancel", sequence });
     }
@@ -118,10 +120,16 @@ export class ArchiveSchedule {
     attempt.retryAtMs = nowMs + Math.min(retryMaxMs, retryMinMs * 2 ** attempts);
   }
 
-  /** A client waits for the changes up to `version`: start them now, and forget failures that it may have fixed. */
+  /**
+   * A client waits for the changes up to `version`: start them now. It may have fixed a failure, so the attempts are
+   * counted again. The failure keeps its age, or regular callers would put off every deadline and alert.
+   */
   hurry(version: number): void {
     this.#hurriedVersion = Math.max(this.#hurriedVersion, version);
-    for (const attempt of this.#attempts.values()) Object.assign(attempt, { retryAtMs: 0, failure: undefined });
+    for (const attempt of this.#attempts.values()) {
+      attempt.retryAtMs = 0;
+      attempt.failure &&= { ...attempt.failure, attempts: 0 };
+    }
   }
 
   failureOf(sequence: number): Failure | undefined {
@@ -150,8 +158,8 @@ export class ArchiveSchedule {
     return nowMs >= sinceMs + this.#limits.settleMs || (kind !== "pause" && version <= this.#hurriedVersion);
   }
 
-  #attemptOf({ sequence }: ArchiveEntry): Attempt {
-    const attempt = this.#attempts.get(sequence) ?? { phase: "waiting", retryAtMs: 0, failure: undefined };
+  #attemptOf({ sequence, kind }: ArchiveEntry): Attempt {
+    const attempt = this.#attempts.get(sequence) ?? { kind, phase: "waiting", retryAtMs: 0, failure: undefined };
     this.#attempts.set(sequence, attempt);
     return attempt;
   }
