@@ -156,6 +156,26 @@ test("an old version of a pointer is dropped with the checkpoint that it names",
   assert.deepEqual(world.backlog, ["step-2/shard=2", "latest=2"]);
 });
 
+test("a small file of another checkpoint is no pointer, and stays ahead of its marker", async () => {
+  const world = await World.open();
+  world.write("a/tmp/shard", 1, shardBytes);
+  world.write("b/config", 2);
+  world.write("b/DONE", 2);
+  world.write("b/config", 3);
+  world.rename("a/tmp", "a/step");
+  assert.deepEqual(world.backlog, ["b/config=2", "b/DONE=2", "b/config=3", "a/step/shard=1"]);
+});
+
+test("the next version of a dropped one takes over its age, so that a wait for the file goes on", async () => {
+  const world = await World.open();
+  world.write("step/shard", 1, shardBytes);
+  for (const content of [1, 2, 3]) for (const name of ["latest", "best"]) world.write(name, content);
+  const versions = (): number[] => world.queue.copiesAt("latest").map(({ version }) => version);
+  const [oldest] = versions();
+  world.remove("step");
+  assert.deepEqual(versions(), [oldest]);
+});
+
 test("the old directory stays whole if the new one is deleted before it is complete", async () => {
   const world = await World.open();
   world.write("tmp/shard", 1);

@@ -5,6 +5,7 @@ import { archiveOf } from "../../base/worker-storage.ts";
 import type { CommandOf, ResultOf } from "../command.ts";
 import { fail, isFailed } from "../failure.ts";
 import type { Tree } from "../tree.ts";
+import { skipEntry } from "./archives.ts";
 import { applyCommitWrite } from "./writes.ts";
 
 /** The order is checked here, so no leader can publish a version that was deleted, renamed or overtaken. */
@@ -34,6 +35,9 @@ export function applyPublishArchive(tree: Tree, command: CommandOf<"publish-arch
 }
 
 export function applyDropArchive(tree: Tree, command: CommandOf<"drop-archive">): ResultOf<"drop-archive"> {
-  for (const sequence of command.sequences) tree.archives.delete({ mountId: command.mountId, sequence });
+  for (const sequence of command.sequences) {
+    const entry = tree.archives.of(command.mountId).get(sequence);
+    if (entry !== undefined) skipEntry(tree, entry);
+  }
   return { ok: true };
 }

@@ -9,7 +9,13 @@ import { markerRank } from "../../base/marker-files.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf } from "../../base/worker-storage.ts";
-import { archiveEntriesMax, type CopyEntry, isKeyWithin, type RemoveEntry } from "../archive-backlog.ts";
+import {
+  type ArchiveEntry,
+  archiveEntriesMax,
+  type CopyEntry,
+  isKeyWithin,
+  type RemoveEntry,
+} from "../archive-backlog.ts";
 import type { Failed } from "../command.ts";
 import { idOf } from "../contents.ts";
 import { fail, quote } from "../failure.ts";
@@ -102,6 +108,15 @@ export function archiveRenamed(tree: Tree, inode: Inode, from: Path, to: Path, r
     archives.append({ kind: "remove", mountId: mount.id, ...name, ...now(tree) });
 }
 
+/** Takes an entry out. The next version of a skipped copy stands for it, so that `persist` still waits for the file. */
+export function skipEntry({ archives }: Tree, entry: ArchiveEntry): void {
+  const copies = entry.kind === "copy" ? archives.of(entry.mountId).copiesAt(entry.key) : [];
+  const next = copies.find(({ sequence }) => sequence > entry.sequence);
+  const { version, sinceMs } = archives.of(entry.mountId).get(entry.sequence) ?? entry;
+  archives.delete(entry);
+  if (next !== undefined && version < next.version) archives.set({ ...next, version, sinceMs });
+}
+
 /** Whether a file at or below `path` is not archived yet. */
 export function awaitsArchive(tree: Tree, inode: Inode, path: Path): boolean {
   const mount = tree.archives.isEmpty ? undefined : archivedMountOf(tree, inode);
@@ -187,14 +202,18 @@ function removalsAfter(tree: Tree, mountId: MountId, copies: readonly CopyEntry[
   return [...queue.entries()].filter((entry) => entry.kind === "remove").filter(({ version }) => renames.has(version));
 }
 
-/** An overwritten version of `latest` must not reach the archive if the checkpoint that it names never will. */
+/**
+ * An overwritten version of `latest` must not reach the archive if the checkpoint that it names never will. It lies in
+ * a directory above that checkpoint. A small file elsewhere may be part of another checkpoint, whose marker needs it.
+ */
 function dropPointers(tree: Tree, mountId: MountId, cancelled: readonly CopyEntry[]): void {
   const [first] = cancelled;
   if (first === undefined) return;
   const largestBytes = cancelled.reduce((bytes, { sizeBytes }) => Math.max(bytes, sizeBytes), 0);
   for (const entry of tree.archives.of(mountId).superseded()) {
     const isPointer = entry.sizeBytes <= pointerBytesMax && entry.sizeBytes < largestBytes;
-    if (isPointer && entry.sequence > first.sequence) tree.archives.delete(entry);
+    const isAbove = first.key.startsWith(entry.key.slice(0, entry.key.lastIndexOf("/") + 1));
+    if (isPointer && isAbove && entry.sequence > first.sequence) skipEntry(tree, entry);
   }
 }
 
