@@ -79,10 +79,11 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   mkdir: true,
   symlink: true,
   remove: true,
+  rename: true,
   setAttributes: true,
   mount: "hub-mount",
 
-  // Commands on the worker's machine: `status`, `doctor`, `load` and `artifacts`.
+  // Commands on the worker's machine: `status`, `doctor`, `load`, `fs persist` and `artifacts`.
   clusterStatus: true,
   journalStatus: true,
   serverInfo: true,
@@ -94,7 +95,7 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   modelSummaries: false,
   activity: false,
   mountHealth: false,
-  persist: false,
+  persist: true,
   // The CSI driver asks why a pod's load waits.
   why: "own-waits",
   load: true,
@@ -105,7 +106,6 @@ const permissions: { readonly [K in keyof MasterMethods]: Permission<RequestOf<M
   prepareLease: true,
   ttl: true,
 
-  rename: false,
   prepareBench: false,
   pin: false,
   replicas: false,
