@@ -284,6 +284,19 @@ test("a store's refusal holds back later files, shows everywhere, and ends when 
     assert.deepEqual(changes, ["+shard", "+DONE"]);
   }));
 
+test("a file or directory that is in the way holds up the archive only until it is removed in the store", () =>
+  withWorld(onDemand, async ({ cluster, client, write, stored }) => {
+    for (const name of ["a", "b/old"]) await write(name);
+    await client.persist("/runs");
+    for (const name of ["a", "b"]) await client.remove(`/runs/${name}`, { recursive: true });
+    for (const name of ["a/new", "b"]) await write(name);
+    await assert.rejects(client.persist("/runs"), failsWith("under-store", /"\/bucket\/runs\/a" is a file/));
+    for (const name of ["a", "b/old"]) await cluster.memory("/bucket").remove(`runs/${name}`);
+    await cluster.memory("/bucket").removeDirectory("runs/b");
+    await client.persist("/runs");
+    assert.deepEqual([stored("a/new"), stored("b")], ["a/new", "b"]);
+  }));
+
 test("a new leader finishes the backlog, and publishes nothing twice", () =>
   withWorld({}, async ({ cluster, client, changes, write, stall }) => {
     const resume = stall("publish", "b");

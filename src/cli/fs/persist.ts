@@ -81,7 +81,8 @@ async function waitForArchives(context: Context, path: string): Promise<readonly
     const leftBytes = sum(archives, "bytes") - sum(archives, "uploadedBytes");
     start ??= { bytes: sum(archives, "bytes"), leftBytes };
     const rate = (Math.max(0, start.leftBytes - leftBytes) * 1000) / Math.max(1, nowMs - startMs);
-    const error = archives.find((each) => each.error !== undefined && each.files + each.oldNames > 0)?.error?.message;
+    // An error without attempts is from before this command, and may be fixed.
+    const error = archives.find((each) => each.error?.attempts && each.files + each.oldNames > 0)?.error?.message;
     if (error !== undefined && error !== lastError) {
       bar.clear();
       output.note(`retrying: ${error}`);

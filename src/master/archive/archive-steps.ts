@@ -55,6 +55,7 @@ export class ArchiveSteps {
     await stagingOf(stores, mount);
     // An earlier attempt or leader may still be publishing this entry.
     if (entry.writeId !== undefined) await this.#untilIdle(path);
+    await this.#refreshObstacle(path, mount);
     signal.throwIfAborted();
     const { id, mountId, key, handle = "" } = await writes.begin({ path }, { signal });
     transfer.write = { id, path };
@@ -133,6 +134,16 @@ export class ArchiveSteps {
   /** Has no effect on a published write. Never rejects: the lease of the write expires otherwise. */
   async discard({ write }: Transfer): Promise<void> {
     if (write !== undefined) await this.#deps.writes.abort(write).catch(() => {});
+  }
+
+  /** A directory at `path`, or a file above it, may have been removed directly in the store since the last sync. */
+  async #refreshObstacle(path: Path, mount: MountRow): Promise<void> {
+    const { namespace, sync } = this.#deps.leadership;
+    for (let at: Path | undefined = path; at !== undefined && at !== mount.path; at = parentPath(at)) {
+      const kind = namespace.find(at)?.kind;
+      if (kind === (at === path ? "directory" : "file")) await sync.refreshPath(at, mount);
+      if (kind !== undefined) return;
+    }
   }
 
   /** Copies a renamed file inside the store. Returns the receipt, or undefined if the file must be uploaded. */
