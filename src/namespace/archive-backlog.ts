@@ -183,6 +183,11 @@ export class ArchiveBacklog {
     return undefined;
   }
 
+  /** The copies of overwritten versions, of all mounts. */
+  superseded(): CopyEntry[] {
+    return [...this.#queues.values()].flatMap((queue) => queue.superseded());
+  }
+
   append(entry: Unsequenced<ArchiveEntry>): void {
     const sequence = Number(this.#rows.get(archiveSequenceKey)?.toString("utf8") ?? 0) + 1;
     this.#rows.set(archiveSequenceKey, Buffer.from(String(sequence)));

@@ -296,7 +296,7 @@ export class Namespace {
     return this.#tree.writes.all();
   }
 
-  get archives(): Pick<ArchiveBacklog, "isEmpty" | "of" | "copyOf"> {
+  get archives(): Pick<ArchiveBacklog, "isEmpty" | "of" | "copyOf" | "superseded"> {
     return this.#tree.archives;
   }
 

@@ -339,6 +339,21 @@ test("a lost file holds up the archive and is named, but a lost overwritten vers
     assert.deepEqual(changes, ["+empty", "+a"]);
   }));
 
+test("a drain waits for an overwritten version that the archive needs from its worker", () =>
+  withWorld(onDemand, async ({ cluster, client, changes, write }) => {
+    await client.mount("/runs", "workers://", { options: { ...options, copies: "1" } });
+    await write("shard", "first");
+    const [holder = assert.fail("no holder")] = (await client.location("/runs/shard")).holders;
+    await client.create("/runs/DONE");
+    await write("shard", "");
+    const { state, problems } = await client.drain(holder.worker.id);
+    assert.equal(state, "draining");
+    assert.match(problems.join(), /an archive still needs 1 overwritten file version from this worker/);
+    await client.persist("/runs");
+    assert.deepEqual(changes, ["+shard", "+DONE", "+shard"]);
+    await cluster.until("it is drained", async () => (await client.drains())[0]?.state === "drained");
+  }));
+
 test("persist reports progress, and does not wait for later writes", () =>
   withWorld(onDemand, async ({ client, write, stall, stored }) => {
     const resume = stall("write", "early");

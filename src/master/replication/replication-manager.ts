@@ -11,11 +11,11 @@ import { present } from "../../base/assert.ts";
 import type { DrainStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
+import { type FileVersionId, type JobId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { type Release, Slots } from "../../base/slots.ts";
-import { formatBytes } from "../../base/units.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -79,7 +79,7 @@ export type ReplicationManagerDependencies = {
   readonly models: Pick<Models, "all">;
   readonly slices: TimeSlices;
   readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin" | "pushListSoon">;
-  readonly namespace: Pick<Namespace, "version" | "replicaRoots">;
+  readonly namespace: Pick<Namespace, "version" | "replicaRoots" | "archives">;
   readonly wishes: PolicyDemands;
   /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "scan" | "forget" | "isWaiting">;
@@ -240,9 +240,25 @@ export class ReplicationManager {
       problems.push(`${which} yet to move to another worker with an S3 gateway and enough space`);
     }
     const hasUploads = uploads.count > 0 || !uploads.refusesNew;
-    const isDrained = seen?.incarnation === incarnation && files === 0 && !seen?.isFilled && !hasUploads;
-    const state = isDrained ? "drained" : "draining";
+    const unarchived = this.#unarchivedOnlyOn(worker);
+    if (unarchived > 0) {
+      const versions = formatCount(unarchived, "overwritten file version");
+      problems.push(`an archive still needs ${versions} from this worker: wait with \`headpond fs persist\``);
+    }
+    const isBusy = seen?.isFilled === true || hasUploads || unarchived > 0;
+    const state = seen?.incarnation === incarnation && files === 0 && !isBusy ? "drained" : "draining";
     return { worker, state, startedMs, files, bytes, jobs: [...this.#jobs.keys()], problems };
+  }
+
+  /** Overwritten versions in an archive's backlog have no path, so no load can copy them to another worker. */
+  #unarchivedOnlyOn(worker: WorkerId): number {
+    const { namespace, blockMap, registry } = this.#deps;
+    return namespace.archives.superseded().filter(({ id }) => {
+      const { inodeId, contentVersion } = parseFileVersionId(id);
+      const has = (holder: WorkerId): boolean => blockMap.isComplete(holder, inodeId, contentVersion);
+      const stays = (holder: WorkerId): boolean => registry.get(holder)?.state === "live" && has(holder);
+      return has(worker) && !blockMap.holders(inodeId, contentVersion).some(stays);
+    }).length;
   }
 
   async #run(signal: AbortSignal): Promise<void> {
