@@ -122,13 +122,23 @@ export class Nodes {
     this.#byPath.delete(path);
   }
 
-  /** Follows a rename, with all nodes below a directory. */
+  /** For a node that has been replaced, and so is not found by its path. */
+  markRemoved(id: number): void {
+    this.#nodes.set(id, { ...this.get(id), detached: "removed" });
+  }
+
+  /** Follows a rename, with all nodes below a directory. A replaced one may still follow its path, or write to it. */
   move(from: Path, to: Path): void {
     const isDirectory = this.find(this.#byPath.get(from) ?? 0)?.entry.kind === "directory";
     const paths = isDirectory ? [...this.#byPath.keys()].filter((path) => isWithin(path, from)) : [from];
+    const replaced = (isDirectory ? [...this.#nodes.rows] : []).filter(
+      ([, { path, detached }]) => detached === "replaced" && path !== from && isWithin(path, from),
+    );
+    const movedOf = (path: Path): Path => `${to}${path.slice(from.length)}` as Path;
     this.#state.atomically(() => {
+      for (const [id, node] of replaced) this.#nodes.set(id, { ...node, path: movedOf(node.path) });
       for (const path of paths) {
-        const [id, moved] = [this.#byPath.get(path), `${to}${path.slice(from.length)}` as Path];
+        const [id, moved] = [this.#byPath.get(path), movedOf(path)];
         this.detach(moved, "removed");
         if (id === undefined) continue;
         this.#nodes.set(id, { ...this.get(id), path: moved });

@@ -83,7 +83,7 @@ export type Arguments = {
   read: Range;
   flush: { readonly handle: number } & LockOwner;
   /** FSYNC, FSYNCDIR and SYNCFS. */
-  fsync: { readonly scope: "file" | "directory" | "mount" };
+  fsync: { readonly scope: "file" | "directory" | "mount"; readonly handle?: number };
   release: { readonly handle: number };
   opendir: object;
   /** `position` counts entries. */
@@ -157,7 +157,7 @@ const parsers: Readonly<Record<number, (body: Buffer, header: Buffer) => Parsed>
   16: parseWrite,
   17: () => ({ op: "statfs" }),
   18: (body) => ({ op: "release", handle: u64(body, 0) }),
-  20: () => ({ op: "fsync", scope: "file" }),
+  20: (body) => ({ op: "fsync", scope: "file", handle: u64(body, 0) }),
   25: (body) => ({ op: "flush", handle: u64(body, 0), owner: body.readBigUInt64LE(16) }),
   26: parseInit,
   27: () => ({ op: "opendir" }),

@@ -28,8 +28,10 @@ export type DraftRow = {
   readonly bytes: Opened | "spool" | "empty";
   /** What its path held when it began, or was last published. Absent if a release before 0.6.0 has begun it. */
   readonly base?: Base;
-  /** It was opened with O_TRUNC since then, so nothing of `base` is meant to stay. */
+  /** It was opened with O_TRUNC since then, or written through such a handle, so nothing of `base` is meant to stay. */
   readonly replaces?: boolean;
+  /** No program here has set its mode or owner since then, so a publish keeps those that its path has. */
+  readonly keepsAccess?: boolean;
   /** The cache may share the spool's file, so the next change must copy it first. */
   readonly isLinked?: boolean;
   /** It differs from what was published. */
@@ -61,7 +63,14 @@ export type DraftParts = {
 };
 
 /** A row with nothing to publish. */
-export const settled = { isDirty: false, isNew: false, isExclusive: false, replaces: false, authors: [] };
+export const settled = {
+  isDirty: false,
+  isNew: false,
+  isExclusive: false,
+  replaces: false,
+  keepsAccess: true,
+  authors: [],
+};
 
 export class Draft {
   readonly node: number;
@@ -205,8 +214,19 @@ export class Draft {
     return { reply: reply.subarray(0, replyHeaderBytes + count) };
   }
 
-  write(bytes: Uint8Array, position: number, authors: readonly string[], call: CallContext): Promise<void> {
+  /** `replaces` says whether the handle may replace what others have published (`DraftHandle.truncated`). */
+  write(
+    {
+      bytes,
+      position,
+      replaces,
+    }: { readonly bytes: Uint8Array; readonly position: number; readonly replaces: boolean },
+    authors: readonly string[],
+    call: CallContext,
+  ): Promise<void> {
     return this.#change(call, async () => {
+      // An appender does not inherit that right from an idle handle that has emptied the file.
+      if (replaces !== (this.#row.replaces ?? false) && (replaces || this.sizeBytes === 0)) this.update({ replaces });
       const spool = await this.#edit(this.sizeBytes, authors, call);
       if (position !== spool.sizeBytes) this.#early?.abandon();
       await spool.write(bytes, position);

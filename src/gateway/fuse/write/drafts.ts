@@ -31,6 +31,11 @@ export type DraftHandle = {
   readonly pid: number;
   /** The request that made it. */
   readonly request: string;
+  /**
+   * It was opened with O_TRUNC, and has not published its bytes yet. Until it does, they replace what other nodes
+   * publish, even if another handle of this mount has published the draft meanwhile.
+   */
+  readonly truncated?: "idle" | "written" | undefined;
 };
 
 export type DraftsParts = Omit<DraftParts, "rows" | "makeEarlyUpload"> & {
@@ -128,6 +133,19 @@ export class Drafts implements LocalChanges {
     return this.#handles.rows.get(id);
   }
 
+  /** Call before a write through this handle. Returns whether its bytes replace what others have published. */
+  noteWrite(id: number): boolean {
+    const handle = this.#handles.rows.get(id);
+    if (handle?.truncated === "idle") this.#handles.set(id, { ...handle, truncated: "written" });
+    return handle?.truncated !== undefined;
+  }
+
+  /** Call before a publish through this handle. Its later writes are conditional. */
+  notePublish(id: number): void {
+    const handle = this.#handles.rows.get(id);
+    if (handle?.truncated === "written") this.#handles.set(id, { ...handle, truncated: undefined });
+  }
+
   /** The handle that an earlier server made for this request, if any. */
   madeBy(request: bigint): number | undefined {
     return this.#handleOfRequest.get(String(request));
@@ -193,12 +211,28 @@ export class Drafts implements LocalChanges {
     });
   }
 
-  /** Follows a rename in the mount's nodes, and so in the drafts. */
+  /** Follows a removal, also in the drafts that another writer has taken off this path, which must not bring it back. */
+  remove(path: Path): void {
+    const { state, nodes } = this.#parts;
+    state.atomically(() => {
+      for (const { node } of this.within(path)) if (nodes.get(node).detached === "replaced") nodes.markRemoved(node);
+      nodes.detach(path, "removed");
+    });
+  }
+
+  /** Follows a rename in the mount's nodes, and so in the drafts. The handles of a renamed file replace nothing from now on. */
   move(from: Path, to: Path): void {
+    const { nodes } = this.#parts;
     const moved = this.within(from);
+    for (const { node } of this.within(to)) if (nodes.get(node).detached === "replaced") nodes.markRemoved(node);
+    for (const draft of moved.filter((each) => this.#pathOf(each) === from)) {
+      if (nodes.get(draft.node).detached === "replaced") draft.update({ replaces: false });
+      for (const [id, handle] of this.#handles.rows)
+        if (handle.node === draft.node) this.#handles.set(id, { ...handle, truncated: undefined });
+    }
     for (const draft of moved) this.#unindex(draft);
     try {
-      this.#parts.nodes.move(from, to);
+      nodes.move(from, to);
     } finally {
       for (const draft of moved) this.#index(draft);
     }
@@ -296,7 +330,7 @@ export class Drafts implements LocalChanges {
   }
 
   async #publish(draft: Draft): Promise<void> {
-    const { nodes, signal, report } = this.#parts;
+    const { nodes, writer, signal, report } = this.#parts;
     if (this.#drafts.get(draft.node) !== draft) return;
     draft.throwIfFailed();
     if (!draft.isPending) return;
@@ -304,6 +338,8 @@ export class Drafts implements LocalChanges {
       if (!draft.isPending) return;
       if (draft.row.isNew) draft.update({ isNew: false });
       try {
+        const { base, keepsAccess } = draft.row;
+        if (keepsAccess === true && typeof base === "object") nodes.update(draft.node, await writer.accessAt(path));
         draft.markPublished(await this.upload(draft, path, draft.condition));
       } catch (error) {
         if (signal.aborted) throw error;

@@ -17,7 +17,7 @@ import { contentOf, derivedIno, type Opened, type Tree } from "../tree.ts";
 import { authorsOfChange, authorsOfOpen, closePublishes, type Processes } from "./authors.ts";
 import { type Base, versionOf } from "./conditions.ts";
 import { type Draft, type DraftRow, settled, unpublishedContent } from "./draft.ts";
-import type { Drafts } from "./drafts.ts";
+import type { DraftHandle, Drafts } from "./drafts.ts";
 import { ownerOfNew } from "./name-changes.ts";
 import { type NamespaceWriter, unlessAbsent } from "./namespace-writer.ts";
 
@@ -34,7 +34,7 @@ export type FileChangesParts = {
   readonly directWrites: boolean;
 };
 
-type Caller = { readonly unique: bigint; readonly node: number; readonly pid: number };
+type Caller = { readonly unique: bigint; readonly node: number; readonly pid: number; readonly truncates?: boolean };
 
 /** `append` leaves the existing bytes alone. */
 type Use = "read" | "append" | "write";
@@ -70,11 +70,12 @@ export class FileChanges {
       return drafts.get(request.node).read(request.position, request.lengthBytes, call);
     },
     write: async (request, call) => {
-      const { node, bytes, position } = request;
-      const draft = this.#parts.drafts.get(node);
-      await draft.write(bytes, position, authorsOfChange(request), call);
+      const { node, handle, bytes, position } = request;
+      const { drafts } = this.#parts;
+      const draft = drafts.get(node);
+      await draft.write({ bytes, position, replaces: drafts.noteWrite(handle) }, authorsOfChange(request), call);
       this.#parts.metrics.writtenBytes(bytes.length);
-      if (request.isSynchronous) await this.#publish(draft, call);
+      if (request.isSynchronous) await this.#publish(draft, call, handle);
       return writeReply(bytes.length);
     },
     fallocate: async (request, call) => {
@@ -93,11 +94,13 @@ export class FileChanges {
       const { reads, drafts, keeper } = this.#parts;
       if (drafts.handle(request.handle)?.isWriter !== true) return emptyReply();
       const [draft, { path }] = [drafts.get(request.node), reads.nodes.get(request.node)];
-      if (await closePublishes(draft, path, request, keeper)) await this.#publish(draft, call);
+      if (await closePublishes(draft, path, request, keeper)) await this.#publish(draft, call, request.handle);
       return emptyReply();
     },
     fsync: async (request, call) => {
-      const results = await Promise.allSettled(this.#syncedBy(request).map((draft) => this.#publish(draft, call)));
+      const results = await Promise.allSettled(
+        this.#syncedBy(request).map((draft) => this.#publish(draft, call, request.handle)),
+      );
       for (const result of results) if (result.status === "rejected") throw result.reason;
       return emptyReply();
     },
@@ -127,7 +130,10 @@ export class FileChanges {
       const created = { isDirty: true, isNew: true, isExclusive, replaces: truncates, authors: authorsOfOpen(request) };
       const first: DraftRow = { ...unchanged, ...created, bytes: "empty", base: "absent" };
       try {
-        const handle = drafts.open({ node, pid, isWriter: true, request: String(unique) }, first);
+        const handle = drafts.open(
+          { node, pid, isWriter: true, request: String(unique), ...truncatedBy(request) },
+          first,
+        );
         drafts.get(node).isLookedUp = true;
         return handle;
       } catch (error) {
@@ -162,12 +168,13 @@ export class FileChanges {
 
   /** Returns a handle of the node's draft. A reader that needs no draft gets the result of `openPublished` instead. */
   async #openDraft<T>(
-    { unique, node, pid }: Caller,
+    caller: Caller,
     use: Use,
     call: CallContext,
     openPublished: (opened: Opened) => Promise<T>,
   ): Promise<number | T> {
     const { state, reads, drafts } = this.#parts;
+    const { unique, node, pid } = caller;
     const isWriter = use !== "read";
     const earlier = call.isReplay ? drafts.madeBy(unique) : undefined;
     if (earlier !== undefined) return earlier;
@@ -190,8 +197,7 @@ export class FileChanges {
     if (!isWriter && opened !== undefined && draft === undefined && (isInUse || !isShared))
       return openPublished(opened);
     // Without content to start from, the draft may have ended since it was checked.
-    if (opened === undefined && draft === undefined)
-      return this.#openDraft({ unique, node, pid }, use, call, openPublished);
+    if (opened === undefined && draft === undefined) return this.#openDraft(caller, use, call, openPublished);
     // Readers can follow an appender. From any other writer they keep their content, and so their node.
     const joined =
       use === "append" && reads.nodes.pagesOf(node) !== "suspect" ? reads.files.cachedHandlesOf(node) : undefined;
@@ -204,7 +210,7 @@ export class FileChanges {
     if (isWriter) this.#awaited.delete(path);
     return state.atomically(() => {
       const first: DraftRow = { ...unchanged, bytes: opened ?? "empty" };
-      const handle = drafts.open({ node, pid, isWriter, request: String(unique) }, first);
+      const handle = drafts.open({ node, pid, isWriter, request: String(unique), ...truncatedBy(caller) }, first);
       drafts.get(node).isLookedUp ||= fixed !== undefined;
       for (const { id, request } of joined ?? []) {
         drafts.adopt(id, { node, pid: 0, isWriter: false, request });
@@ -271,7 +277,8 @@ export class FileChanges {
   }
 
   /** An upload goes on if its caller is killed. */
-  #publish(draft: Draft, call: CallContext): Promise<void> {
+  #publish(draft: Draft, call: CallContext, handle?: number): Promise<void> {
+    if (handle !== undefined) this.#parts.drafts.notePublish(handle);
     return untilAborted(this.#parts.drafts.publish(draft), call.signal);
   }
 
@@ -300,9 +307,15 @@ export class FileChanges {
       state.atomically(() => {
         reads.nodes.update(node, changes);
         if (changes.modifiedMs !== undefined) draft?.update({ isTimeSet: true });
+        if (isLocal && (changes.mode ?? changes.uid ?? changes.gid) !== undefined)
+          draft?.update({ keepsAccess: false });
         if (isLocal) draft?.addAuthors(authorsOfOpen({ pid }));
       });
     };
     await drafts.locks.change("entry", () => [reads.nodes.get(node).path], change);
   }
+}
+
+function truncatedBy({ truncates = false }: Caller): Pick<DraftHandle, "truncated"> {
+  return truncates ? { truncated: "idle" } : {};
 }

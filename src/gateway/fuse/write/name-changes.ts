@@ -95,7 +95,7 @@ export class NameChanges {
     const { reads, drafts, restarts } = this.#parts;
     const change = async (path: Path): Promise<void> => {
       await remove(path);
-      reads.nodes.detach(path, "removed");
+      drafts.remove(path);
     };
     const pathsOf = (): [Path] => [reads.childPath(request.node, request.name)];
     if (this.#isDone(request, call)) return emptyReply();

@@ -147,6 +147,15 @@ export class NamespaceWriter {
     return baseOf(await this.#stat(below(this.#parts.root, relative)).catch(unlessAbsent));
   }
 
+  /** The mode and owner of the file at the path. Empty if there is none. */
+  async accessAt(relative: Path): Promise<Partial<Entry>> {
+    const status = await this.#stat(below(this.#parts.root, relative)).catch(unlessAbsent);
+    const entry = status && entryOf(status);
+    if (entry?.kind !== "file") return {};
+    const { mode, uid, gid } = entry;
+    return { mode, ...(uid !== undefined && { uid }), ...(gid !== undefined && { gid }) };
+  }
+
   /** One attempt of an early upload. `workers://` is left out, because it needs the size first. */
   async writeGrowing(key: number, upload: GrowingUpload): Promise<WrittenFile | undefined> {
     const { root, access } = this.#parts;

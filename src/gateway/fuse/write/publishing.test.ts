@@ -108,6 +108,72 @@ test("a file that was opened with O_TRUNC replaces another writer's once, and is
     assert.equal(stored("config"), "mine, and theirs");
   }));
 
+test("each handle that was opened with O_TRUNC replaces another node's file, also after another handle's publish", () =>
+  play(async ({ vfs, stored, put, save }) => {
+    const file = await vfs.open(main, "config", replacing);
+    await save("config", replacing, "x");
+    await vfs.write(main, file, "mine,");
+    await save("config", writeOnly, "m");
+    put("config", "theirs");
+    await vfs.write(main, file, " all");
+    await vfs.close(main, file);
+    assert.equal(stored("config"), "mine, all");
+  }));
+
+test("an append is conditional although an idle handle of its mount was opened with O_TRUNC", () =>
+  play(async ({ vfs, stored, put }) => {
+    await vfs.open(main, "log", replacing);
+    const file = await vfs.open(child, "log", appending);
+    put("log", "theirs");
+    await vfs.write(child, file, "mine");
+    await assert.rejects(vfs.close(child, file), stale);
+    assert.equal(stored("log"), "theirs");
+  }));
+
+test("a removal or rename holds against a handle whose file another node has written meanwhile", () =>
+  play(async ({ vfs, stored, put, save }) => {
+    const idle = async (name: string): Promise<() => Promise<void>> => {
+      const file = await vfs.open(main, name, replacing);
+      put(name, "theirs");
+      return () => vfs.write(main, file, "late").then(() => vfs.close(main, file));
+    };
+    await vfs.mkdir(child, "run");
+    const late = [await idle("removed"), await idle("replaced"), await idle("run/log")];
+    const rotated = await idle("log");
+    await vfs.unlink(child, "removed");
+    await save("new", replacing, "final");
+    await vfs.rename(child, "new", "replaced");
+    await vfs.rename(child, "run", "done");
+    await vfs.rename(child, "log", "log.1");
+    await save("log", appending, "next");
+    for (const finish of late) await finish();
+    await assert.rejects(rotated(), stale);
+    assert.deepEqual(["removed", "replaced", "done/log", "log"].map(stored), [undefined, "final", "late", "next"]);
+  }));
+
+test("a publish keeps the mode that another node has set since the open", () =>
+  play(async ({ vfs, namespace, put }) => {
+    put("log", "old");
+    const file = await vfs.open(main, "log", appending);
+    namespace.inodes.set("/log", { ...(namespace.inodes.get("/log") ?? assert.fail("no log")), mode: 0o600 });
+    await vfs.write(main, file, " new");
+    await vfs.close(main, file);
+    assert.equal(namespace.inodes.get("/log")?.mode, 0o600);
+  }));
+
+test("a reader goes on following a file whose directory is renamed through its mount", () =>
+  play(async ({ vfs, clock, put }) => {
+    await vfs.mkdir(child, "run");
+    put("run/log", "1");
+    const reader = await vfs.open(main, "run/log", readOnly);
+    const readLater = () => clock.sleep(2000).then(() => vfs.read(main, reader));
+    put("run/log", "12");
+    assert.equal(await readLater(), "12");
+    await vfs.rename(child, "run", "done");
+    put("done/log", "123");
+    assert.equal(await readLater(), "123");
+  }));
+
 test("a handle that has written nothing neither hides nor undoes a later write, however it was opened", () =>
   play(async ({ vfs, stored, put, save, load }) => {
     for (const [name, flags] of Object.entries({ new: appending, fresh: replacing, idle: readWrite, cut: replacing })) {
