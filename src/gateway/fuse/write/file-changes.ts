@@ -153,6 +153,9 @@ export class FileChanges {
     const { reads, drafts } = this.#parts;
     const earlier = reads.reopen(request, call);
     if (earlier !== undefined) return earlier;
+    // The reply to a reader is not kept, so an earlier server may have delivered it, and its handle must stay open.
+    const made = call.isReplay && !request.isForWriting ? drafts.madeBy(request.unique) : undefined;
+    if (made !== undefined) return openReply(this.#opened(made));
     const use = !request.isForWriting ? "read" : request.appends ? "append" : "write";
     const handle = await this.#openDraft(request, use, call, (opened) => reads.open(request, opened));
     if (typeof handle !== "number") return handle;

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../../base/random.ts";
 import { ManualClock } from "../../../io/memory/manual-clock.ts";
+import { smallLayout } from "../../../testing/fuse/mount-simulator.ts";
 import { opcodes, words } from "../../../testing/fuse/sim-kernel.ts";
 import { SimMount, type SimMountParts } from "../../../testing/fuse/sim-mount.ts";
 import { SimNamespace } from "../../../testing/fuse/sim-namespace.ts";
@@ -9,6 +10,7 @@ import { tooLargeBytes } from "../../../testing/fuse/sim-writer.ts";
 import { type Caller, type OpenFile, SimVfs } from "../../../testing/mounts/sim-vfs.ts";
 import { openFlags } from "../../../testing/mounts/stage.ts";
 import { errno } from "../protocol.ts";
+import { RequestSlots } from "../request-slots.ts";
 
 const { readOnly, writeOnly, readWrite, create, exclusive, truncate, append, dataSync } = openFlags;
 const [appending, replacing] = [writeOnly | create | append, writeOnly | create | truncate];
@@ -293,4 +295,20 @@ test("a draft that an earlier release has left without a base is published as th
     mount.server?.kill();
     await vfs.close(main, file);
     assert.equal(stored("log"), "old new");
+  }));
+
+test("a reader of a draft keeps its handle if the server is killed right after the reply to its open", (context) =>
+  play(async ({ vfs, mount, clock }) => {
+    await vfs.write(main, await vfs.open(main, "log", appending), "line");
+    const release = Reflect.get(RequestSlots.prototype, "release");
+    context.mock.method(RequestSlots.prototype, "release", function (this: RequestSlots, slot: number) {
+      // Requests are read into a large slot, and answered from a small one.
+      const isAnswered = slot < smallLayout.requestsMax && this.buffer(slot).readUInt32LE(4) === opcodes.open;
+      if (isAnswered && mount.replacedCount === 0) mount.server?.kill();
+      release.call(this, slot);
+    });
+    const reader = await vfs.open(child, "log", readOnly);
+    await clock.sleep(1000);
+    assert.equal(await vfs.read(child, reader), "line");
+    assert.equal(mount.replacedCount, 1);
   }));
