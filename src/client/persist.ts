@@ -16,6 +16,7 @@ const pollMs = 250;
 /** The wait ends with an error that may pass, such as an unreachable store, after it has lasted this long. */
 const persistFailingMaxMs = 5 * 60_000;
 
+/** @internal */
 export async function persist(core: ClientCore, path: string, options: PersistOptions): Promise<ArchiveStatus[]> {
   const { onProgress, ...call } = options;
   let since: { readonly asOf?: number } = {};
