@@ -10,10 +10,10 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { MiB } from "../src/base/units.ts";
-import { ServerProcess, type StartedRole } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../src/client/connect.ts";
 import { HttpClient } from "../src/io/http/client.ts";
 import { NodeClock } from "../src/io/node-clock.ts";
+import { ServerProcess, type StartedRole } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
 import { startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 

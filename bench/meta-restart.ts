@@ -5,8 +5,8 @@
  * `open_s` runs from process start to the first stat response, so it includes Node's startup.
  */
 
-import type { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect } from "../src/client/connect.ts";
+import type { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize, percentile, round, runOutstanding } from "./lib/benchmark.ts";
 import { anonymousBytes, startMaster, withDirectory } from "./lib/processes.ts";
 

@@ -6,9 +6,9 @@
 
 import { fileURLToPath } from "node:url";
 import { GiB } from "../src/base/units.ts";
-import { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../src/client/connect.ts";
 import { NodeClock } from "../src/io/node-clock.ts";
+import { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize, percentile, round } from "./lib/benchmark.ts";
 import { firstLine, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 

@@ -7,10 +7,10 @@
 import { once } from "node:events";
 import { fileURLToPath } from "node:url";
 import { MiB } from "../src/base/units.ts";
-import { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect } from "../src/client/connect.ts";
 import { HttpClient } from "../src/io/http/client.ts";
 import { NodeClock } from "../src/io/node-clock.ts";
+import { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
 import { cpuSeconds, startMaster, startWorker, withDirectory } from "./lib/processes.ts";
 

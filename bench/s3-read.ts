@@ -8,8 +8,8 @@
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { KiB, MiB } from "../src/base/units.ts";
-import { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect } from "../src/client/connect.ts";
+import { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { startNginx } from "./lib/nginx.ts";

@@ -7,9 +7,9 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../src/base/random.ts";
 import { MiB } from "../src/base/units.ts";
-import type { ServerProcess } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../src/client/connect.ts";
 import { withCluster } from "../src/testing/processes/cluster.ts";
+import type { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { findS3Server, startS3Server } from "../src/testing/processes/s3-server.ts";
 import type { SlowStore } from "../src/testing/processes/slow-store.ts";
 import { type Benchmark, type BenchmarkContext, bySize, round } from "./lib/benchmark.ts";

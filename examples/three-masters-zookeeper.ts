@@ -10,9 +10,9 @@ import { mkdir, mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { freePortBlock, type StartedRole, startConfiguredRole } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../src/client/connect.ts";
 import { say, show, step } from "../src/testing/processes/narrated.ts";
+import { freePortBlock, type StartedRole, startConfiguredRole } from "../src/testing/processes/role-process.ts";
 import { hasZooKeeper, withZooKeeper, type ZooKeeperEnsemble } from "../src/testing/processes/zookeeper-ensemble.ts";
 
 const masterIds = ["m1", "m2", "m3"];

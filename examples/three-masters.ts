@@ -11,9 +11,9 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { freePortBlock, type StartedRole, startConfiguredRole } from "../src/cli/roles/role-process.ts";
 import { connect, type HeadpondClient, type LoadJob } from "../src/client/connect.ts";
 import { outputOf, say, show, step } from "../src/testing/processes/narrated.ts";
+import { freePortBlock, type StartedRole, startConfiguredRole } from "../src/testing/processes/role-process.ts";
 
 const masterIds = ["m1", "m2", "m3"];
 const workerCount = 2;

@@ -106,8 +106,8 @@ test("an import across a border is caught in every form, and only then", () => {
   assert.match(verdict("src/new/b.ts", `${header}import { a } from "../io/a.ts";\n`), /not in the table/);
 });
 
-test("the machine and the packages behind doors are touched only where they may be", () => {
-  assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, cli/);
+test("Node modules and wrapped packages are imported only where they are allowed", () => {
+  assert.match(verdict("src/base/b.ts", `${header}import fs from "node:fs";\n`), /only io, server, cli/);
   assert.equal(verdict("src/io/b.ts", `${header}import fs from "node:fs";\n`), "");
   assert.equal(verdict("src/base/b.test.ts", `${header}import { test } from "node:test";\n`), "");
   assert.match(verdict("src/worker/b.ts", `${header}import pino from "pino";\n`), /use the module that wraps it/);

@@ -12,7 +12,7 @@ import { join } from "node:path";
 import { createInterface, type Interface } from "node:readline";
 import type { Readable, Writable } from "node:stream";
 import { fileURLToPath } from "node:url";
-import { freePorts, ServerProcess } from "../../src/cli/roles/role-process.ts";
+import { freePorts, ServerProcess } from "../../src/testing/processes/role-process.ts";
 import type { FailoverResult, LoadResult, Peer } from "./peer.ts";
 import { cpuSeconds } from "./processes.ts";
 

@@ -6,12 +6,12 @@
 import { fileURLToPath } from "node:url";
 import type { SessionId } from "../../src/base/ids.ts";
 import type { Path } from "../../src/base/path.ts";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import { NodeDisk } from "../../src/io/disk/node-disk.ts";
 import type { Command } from "../../src/namespace/command.ts";
 import { encodeCommand } from "../../src/namespace/command-codec.ts";
 import { Namespace } from "../../src/namespace/namespace.ts";
 import { LmdbStore } from "../../src/namespace/store/lmdb-store.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { firstLine, withDirectory } from "./processes.ts";
 
 const file = fileURLToPath(import.meta.url);

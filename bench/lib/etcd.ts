@@ -5,7 +5,7 @@
 
 import { type ClientHttp2Session, connect } from "node:http2";
 import { join } from "node:path";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import {
   type FailoverResult,
   type LoadResult,

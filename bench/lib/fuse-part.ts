@@ -3,8 +3,8 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { headpondBin, ServerProcess } from "../../src/cli/roles/role-process.ts";
 import type { MountStatus } from "../../src/gateway/fuse/messages.ts";
+import { headpondBin, ServerProcess } from "../../src/testing/processes/role-process.ts";
 import type { BenchmarkSize, Result } from "./benchmark.ts";
 import { linesUntilEnd } from "./processes.ts";
 

@@ -2,7 +2,7 @@
 
 import { mkdir, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { cpuSeconds, freePort, untilListening } from "./processes.ts";
 
 export type Nginx = {

@@ -1,6 +1,6 @@
 /** The interface of a compared metadata service (a "peer"): small durable writes, linearizable reads and failover. */
 
-import type { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import type { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { breathe, isSmoke, lanesOf, median, percentile } from "./benchmark.ts";
 import { cpuSeconds } from "./processes.ts";
 

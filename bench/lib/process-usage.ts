@@ -1,7 +1,7 @@
 /** The CPU time and disk reads that a piece of work costs each of several processes, from `/proc`. */
 
 import { readdirSync, readFileSync } from "node:fs";
-import type { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import type { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { cpuSeconds } from "./processes.ts";
 
 export type Usage = {

@@ -11,7 +11,7 @@ import {
   type ServerProcess,
   type StartedRole,
   startConfiguredRole,
-} from "../../src/cli/roles/role-process.ts";
+} from "../../src/testing/processes/role-process.ts";
 
 const clockTicksPerSecond = 100;
 

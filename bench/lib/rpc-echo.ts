@@ -5,13 +5,13 @@
 
 import { fileURLToPath } from "node:url";
 import Type from "typebox";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import { silentLogger } from "../../src/io/logger.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { TcpNetwork } from "../../src/io/tcp-network.ts";
 import { RpcClient } from "../../src/rpc/client.ts";
 import { service, unary } from "../../src/rpc/method.ts";
 import { RpcServer } from "../../src/rpc/server.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { runOutstanding } from "./benchmark.ts";
 import { cpuSeconds, firstLine } from "./processes.ts";
 

@@ -6,7 +6,7 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { ShapedOrigin } from "../../src/testing/processes/shaped-origin.ts";
 import { cpuSeconds, firstLine, linesUntilEnd, residentBytes } from "./processes.ts";
 import type { ShapedCase, ShapedResult } from "./shaped-case.ts";

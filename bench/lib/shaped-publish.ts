@@ -7,9 +7,9 @@
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
 import type { JobStatus } from "../../src/client/connect.ts";
 import { digestHex } from "../../src/io/hash/hash.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { mountPath, type ShapedCluster, until } from "../../src/testing/processes/shaped-cluster.ts";
 import { linesUntilEnd } from "./processes.ts";
 import type { Publisher, ShapedCase } from "./shaped-case.ts";

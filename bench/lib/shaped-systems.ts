@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { ShapedCluster, until } from "../../src/testing/processes/shaped-cluster.ts";
 import { ShapedOrigin } from "../../src/testing/processes/shaped-origin.ts";
 import { cpuSeconds, linesUntilEnd, residentBytes } from "./processes.ts";

@@ -1,7 +1,7 @@
 /** CPU time of a process's main thread and other threads, from `/proc/PID/task/TID/schedstat`. */
 
 import { readdirSync, readFileSync } from "node:fs";
-import type { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import type { ServerProcess } from "../../src/testing/processes/role-process.ts";
 
 export type ThreadSeconds = { readonly main: number; readonly others: number };
 

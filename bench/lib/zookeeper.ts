@@ -6,7 +6,7 @@
 import { access, mkdir, writeFile } from "node:fs/promises";
 import { connect } from "node:net";
 import { join } from "node:path";
-import { ServerProcess } from "../../src/cli/roles/role-process.ts";
+import { ServerProcess } from "../../src/testing/processes/role-process.ts";
 import { isSmoke } from "./benchmark.ts";
 import {
   type FailoverResult,

@@ -9,6 +9,7 @@ import { parseMasterId } from "../base/ids.ts";
 import { checkArchive } from "../base/status/archives.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
 import { describeRaise } from "../client/feature-level.ts";
+import { type JoinParts, joinAsLearner, promoteWhenLevel } from "../server/join-steps.ts";
 import { askMasters } from "./core/ask-masters.ts";
 import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
@@ -17,7 +18,6 @@ import type { Column, Output } from "./core/output.ts";
 import { waitWithDeadline } from "./core/wait-deadline.ts";
 import { workerIdOf } from "./core/worker-id.ts";
 import { parseCount } from "./fs/list.ts";
-import { type JoinParts, joinAsLearner, promoteWhenLevel } from "./join-steps.ts";
 
 const drainPollMs = 300;
 

@@ -14,12 +14,12 @@ import { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { JournalStatus } from "../journal/journal.ts";
 import { slewRatio } from "../master/state/leader-clock.ts";
 import type { ServerInfo } from "../rpc/master/administration.ts";
+import { version } from "../server/version.ts";
 import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { checkMounts } from "./fuse/check-mounts.ts";
-import { version } from "./version.ts";
 
 const workersNamedMax = 10;
 const nodeMajorMin = 24;

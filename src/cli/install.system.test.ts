@@ -16,7 +16,7 @@ import { MiB } from "../base/units.ts";
 import { writeModel } from "../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run } from "../testing/processes/hf-clients.ts";
 import { copySources, installedPackage, succeed, userEnvironment } from "../testing/processes/installed-package.ts";
-import { freePortBlock, type ReadyLine, ServerProcess } from "./roles/role-process.ts";
+import { freePortBlock, type ReadyLine, ServerProcess } from "../testing/processes/role-process.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 const compiler = join(root, "node_modules/typescript/bin/tsc");

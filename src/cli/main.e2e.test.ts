@@ -12,7 +12,7 @@ import type { JobStatus, LoadPlan, ModelStatus } from "../base/cluster.ts";
 import type { FileStatus } from "../base/file.ts";
 import { runCli, sha256, type TestCluster, withCluster, writeModel } from "../testing/processes/cluster.ts";
 import { FaultOrigin } from "../testing/processes/fault-origin.ts";
-import { freePorts, headpondBin } from "./roles/role-process.ts";
+import { freePorts, headpondBin } from "../testing/processes/role-process.ts";
 
 const weights = randomBytes(9 * 1024 * 1024 + 17);
 

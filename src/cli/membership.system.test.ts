@@ -10,7 +10,7 @@ import type { MasterStatus } from "../base/cluster.ts";
 import { Random } from "../base/random.ts";
 import { runCli, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
-import { freePorts, startRole } from "./roles/role-process.ts";
+import { freePorts, startRole } from "../testing/processes/role-process.ts";
 
 type Members = { readonly leader: string | null; readonly members: readonly MasterStatus[] };
 

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../base/units.ts";
 import { runCli, withCluster, withMasters, writeModel } from "../testing/processes/cluster.ts";
-import { headpondBin } from "./roles/role-process.ts";
+import { headpondBin } from "../testing/processes/role-process.ts";
 
 const timeout = 120_000;
 

@@ -14,7 +14,7 @@ import { FaultOrigin } from "../testing/processes/fault-origin.ts";
 import { run } from "../testing/processes/hf-clients.ts";
 import { installedPackage, userEnvironment } from "../testing/processes/installed-package.ts";
 import { installNode, supportedNodeVersions } from "../testing/processes/node-releases.ts";
-import { freePortBlock, startRole } from "./roles/role-process.ts";
+import { freePortBlock, startRole } from "../testing/processes/role-process.ts";
 
 const installed = await installedPackage();
 const versions = await supportedNodeVersions();

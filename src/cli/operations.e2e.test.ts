@@ -11,7 +11,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import type { MasterStatus } from "../base/cluster.ts";
-import { freePortBlock, headpondBin, type StartedRole, startRole } from "./roles/role-process.ts";
+import { freePortBlock, headpondBin, type StartedRole, startRole } from "../testing/processes/role-process.ts";
 
 const pages = ["high-availability.md", "backup-restore.md"].map(
   (name) => new URL(`../../docs/operations/${name}`, import.meta.url),

@@ -4,10 +4,10 @@
  */
 
 import { Command } from "commander";
+import { version } from "../server/version.ts";
 import type { Commands } from "./core/command.ts";
 import { groupCommands, helpLayout } from "./core/help.ts";
 import { explainWrongCommands } from "./core/unknown-command.ts";
-import { version } from "./version.ts";
 
 type CommandFile = {
   /** The top-level commands and groups that the file adds to. */

@@ -15,8 +15,8 @@ import { fileURLToPath } from "node:url";
 import { pythonClient } from "../testing/processes/hf-clients.ts";
 import { installedPackage } from "../testing/processes/installed-package.ts";
 import { newestNode } from "../testing/processes/node-releases.ts";
+import { freePortBlock } from "../testing/processes/role-process.ts";
 import { findS3Clients } from "../testing/processes/s3-clients.ts";
-import { freePortBlock } from "./roles/role-process.ts";
 
 const root = fileURLToPath(new URL("../..", import.meta.url));
 const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);

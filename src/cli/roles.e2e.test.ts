@@ -5,7 +5,7 @@ import { mkdtemp, readFile, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { startConfiguredRole } from "./roles/role-process.ts";
+import { startConfiguredRole } from "../testing/processes/role-process.ts";
 
 const skip = process.platform === "linux" ? false : "the libraries of a process are read from /proc";
 

@@ -6,11 +6,11 @@ import type { Config } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { explainSystemError } from "../base/system-errors.ts";
+import type { JoinOptions } from "../server/joining.ts";
+import type { Runtime, Served } from "../server/serve.ts";
+import type { Role } from "../server/stored-tls.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
-import type { Role } from "./core/stored-tls.ts";
-import type { JoinOptions } from "./roles/joining.ts";
-import type { Runtime, Served } from "./roles/serve.ts";
 import type { Joined } from "./security/join-by-token.ts";
 
 export function addRoles({ program, signal }: Commands): void {
@@ -32,7 +32,7 @@ export function addRoles({ program, signal }: Commands): void {
     .serve(signal, async (context, flags) =>
       serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
         if (flags["autoJoin"] !== undefined) {
-          const { serveAutoJoining } = await import("./roles/auto-join.ts");
+          const { serveAutoJoining } = await import("../server/auto-join.ts");
           return serveAutoJoining(
             config,
             runtime,
@@ -55,7 +55,7 @@ export function addRoles({ program, signal }: Commands): void {
       serveRole(context, "worker", flags["join"], async (config, runtime) =>
         config["worker.node"] === undefined
           ? (await loadWorker()).serveWorker(config, runtime)
-          : (await import("./roles/serve-node-worker.ts")).serveNodeWorker(
+          : (await import("../server/serve-node-worker.ts")).serveNodeWorker(
               config["worker.node"],
               config,
               runtime,
@@ -71,7 +71,7 @@ async function prepareRole(
   role: Role,
   join: unknown,
 ): Promise<{ readonly config: Config } & Partial<Joined>> {
-  const { loadCommandRoleConfig } = await import("./roles/role-config.ts");
+  const { loadCommandRoleConfig } = await import("./core/role-config.ts");
   if (join !== undefined && (await import("../io/tls/invitation.ts")).isToken(String(join))) {
     const { joinByToken } = await import("./security/join-by-token.ts");
     const joined = await joinByToken(
@@ -113,15 +113,15 @@ function joinOptions(
 
 /** Loads a role's code lazily, so that short commands start faster and a worker loads no master code. */
 export async function loadMaster(): Promise<
-  typeof import("./roles/serve.ts") & typeof import("./roles/serve-master.ts")
+  typeof import("../server/serve.ts") & typeof import("../server/serve-master.ts")
 > {
-  return { ...(await import("./roles/serve.ts")), ...(await import("./roles/serve-master.ts")) };
+  return { ...(await import("../server/serve.ts")), ...(await import("../server/serve-master.ts")) };
 }
 
 export async function loadWorker(): Promise<
-  typeof import("./roles/serve.ts") & typeof import("./roles/serve-worker.ts")
+  typeof import("../server/serve.ts") & typeof import("../server/serve-worker.ts")
 > {
-  return { ...(await import("./roles/serve.ts")), ...(await import("./roles/serve-worker.ts")) };
+  return { ...(await import("../server/serve.ts")), ...(await import("../server/serve-worker.ts")) };
 }
 
 /** Starts a role, prints the ready line, waits for a signal and shuts down. `masters` are those of a join token. */
@@ -134,8 +134,8 @@ async function serveRole(
   const start = async (): Promise<Served> => {
     const { config, masters, warnings = [] } = await prepareRole(context, role, join);
     const [{ makeRuntime }, { withTls }] = await Promise.all([
-      import("./roles/serve.ts"),
-      import("./roles/with-tls.ts"),
+      import("../server/serve.ts"),
+      import("../server/with-tls.ts"),
     ]);
     const runtime = makeRuntime(config);
     for (const warning of warnings) runtime.logger.warn(warning);

@@ -12,8 +12,8 @@ import { connect, type HeadpondClient } from "../client/connect.ts";
 import { formatTraceparent, randomId } from "../io/tracing/context.ts";
 import { runCli } from "../testing/processes/cluster.ts";
 import { FaultOrigin } from "../testing/processes/fault-origin.ts";
+import { freePorts, type StartedRole, startConfiguredRole } from "../testing/processes/role-process.ts";
 import { type ReceivedSpan, TraceCollector } from "../testing/trace-collector.ts";
-import { freePorts, type StartedRole, startConfiguredRole } from "./roles/role-process.ts";
 
 const options = { timeout: 240_000 };
 const content = new Random(38).bytes(MiB + 1);

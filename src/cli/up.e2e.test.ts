@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import type { MasterStatus } from "../base/cluster.ts";
 import { type CliResult, runCli } from "../testing/processes/cluster.ts";
-import { freePortBlock, type ServerProcess, startRole } from "./roles/role-process.ts";
+import { freePortBlock, type ServerProcess, startRole } from "../testing/processes/role-process.ts";
 
 class Up {
   readonly directory: string;

@@ -24,14 +24,14 @@ import type { Disk } from "../io/disk/disk.ts";
 import type { Network } from "../io/network.ts";
 import { readMeta } from "../journal/directory.ts";
 import { readIdentity } from "../journal/raft/identity.ts";
+import type { JoinOptions } from "../server/joining.ts";
+import { journalDirectory } from "../server/master-directory.ts";
+import type { Runtime, Served } from "../server/serve.ts";
+import { storedForRole } from "../server/stored-tls.ts";
 import { type Commands, leaf } from "./core/command.ts";
-import { storedForRole } from "./core/stored-tls.ts";
+import { configInput, loadRoleConfig } from "./core/role-config.ts";
 import { parsePairs } from "./fs/change.ts";
 import { parseCount } from "./fs/list.ts";
-import type { JoinOptions } from "./roles/joining.ts";
-import { journalDirectory } from "./roles/master-directory.ts";
-import { configInput, loadRoleConfig } from "./roles/role-config.ts";
-import type { Runtime, Served } from "./roles/serve.ts";
 import { announce, loadMaster, loadWorker, startError, whenStopped } from "./roles.ts";
 
 const portBaseDefault = 7070;
@@ -112,7 +112,7 @@ async function serveAll(
   const { directory } = options;
   const { makeRuntime, serveMaster } = await loadMaster();
   const { serveWorker } = await loadWorker();
-  const { withTls } = await import("./roles/with-tls.ts");
+  const { withTls } = await import("../server/with-tls.ts");
   const masters: Served[] = [];
   const workers: Served[] = [];
   const close = async (): Promise<void> => {

@@ -7,8 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { freePortBlock, headpondBin, type StartedRole, startRole } from "../testing/processes/role-process.ts";
 import { hasZooKeeper, withZooKeeper } from "../testing/processes/zookeeper-ensemble.ts";
-import { freePortBlock, headpondBin, type StartedRole, startRole } from "./roles/role-process.ts";
 
 const skip = (await hasZooKeeper()) ? false : "zookeeper (Debian) is not installed";
 

@@ -6,7 +6,6 @@ import { join, resolve } from "node:path";
 import { test } from "node:test";
 import { status } from "@grpc/grpc-js";
 import { MiB } from "../base/units.ts";
-import { type StartedRole, startRole } from "../cli/roles/role-process.ts";
 import type { MountStatus } from "../gateway/fuse/messages.ts";
 import { readerInContainer, readSteadily } from "./fuse/container.ts";
 import { whyNoFuse } from "./fuse/mount-namespace.ts";
@@ -14,6 +13,7 @@ import { MountStage, until } from "./fuse/mount-stage.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
 import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { sha256 } from "./processes/cluster.ts";
+import { type StartedRole, startRole } from "./processes/role-process.ts";
 import { withSmallDisk } from "./processes/small-disk.ts";
 
 const step = { timeout: 240_000 };

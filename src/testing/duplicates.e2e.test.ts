@@ -6,8 +6,8 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ClusterStatus } from "../base/cluster.ts";
-import { startRole } from "../cli/roles/role-process.ts";
 import { runCli, withCluster, writeModel } from "./processes/cluster.ts";
+import { startRole } from "./processes/role-process.ts";
 
 type Settings = Record<string, Record<string, unknown>>;
 

@@ -8,10 +8,10 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
-import { freePorts, type StartedRole, startConfiguredRole } from "../cli/roles/role-process.ts";
 import { connect } from "../client/connect.ts";
 import { unpackRelease, whyNoRelease } from "./processes/earlier-release.ts";
 import { FaultOrigin } from "./processes/fault-origin.ts";
+import { freePorts, type StartedRole, startConfiguredRole } from "./processes/role-process.ts";
 
 const content = Buffer.from(new Random(21).bytes(160 * MiB + 777));
 

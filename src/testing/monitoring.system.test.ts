@@ -10,9 +10,9 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
-import { freePorts } from "../cli/roles/role-process.ts";
 import { metricsReference } from "./docs/metrics-reference.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
+import { freePorts } from "./processes/role-process.ts";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
 const monitoring = join(root, "deploy/monitoring");

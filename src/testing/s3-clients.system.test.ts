@@ -14,8 +14,8 @@ import {
 } from "@aws-sdk/client-s3";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
-import { freePortBlock, type StartedRole, startRole } from "../cli/roles/role-process.ts";
 import type { PythonClient, RunResult } from "./processes/hf-clients.ts";
+import { freePortBlock, type StartedRole, startRole } from "./processes/role-process.ts";
 import { findS3Clients, findS3TorchConnector, runS3Client, type S3Clients } from "./processes/s3-clients.ts";
 
 const seed = Date.now() % 2 ** 31;

@@ -9,9 +9,9 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { LoadPlan } from "../base/cluster.ts";
 import { MiB } from "../base/units.ts";
-import { headpondBin } from "../cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { runCli, type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { headpondBin } from "./processes/role-process.ts";
 
 async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
   for (const endMs = Date.now() + 90_000; !(await holds()); await sleep(50)) assert.ok(Date.now() < endMs, what);

@@ -28,9 +28,13 @@ const borders: Readonly<Record<string, readonly string[]>> = {
   client: ["base", "io", "rpc"],
   gateway: ["base", "io", "client"],
   kubernetes: ["base", "io", "client"],
-  cli: [
+  server: [
     ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
     ...["journal", "master", "worker", "client", "gateway", "kubernetes"],
+  ],
+  cli: [
+    ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
+    ...["journal", "master", "worker", "client", "gateway", "kubernetes", "server"],
   ],
 };
 
@@ -69,7 +73,6 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   kubernetes: ["controller", "csi"],
   cli: [
     "core",
-    "roles",
     "fs",
     "journal",
     "egress",
@@ -84,7 +87,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-const foldersWithNode = ["io", "cli", "testing"];
+const foldersWithNode = ["io", "server", "cli", "testing"];
 /** Packages that one file alone may import, so that they can be replaced. */
 const packageHomes: Readonly<Record<string, RegExp>> = {
   "@kubernetes/client-node": /^src\/(kubernetes|testing)\//,

@@ -6,7 +6,6 @@ import { type Address, formatAddress } from "../base/address.ts";
 import type { Place } from "../base/place.ts";
 import { Random } from "../base/random.ts";
 import { GiB } from "../base/units.ts";
-import { freePorts } from "../cli/roles/role-process.ts";
 import { replaceFile } from "../io/disk/disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { IoThreads } from "../io/io-threads.ts";
@@ -18,6 +17,7 @@ import { eventually, partToken, TestMaster } from "../master/master.test-support
 import { masterService } from "../rpc/master-service.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { Worker } from "../worker/worker.ts";
+import { freePorts } from "./processes/role-process.ts";
 
 const { methods } = masterService;
 const record = "/cache/access.json";

@@ -19,7 +19,7 @@ import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { workerService } from "../../rpc/worker-service.ts";
 import { runCli, type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
-import { headpondBin } from "../roles/role-process.ts";
+import { headpondBin } from "../../testing/processes/role-process.ts";
 import type { Measurements } from "./measure.ts";
 import type { BenchPlan } from "./plan.ts";
 import type { Verdict } from "./verdict.ts";

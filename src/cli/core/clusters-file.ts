@@ -11,8 +11,8 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { parseDurationMs } from "../../base/units.ts";
 import type { TlsOptions } from "../../client/connect.ts";
+import { tlsOf } from "../../server/tls-settings.ts";
 import { readConfigFile } from "./config-file.ts";
-import { tlsOf } from "./tls-settings.ts";
 
 export type NamedCluster = {
   readonly name: string;

@@ -11,14 +11,14 @@ import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type ConnectOptions, connect, type HeadpondClient, type TlsOptions } from "../../client/connect.ts";
 import { describeRaise } from "../../client/feature-level.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { storedForCommand } from "../../server/stored-tls.ts";
+import { tlsOf } from "../../server/tls-settings.ts";
 import { clusterOfFile, type NamedCluster, readClustersFile, tokenOfCluster } from "./clusters-file.ts";
 import type { CommandTrace } from "./command-trace.ts";
 import { readConfigFile } from "./config-file.ts";
 import { commonOption } from "./help.ts";
 import { Output } from "./output.ts";
 import { savedToken } from "./saved-tokens.ts";
-import { storedForCommand } from "./stored-tls.ts";
-import { tlsOf } from "./tls-settings.ts";
 
 export type CommonFlags = {
   readonly json?: boolean;

@@ -2,7 +2,6 @@
 
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
-import type { Config } from "../../base/config.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { directoryOfRepository } from "../../base/models/hub-uri.ts";
@@ -10,6 +9,7 @@ import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { ResolvedModel } from "../../client/connect.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
+import { hubSettingsOf } from "../../server/hub-settings.ts";
 import type { Context } from "./context.ts";
 
 const settingKeys = {
@@ -20,18 +20,6 @@ const settingKeys = {
   allow: "hub.allow",
   deny: "hub.deny",
 } as const;
-
-export function hubSettingsOf(config: Config): HubSettings {
-  const tokenFile = config["hub.tokenFile"];
-  return {
-    root: config["gateways.hubRoot"],
-    path: parsePath(config["hub.path"]),
-    endpoint: config["hub.endpoint"] ?? "off",
-    allow: [...config["hub.allow"]],
-    deny: [...config["hub.deny"]],
-    ...(tokenFile === undefined ? {} : { tokenFile }),
-  };
-}
 
 /** The Hub settings that are set on this machine. The masters' apply otherwise. */
 function localHubSettings(context: Context): Partial<HubSettings> {

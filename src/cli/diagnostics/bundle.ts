@@ -4,10 +4,10 @@ import { SecretRedactor, secretsIn } from "../../base/auth/secret-redaction.ts";
 import type { ClusterStatus, ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { version } from "../../server/version.ts";
 import { askMasters } from "../core/ask-masters.ts";
 import type { Context } from "../core/context.ts";
 import { diagnose } from "../doctor.ts";
-import { version } from "../version.ts";
 import type { Archive } from "./archive.ts";
 import { askNodes, type NodeName, type Nodes, withShortTimeout } from "./nodes.ts";
 

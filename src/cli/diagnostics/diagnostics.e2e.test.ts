@@ -17,7 +17,7 @@ import { TcpNetwork } from "../../io/tcp-network.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { workerService } from "../../rpc/worker-service.ts";
 import { type CliResult, runCli, writeModel } from "../../testing/processes/cluster.ts";
-import { freePorts, type StartedRole, startConfiguredRole } from "../roles/role-process.ts";
+import { freePorts, type StartedRole, startConfiguredRole } from "../../testing/processes/role-process.ts";
 import type { Summary } from "./bundle.ts";
 
 const options = { timeout: 240_000 };

@@ -9,8 +9,13 @@ import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runCli, writeModel } from "../../testing/processes/cluster.ts";
 import { unpackRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
+import {
+  freePorts,
+  type StartedRole,
+  type StartOptions,
+  startConfiguredRole,
+} from "../../testing/processes/role-process.ts";
 import { TraceCollector } from "../../testing/trace-collector.ts";
-import { freePorts, type StartedRole, type StartOptions, startConfiguredRole } from "../roles/role-process.ts";
 import type { Summary } from "./bundle.ts";
 
 const releases = { "0.2.0": "3dba2e0b", "0.3.0": "5da5c874" } as const;

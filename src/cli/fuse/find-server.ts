@@ -16,10 +16,10 @@ import { Channel, connectProblem, connectSocket, socketPair } from "../../io/fus
 import type { Linux } from "../../io/fuse/linux.ts";
 import type { Logger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
+import { workerSocketName } from "../../server/fuse-socket.ts";
+import { version } from "../../server/version.ts";
 import type { Context } from "../core/context.ts";
-import { workerSocketName } from "../core/fuse-socket.ts";
 import { workerOfMachine } from "../core/model-directory.ts";
-import { version } from "../version.ts";
 
 export type ServerLink = {
   /** The worker's socket; absent if the server runs in this process. */

@@ -14,7 +14,7 @@ import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import { abortConnection, detachFileSystem } from "../../io/fuse/mounting.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { KernelMount } from "../../io/system/mount-table.ts";
-import { version } from "../version.ts";
+import { version } from "../../server/version.ts";
 import { callServer, type ServerLink } from "./find-server.ts";
 import { type ControlChannel, type Keepers, mountAt } from "./keepers.ts";
 

@@ -9,7 +9,7 @@ import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
 import { unpackRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
-import { headpondBin } from "../roles/role-process.ts";
+import { headpondBin } from "../../testing/processes/role-process.ts";
 
 /** Release 0.3.0. */
 const commit = "5da5c874";

@@ -9,7 +9,7 @@ import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { sha256 } from "../../testing/processes/cluster.ts";
-import { headpondBin } from "../roles/role-process.ts";
+import { headpondBin } from "../../testing/processes/role-process.ts";
 
 const options = { skip: whyNoFuse(), timeout: 600_000 };
 const step = { timeout: 180_000 };

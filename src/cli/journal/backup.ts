@@ -18,12 +18,12 @@ import { type BackupAbout, BackupWriter } from "../../journal/tools/backup.ts";
 import { journalStatusAtRest } from "../../journal/tools/inspect.ts";
 import { backupSource, type RestoreSource, restoreJournal, survivorSource } from "../../journal/tools/restore.ts";
 import { restoreSharedJournal, sharedSource } from "../../journal/tools/shared-restore.ts";
+import { isEmpty, journalDirectory, lockMaster } from "../../server/master-directory.ts";
+import { hasUsedTls, requireTls } from "../../server/stored-tls.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { ProgressBar } from "../core/progress.ts";
-import { hasUsedTls, requireTls } from "../core/stored-tls.ts";
 import { parseCount } from "../fs/list.ts";
-import { isEmpty, journalDirectory, lockMaster } from "../roles/master-directory.ts";
 import { reachableAddress } from "./migrate.ts";
 import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log.ts";
 

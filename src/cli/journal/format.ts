@@ -7,9 +7,9 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { MasterId } from "../../base/ids.ts";
 import { parseClusterId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
+import type { NewJournal } from "../../server/master-directory.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
-import type { NewJournal } from "../roles/master-directory.ts";
 
 export function addFormat({ program, signal }: Commands): void {
   leaf(program, "format", "Initialize a master's directory", "headpond format --config headpond.yaml", {
@@ -24,7 +24,7 @@ export function addFormat({ program, signal }: Commands): void {
       const directory = flags["dir"] === undefined ? context.loadConfig().config["master.dir"] : String(flags["dir"]);
       const erase = flags["erase"] === undefined ? undefined : String(flags["erase"]);
       const clusterId = flags["clusterId"] === undefined ? undefined : String(flags["clusterId"]);
-      const { formatMaster } = await import("../roles/master-directory.ts");
+      const { formatMaster } = await import("../../server/master-directory.ts");
       const disk = new NodeDisk({ isPrivate: true });
       const { journal, close } = await journalOf(context, disk, clusterId, flags["join"] === true);
       try {
@@ -50,7 +50,7 @@ async function journalOf(
 ): Promise<ToFormat> {
   const { config } = context.loadConfig();
   if (config["journal.type"] === "zookeeper") {
-    const { openConfiguredStore, sharedJournalToFormat } = await import("../roles/serve-shared-journal.ts");
+    const { openConfiguredStore, sharedJournalToFormat } = await import("../../server/serve-shared-journal.ts");
     const { createLogger } = await import("../../io/pino-logger.ts");
     const logger = createLogger({ level: config["log.level"] });
     const { Metrics } = await import("../../io/metrics.ts");
@@ -63,7 +63,7 @@ async function journalOf(
       throw error;
     }
   }
-  const { journalToFormat } = await import("../roles/founding.ts");
+  const { journalToFormat } = await import("../../server/founding.ts");
   const close = async (): Promise<void> => {};
   if (!joins) return { journal: journalToFormat(config, clusterId), close };
   const id = clusterId ?? config["cluster.id"];

@@ -6,9 +6,9 @@ import { formatAddress, parseAddressSetting } from "../../base/address.ts";
 import type { LoadedConfig, SettingKey } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JournalType, MoveSettings } from "../../journal/migration.ts";
+import { wildcardHost } from "../../server/listen-family.ts";
 import type { Context } from "../core/context.ts";
 import { parsePairs } from "../fs/change.ts";
-import { wildcardHost } from "../roles/listen-family.ts";
 import { MoveDriver, type MoveTargetMaster } from "./move-driver.ts";
 
 export async function migrateOnline(context: Context, flags: Readonly<Record<string, unknown>>): Promise<number> {

@@ -12,8 +12,8 @@ import type { Disk, DiskLock } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { readMeta } from "../../journal/directory.ts";
 import { convertToLocal, convertToRaft } from "../../journal/tools/convert.ts";
+import { journalDirectory, lockMaster } from "../../server/master-directory.ts";
 import { type Commands, leaf } from "../core/command.ts";
-import { journalDirectory, lockMaster } from "../roles/master-directory.ts";
 
 export function addMigrate({ signal }: Commands, parent: Commands["program"]): void {
   leaf(

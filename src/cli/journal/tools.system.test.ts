@@ -7,9 +7,9 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { runCli, withCluster, withMasters } from "../../testing/processes/cluster.ts";
 import type { MasterNode } from "../../testing/processes/master-group.ts";
+import { freePorts, startConfiguredRole } from "../../testing/processes/role-process.ts";
 import { findS3Server, startS3Server } from "../../testing/processes/s3-server.ts";
 import { hasZooKeeper, withZooKeeper } from "../../testing/processes/zookeeper-ensemble.ts";
-import { freePorts, startConfiguredRole } from "../roles/role-process.ts";
 
 const timeout = 180_000;
 

@@ -8,8 +8,8 @@ import { connectToKubernetes } from "../../kubernetes/api.ts";
 import { ApiObjects } from "../../kubernetes/controller/api-objects.ts";
 import { Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
+import { makeMetrics, makeRuntime } from "../../server/serve.ts";
 import type { Context } from "../core/context.ts";
-import { makeMetrics, makeRuntime } from "../roles/serve.ts";
 
 type Options = { readonly startupTimeoutMs: number; readonly csiDriver: string | undefined; readonly http: Address };
 

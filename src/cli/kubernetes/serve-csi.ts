@@ -22,11 +22,11 @@ import { VolumeMounts } from "../../kubernetes/csi/volume-mounts.ts";
 import { VolumeStore } from "../../kubernetes/csi/volume-store.ts";
 import { Volumes } from "../../kubernetes/csi/volumes.ts";
 import { ApiPodEvents, type PodEvents } from "../../kubernetes/pod-events.ts";
+import { advertisedHost, makeMetrics, makeRuntime, type Runtime } from "../../server/serve.ts";
+import { version } from "../../server/version.ts";
 import type { CacheIdentity } from "../../worker/cache/cache-directory.ts";
 import type { Context } from "../core/context.ts";
-import { loadCommandRoleConfig } from "../roles/role-config.ts";
-import { advertisedHost, makeMetrics, makeRuntime, type Runtime } from "../roles/serve.ts";
-import { version } from "../version.ts";
+import { loadCommandRoleConfig } from "../core/role-config.ts";
 
 export type CsiOptions = {
   readonly kubeletDirectory: string;

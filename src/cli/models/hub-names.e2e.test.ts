@@ -10,7 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../client/connect.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
-import { freePortBlock, type ServerProcess, startRole } from "../roles/role-process.ts";
+import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
 
 test("Hub models by name", { timeout: 300_000 }, async (context) => {
   const hub = await startFakeHub();

@@ -8,8 +8,8 @@ import { after, before, test } from "node:test";
 import type { RecordedEntry } from "../../base/auth/audit.ts";
 import type { AccessState } from "../../client/connect.ts";
 import { type CliResult, runCli, writeModel } from "../../testing/processes/cluster.ts";
+import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
 import { type SentRequest, sendSigned } from "../../testing/signed-s3-requests.ts";
-import { freePortBlock, type ServerProcess, startRole } from "../roles/role-process.ts";
 
 let directory: string;
 let portBase: number;

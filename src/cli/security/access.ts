@@ -6,10 +6,10 @@ import type { Command } from "commander";
 import { type Right, recoveryPrefix, rights } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
+import { journalDirectory } from "../../server/master-directory.ts";
+import { recoveryMs, removeRecovery, writeRecovery } from "../../server/recovery.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import { savedTokensFile, saveToken } from "../core/saved-tokens.ts";
-import { journalDirectory } from "../roles/master-directory.ts";
-import { recoveryMs, removeRecovery, writeRecovery } from "../roles/recovery.ts";
 import { drawToken } from "./new-tokens.ts";
 
 export function addAccess({ program, signal }: Commands): void {

@@ -7,11 +7,11 @@ import type { Command } from "commander";
 import { parseAddressSetting } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
-import { readAuthority } from "../core/certificate-files.ts";
+import { readAuthority } from "../../server/certificate-files.ts";
+import { wildcardHost } from "../../server/listen-family.ts";
 import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";
-import { wildcardHost } from "../roles/listen-family.ts";
 import { certificateDays, parseDays, parseRole } from "./certs-options.ts";
 
 export function addInvite(certs: Command, signal: AbortSignal): void {

@@ -9,7 +9,7 @@ import { createInterface } from "node:readline";
 import { after, before, test } from "node:test";
 import { applyFor, readToken } from "../../io/tls/invitation.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
-import { headpondBin, ServerProcess } from "../roles/role-process.ts";
+import { headpondBin, ServerProcess } from "../../testing/processes/role-process.ts";
 import { inviterHost } from "./certs-invite.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "headpond-certs-"));

@@ -9,7 +9,7 @@ import { join, resolve } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
 import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { daysLeft, isOverdue } from "../../io/tls/expiry.ts";
-import { readAuthority, readText, writePair } from "../core/certificate-files.ts";
+import { readAuthority, readText, writePair } from "../../server/certificate-files.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { namesOfThisMachine, ownNames } from "../core/machine-names.ts";

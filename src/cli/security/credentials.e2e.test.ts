@@ -12,7 +12,7 @@ import { exportJWK, generateKeyPair, SignJWT } from "jose";
 import { newSecretKey } from "../../io/crypto/seal.ts";
 import { Authority, hasOpenSsl } from "../../testing/processes/certificates.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
-import { type StartedRole, startConfiguredRole } from "../roles/role-process.ts";
+import { type StartedRole, startConfiguredRole } from "../../testing/processes/role-process.ts";
 
 const skip = hasOpenSsl() ? false : "needs openssl";
 const nodeSecret = "a-secret-of-more-than-thirty-two-letters";

@@ -10,9 +10,9 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { issueTo, makeAuthority } from "../../io/tls/authority.ts";
 import { Invitation } from "../../io/tls/invitation.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
-import { type Role, rememberTls, storedForCommand } from "../core/stored-tls.ts";
-import { tlsOf } from "../core/tls-settings.ts";
-import { loadCommandRoleConfig, loadRoleConfig } from "../roles/role-config.ts";
+import { type Role, rememberTls, storedForCommand } from "../../server/stored-tls.ts";
+import { tlsOf } from "../../server/tls-settings.ts";
+import { loadCommandRoleConfig, loadRoleConfig } from "../core/role-config.ts";
 import { joinByToken } from "./join-by-token.ts";
 
 const clock = new NodeClock();

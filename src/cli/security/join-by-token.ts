@@ -13,11 +13,11 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { certificatesIn, holderOf } from "../../io/tls/certificates.ts";
 import { applyFor, bareToken, readToken } from "../../io/tls/invitation.ts";
 import { isPemText, readPem } from "../../io/tls/pem-file.ts";
-import { replaceFile, writePair } from "../core/certificate-files.ts";
+import { replaceFile, writePair } from "../../server/certificate-files.ts";
+import { journalDirectory } from "../../server/master-directory.ts";
+import { isJoined, type Role, readJoinRecord, writeJoinRecord } from "../../server/stored-tls.ts";
+import { tlsOf } from "../../server/tls-settings.ts";
 import { namesOfThisMachine } from "../core/machine-names.ts";
-import { isJoined, type Role, readJoinRecord, writeJoinRecord } from "../core/stored-tls.ts";
-import { tlsOf } from "../core/tls-settings.ts";
-import { journalDirectory } from "../roles/master-directory.ts";
 
 export type Joined = {
   /** The masters that the token names. */

@@ -11,7 +11,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
-import { freePorts, startConfiguredRole } from "../roles/role-process.ts";
+import { freePorts, startConfiguredRole } from "../../testing/processes/role-process.ts";
 
 test("with TLS, a worker without a master serves no client, and a restored master needs its certificate", async (t) => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-remembered-"));

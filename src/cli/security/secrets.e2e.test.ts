@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type TestMasters, withMasters } from "../../testing/processes/cluster.ts";
-import { headpondBin, ServerProcess } from "../roles/role-process.ts";
+import { headpondBin, ServerProcess } from "../../testing/processes/role-process.ts";
 
 const secret = "Bearer wJalrXUtnFEMI";
 

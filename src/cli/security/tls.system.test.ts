@@ -24,7 +24,7 @@ import {
   type StartedRole,
   startConfiguredRole,
   startRole,
-} from "../roles/role-process.ts";
+} from "../../testing/processes/role-process.ts";
 
 const directory = mkdtempSync(join(tmpdir(), "headpond-tls-"));
 after(() => rmSync(directory, { recursive: true }));

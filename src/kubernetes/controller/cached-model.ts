@@ -91,7 +91,7 @@ export function nodeLabelOf({ metadata }: CachedModel): string {
   return nodeLabelPrefix + shortened(`${metadata.namespace}.${metadata.name}`);
 }
 
-/** The resource's service account, as the masters name it when a pod presents its token (cli/roles/pod-issuer.ts). */
+/** The resource's service account, as the masters name it when a pod presents its token (server/pod-issuer.ts). */
 export function callerOf({ metadata: { namespace }, spec }: CachedModel): Caller {
   return {
     name: `pod:system:serviceaccount:${namespace}:${spec.serviceAccountName || "default"}`,

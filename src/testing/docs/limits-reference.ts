@@ -23,6 +23,7 @@ const sections: Readonly<Record<string, string>> = {
   rpc: "RPC",
   io: "Network and disk",
   kubernetes: "Kubernetes",
+  server: "Server processes",
   cli: "Command line",
 };
 

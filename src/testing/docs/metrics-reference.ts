@@ -3,7 +3,6 @@
  * No metric is ever read, so the components get inert dependencies.
  */
 
-import { makeMetrics } from "../../cli/roles/serve.ts";
 import { FuseMetrics } from "../../gateway/fuse/metrics.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -24,6 +23,7 @@ import { addHealthMetrics } from "../../master/services/health-metrics.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
+import { makeMetrics } from "../../server/serve.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
 import { WorkerHistory } from "../../worker/history.ts";
 import { addWorkerGauges, addWorkerInfo, WorkerMetrics } from "../../worker/metrics.ts";

@@ -5,10 +5,10 @@ import { lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../../base/units.ts";
-import { freePorts, headpondBin, ServerProcess } from "../../cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { type FakeHub, startFakeHub } from "../hub/fake-hub.ts";
 import { type TestCluster, withCluster } from "../processes/cluster.ts";
+import { freePorts, headpondBin, ServerProcess } from "../processes/role-process.ts";
 
 export type Engine = {
   readonly process: ServerProcess;

@@ -7,8 +7,8 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
-import { startRole } from "../../cli/roles/role-process.ts";
 import { runCli, sha256, withCluster, writeModel } from "../processes/cluster.ts";
+import { startRole } from "../processes/role-process.ts";
 
 async function flip(file: string, offset: number): Promise<void> {
   const handle = await open(file, "r+");

@@ -6,9 +6,9 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
-import { headpondBin } from "../../cli/roles/role-process.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
 import { withMasters } from "../processes/cluster.ts";
+import { headpondBin } from "../processes/role-process.ts";
 import { headpond, type MoveResult, requireLinearizable } from "./journal-move.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));

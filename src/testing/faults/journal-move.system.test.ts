@@ -9,8 +9,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
-import { freePortBlock, type StartedRole, startConfiguredRole } from "../../cli/roles/role-process.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
+import { freePortBlock, type StartedRole, startConfiguredRole } from "../processes/role-process.ts";
 import { move, pausesText, requireLinearizable } from "./journal-move.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";
-import { headpondBin } from "../../cli/roles/role-process.ts";
 import type { HistoryClients } from "../linearizability/history-clients.ts";
+import { headpondBin } from "../processes/role-process.ts";
 
 const run = promisify(execFile);
 

@@ -7,11 +7,11 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
-import { freePorts } from "../../cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { claimLimits } from "../../worker/claims/table.ts";
 import { sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
+import { freePorts } from "../processes/role-process.ts";
 import { ShapedOrigin } from "../processes/shaped-origin.ts";
 
 const blockBytes = 4 * MiB;

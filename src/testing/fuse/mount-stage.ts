@@ -5,11 +5,11 @@ import { randomBytes } from "node:crypto";
 import { chmod, mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { headpondBin } from "../../cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { MountStatus } from "../../gateway/fuse/messages.ts";
 import { type ClusterOptions, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
+import { headpondBin } from "../processes/role-process.ts";
 import { defaultKernel, type KernelName, kernelEnvironment } from "./kernels.ts";
 import { type Command, type CommandResult, MountNamespace } from "./mount-namespace.ts";
 

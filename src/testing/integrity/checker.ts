@@ -7,7 +7,7 @@
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
-import type { ServerProcess } from "../../cli/roles/role-process.ts";
+import type { ServerProcess } from "../processes/role-process.ts";
 import type { Edit } from "../simulators/planted-copy.ts";
 import { type CheckedFile, catalog, hasDigest } from "./catalog.ts";
 import { type Fault, faults } from "./faults.ts";

@@ -10,7 +10,7 @@ import { promisify } from "node:util";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { headpondBin } from "../../cli/roles/role-process.ts";
+import { headpondBin } from "../processes/role-process.ts";
 import { signHead } from "../signed-s3-requests.ts";
 import type { CheckedFile } from "./catalog.ts";
 import type { ByteRange } from "./contents.ts";

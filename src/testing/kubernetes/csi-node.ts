@@ -3,9 +3,9 @@
 import { mkdirSync, readdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { Client, credentials, type MethodDefinition } from "@grpc/grpc-js";
-import { type StartedRole, startRole } from "../../cli/roles/role-process.ts";
 import { nodeService } from "../../kubernetes/csi/protocol.ts";
 import type { TestCluster } from "../processes/cluster.ts";
+import { type StartedRole, startRole } from "../processes/role-process.ts";
 
 export type PublishOptions = {
   readonly account?: string;

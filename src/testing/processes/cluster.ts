@@ -10,11 +10,11 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { formatMaster } from "../../cli/roles/master-directory.ts";
-import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "../../cli/roles/role-process.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { formatMaster } from "../../server/master-directory.ts";
 import { MasterGroup, type MasterGroupOptions } from "./master-group.ts";
+import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "./role-process.ts";
 
 /** Each master writes two segments full of zeros before it begins: those of production are 64 MiB. */
 const testSegmentBytes = 16 * MiB;

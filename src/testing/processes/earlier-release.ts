@@ -4,8 +4,8 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdir, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import type { StartOptions } from "../../cli/roles/role-process.ts";
 import { installNode } from "./node-releases.ts";
+import type { StartOptions } from "./role-process.ts";
 
 /** Releases 0.3.0 and 0.4.0 crash on Node 26.15. */
 const earlierNode = "24.0.0";

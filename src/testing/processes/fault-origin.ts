@@ -4,7 +4,7 @@ import { once } from "node:events";
 import http from "node:http";
 import type { AddressInfo } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
-import { freePorts } from "../../cli/roles/role-process.ts";
+import { freePorts } from "./role-process.ts";
 
 export type Fault =
   | "none"

@@ -9,18 +9,13 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
-import { formatMaster, isEmpty } from "../../cli/roles/master-directory.ts";
-import {
-  freePortBlock,
-  type ServerProcess,
-  type StartedRole,
-  startConfiguredRole,
-} from "../../cli/roles/role-process.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { openSharedStore } from "../../journal/stores/open-shared-store.ts";
+import { formatMaster, isEmpty } from "../../server/master-directory.ts";
+import { freePortBlock, type ServerProcess, type StartedRole, startConfiguredRole } from "./role-process.ts";
 
 export type MasterGroupOptions = {
   readonly directory: string;

@@ -1,7 +1,7 @@
 /** Narration for the programs in examples/: prints steps, commands as a user would type them, and their output. */
 
 import { spawn } from "node:child_process";
-import { headpondBin } from "../../cli/roles/role-process.ts";
+import { headpondBin } from "./role-process.ts";
 
 export function say(line: string): void {
   process.stdout.write(`${line}\n`);

@@ -5,9 +5,9 @@
  */
 
 import { fileURLToPath } from "node:url";
-import { ServerProcess } from "../../cli/roles/role-process.ts";
 import { installPythonEngines } from "../engines/install.ts";
 import { type PythonClient, pythonClient, type RunResult, run } from "./hf-clients.ts";
+import { ServerProcess } from "./role-process.ts";
 
 export type S3Clients = Readonly<Record<"tools" | "s3fs" | "streamer", PythonClient>>;
 

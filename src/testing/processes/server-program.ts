@@ -5,7 +5,7 @@ import fs from "node:fs";
 import net from "node:net";
 import os from "node:os";
 import path from "node:path";
-import { freePorts } from "../../cli/roles/role-process.ts";
+import { freePorts } from "./role-process.ts";
 
 const startTimeoutMs = 20_000;
 

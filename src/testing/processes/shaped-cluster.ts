@@ -9,9 +9,9 @@ import { existsSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { FileDescriptor } from "../../base/file.ts";
-import { type StartedRole, startConfiguredRole } from "../../cli/roles/role-process.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { MasterGroup } from "./master-group.ts";
+import { type StartedRole, startConfiguredRole } from "./role-process.ts";
 import { type ShapedHost, ShapedNetwork } from "./shaped-network.ts";
 import { type OriginFile, ShapedOrigin } from "./shaped-origin.ts";
 

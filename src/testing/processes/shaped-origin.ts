@@ -11,7 +11,7 @@ import { createServer, type IncomingMessage, type ServerResponse } from "node:ht
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { ServerProcess } from "../../cli/roles/role-process.ts";
+import { ServerProcess } from "./role-process.ts";
 
 export type OriginFile = { readonly name: string; readonly sizeBytes: number; readonly sha256: string };
 

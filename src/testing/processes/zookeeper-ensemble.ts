@@ -8,7 +8,7 @@ import { connect } from "node:net";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Address } from "../../base/address.ts";
-import { freePorts, ServerProcess } from "../../cli/roles/role-process.ts";
+import { freePorts, ServerProcess } from "./role-process.ts";
 
 const jar = "/usr/share/java/zookeeper.jar";
 /** The jar of Debian's package does not name all that its TLS needs. */

@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { JobStatus } from "../../base/cluster.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
-import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "../../cli/roles/role-process.ts";
+import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "../processes/role-process.ts";
 
 export const workerCount = 3;
 

@@ -1,0 +1,158 @@
+/** `master --auto-join` with real processes, each started with the same command line every time, as in a StatefulSet. */
+
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { mkdtemp, rename, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { connect } from "../client/connect.ts";
+import { runCli } from "../testing/processes/cluster.ts";
+import { freePorts, headpondBin, ServerProcess } from "../testing/processes/role-process.ts";
+
+const all = [0, 1, 2];
+
+async function statefulSet(context: TestContext) {
+  const home = await mkdtemp(join(tmpdir(), "headpond-auto-join-"));
+  const ports = await freePorts(9);
+  const at = (seat: number, port: number): string => `127.0.0.1:${ports[seat * 3 + port]}`;
+  const masters = all.map((seat) => at(seat, 0));
+  const directory = (seat: number): string => join(home, `m${seat}`);
+  const running = new Map<number, ServerProcess>();
+  let client = connect({ masters, timeoutMs: 60_000 });
+  const kill = async (...seats: readonly number[]): Promise<void> => {
+    for (const seat of seats) await running.get(seat)?.stop("SIGKILL");
+  };
+  context.after(async () => {
+    await client.close();
+    await kill(...all);
+    await rm(home, { recursive: true, force: true });
+  });
+  const until = async (what: string, isSo: () => boolean | Promise<boolean>): Promise<void> => {
+    const endMs = performance.now() + 90_000;
+    while (!(await isSo())) {
+      const logs = [...running.values()].map(({ name, log }) => `${name}: ${log.slice(-2000)}`);
+      assert.ok(performance.now() < endMs, `timed out waiting until ${what}\n${logs.join("\n")}`);
+      await sleep(200);
+    }
+  };
+  return {
+    ...{ directory, at, home, kill },
+    get client() {
+      return client;
+    },
+    /** A client stays with the cluster id that it has seen. */
+    reconnect: async (): Promise<void> => {
+      await client.close();
+      client = connect({ masters, timeoutMs: 60_000 });
+    },
+    start: (seats: readonly number[], more: NodeJS.ProcessEnv = {}): void => {
+      for (const seat of seats) {
+        const environment = {
+          ...process.env,
+          HEADPOND_JOURNAL_TYPE: "raft",
+          HEADPOND_JOURNAL_RAFT_MEMBERS: all.map((each) => `m${each}=${at(each, 2)}`).join(","),
+          HEADPOND_JOURNAL_RAFT_LISTEN: at(seat, 2),
+          HEADPOND_MASTER_ID: `m${seat}`,
+          HEADPOND_MASTER_DIR: directory(seat),
+          HEADPOND_MASTER_RPC: at(seat, 0),
+          HEADPOND_MASTER_HTTP: at(seat, 1),
+          ...more,
+        };
+        const args = [headpondBin, "master", "--json", "--auto-join", masters.join(",")];
+        running.set(seat, new ServerProcess(`m${seat}`, process.execPath, args, environment));
+      }
+    },
+    wipe: async (...seats: readonly number[]): Promise<void> => {
+      await kill(...seats);
+      for (const seat of seats) await rm(directory(seat), { recursive: true });
+    },
+    logged: (seat: number, pattern: RegExp) =>
+      until(`m${seat} logs ${pattern}`, () => pattern.test(running.get(seat)?.log ?? "")),
+    isFormatted: (seat: number): boolean => existsSync(join(directory(seat), "journal")),
+    /** Waits until the members are exactly three reachable voters whose ids match, and returns the ids. */
+    voters: async (pattern: RegExp): Promise<string> => {
+      let ids = "";
+      await until(`the voters are ${pattern}`, async () => {
+        const { masters: members } = await client.cluster();
+        ids = members
+          .map(({ id }) => id)
+          .sort()
+          .join(" ");
+        return pattern.test(ids) && members.every(({ voter, reachable }) => voter && reachable);
+      });
+      return ids;
+    },
+  };
+}
+
+test("a lost disk is replaced under a new id, which later starts take from the disk", async (context) => {
+  const set = await statefulSet(context);
+  set.start([1, 2]);
+  await set.logged(1, /m0 did not respond/);
+  assert.equal(set.isFormatted(1), false);
+  set.start([0]);
+  await set.client.mkdir("/kept");
+  await set.voters(/^m0 m1 m2$/);
+
+  // The first seat, which would choose the id of a new cluster.
+  await set.wipe(0);
+  set.start([0]);
+  const ids = await set.voters(/^m0-\w{6} m1 m2$/);
+
+  // Without a leader, and with the replacement as a part of the only majority.
+  await set.kill(...all);
+  set.start([0, 1]);
+  await set.client.mkdir("/kept/too");
+  set.start([2]);
+  assert.equal(await set.voters(/./), ids);
+
+  await set.wipe(0);
+  set.start([0]);
+  await set.voters(new RegExp(`^(?!${ids})m0-\\w{6} m1 m2$`));
+  assert.equal((await set.client.stat("/kept/too")).kind, "directory");
+});
+
+test("an empty majority neither bootstraps nor joins beside a survivor, until that is restored", async (context) => {
+  const set = await statefulSet(context);
+  set.start(all);
+  await set.client.mkdir("/kept");
+  await set.voters(/^m0 m1 m2$/);
+  await set.client.membership.transfer("m2");
+  await set.wipe(0, 1);
+  await set.kill(2);
+
+  set.start([0, 1]);
+  await set.logged(0, /m2 did not respond/);
+  set.start([2]);
+  await set.logged(0, /has no leader that could add this master/);
+  assert.deepEqual([set.isFormatted(0), set.isFormatted(1)], [false, false]);
+
+  await set.kill(2);
+  const old = join(set.home, "old");
+  await rename(set.directory(2), old);
+  const target = ["--dir", set.directory(2), "--id", "m2", "--listen", set.at(2, 2)];
+  const restored = await runCli(["journal", "restore", old, "--force-new-cluster", ...target], set.home);
+  assert.equal(restored.code, 0, restored.stderr);
+  await set.reconnect();
+  set.start([2]);
+  await set.voters(/^m0-\w{6} m1-\w{6} m2$/);
+  assert.equal((await set.client.stat("/kept")).kind, "directory");
+});
+
+test("after the loss of all disks, the old cluster id is never used again", async (context) => {
+  const set = await statefulSet(context);
+  set.start(all);
+  const { clusterId } = await set.client.cluster();
+  await set.wipe(...all);
+
+  set.start(all, { HEADPOND_CLUSTER_ID: clusterId });
+  await set.logged(0, /may have existed before/);
+  assert.deepEqual(all.filter(set.isFormatted), []);
+
+  await set.kill(...all);
+  set.start(all);
+  await set.reconnect();
+  assert.notEqual((await set.client.cluster()).clusterId, clusterId);
+});

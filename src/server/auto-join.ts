@@ -1,0 +1,240 @@
+/**
+ * `headpond master --auto-join`: one command line for every start of a Raft master, as a StatefulSet needs. `master.id`
+ * names a seat in `journal.raft.members`, and the directory decides the rest:
+ *
+ * - A member's directory starts under the id that it stores, without waiting for other masters.
+ * - An empty one joins under a new id if the cluster has a leader, and replaces the seat's previous member. This is an
+ *   ordinary membership change, so it needs a majority and never reuses the votes of a lost disk.
+ * - Empty directories bootstrap a cluster only if every other seat reports that it has not started either. Silence is
+ *   never enough. The cluster id is random, so workers cannot mistake the new cluster for one whose disks were all lost.
+ */
+
+import { randomBytes, randomUUID } from "node:crypto";
+import type { MasterStatus } from "../base/cluster.ts";
+import { type Config, withSettings } from "../base/config.ts";
+import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import { type ClusterId, type MasterId, parseClusterId } from "../base/ids.ts";
+import { connect } from "../client/connect.ts";
+import { SecretKeys } from "../io/crypto/seal.ts";
+import { type RaftIdentityFile, readIdentity } from "../journal/raft/identity.ts";
+import type { MemberList } from "../rpc/master/administration.ts";
+import { answerProbes, probe, type WaitingMaster } from "./bootstrap-probe.ts";
+import { journalToFormat } from "./founding.ts";
+import { Joining, journalAddress } from "./joining.ts";
+import {
+  clusterIn,
+  formatLocked,
+  isEmpty,
+  journalDirectory,
+  lockMaster,
+  type NewJournal,
+  secretsFile,
+} from "./master-directory.ts";
+import type { Runtime, Served } from "./serve.ts";
+import { serveMaster } from "./serve-master.ts";
+
+const retryMs = 500;
+const membersTimeoutMs = 3000;
+/** An unchanged reason for waiting is logged again after this time. */
+const remindMs = 60_000;
+const suffixBytes = 3;
+/** Leaves room for the suffix in a master id. */
+const seatLengthMax = 56;
+
+/** `seeds` are the RPC addresses of all seats. Waits, until `signal` aborts, while the master cannot start safely. */
+export async function serveAutoJoining(
+  config: Config,
+  runtime: Runtime,
+  seeds: readonly string[],
+  signal: AbortSignal,
+): Promise<Served> {
+  const seat = new Seat(config, runtime, seeds);
+  const identity = await seat.prepare(signal);
+  const served = await serveMaster(identity === undefined ? config : seat.configOf(identity.id), runtime);
+  if (identity === undefined || identity.founders !== undefined) return served;
+  // In the background, because the others may need this master's vote to elect a leader.
+  const closing = new AbortController();
+  const joining = seat.becomeVoter(identity.id, closing.signal).catch(() => {});
+  const close = async (): Promise<void> => {
+    closing.abort(new HeadpondError("cancelled", "this master is closing"));
+    await joining;
+    await served.close();
+  };
+  return { ...served, close };
+}
+
+class Seat {
+  readonly #config: Config;
+  readonly #runtime: Runtime;
+  readonly #seeds: readonly string[];
+  readonly #name: string;
+  readonly #directory: string;
+
+  constructor(config: Config, runtime: Runtime, seeds: readonly string[]) {
+    this.#config = config;
+    this.#runtime = runtime;
+    this.#seeds = seeds;
+    this.#name = config["master.id"];
+    this.#directory = config["master.dir"];
+    if (config["journal.type"] !== "raft" || config["journal.raft.members"][this.#name] === undefined) {
+      throw new HeadpondError(
+        "invalid",
+        `--auto-join needs journal.type raft, and ${this.#name} (master.id) in journal.raft.members`,
+      );
+    }
+  }
+
+  configOf(id: string): Config {
+    const advertise = this.#config["master.advertise"] ?? this.#config["journal.raft.members"][this.#name]?.host;
+    return withSettings(this.#config, { "master.id": id, "master.advertise": advertise });
+  }
+
+  /** Resolves when the directory may be started. Undefined if it has no Raft journal, which the start then reports. */
+  async prepare(signal: AbortSignal): Promise<RaftIdentityFile | undefined> {
+    const { privateDisk: disk } = this.#runtime;
+    const identity = (): Promise<RaftIdentityFile | undefined> => readIdentity(disk, journalDirectory(this.#directory));
+    const lock = await lockMaster(disk, this.#directory);
+    try {
+      if (await isEmpty(disk, this.#directory)) await this.#wait(undefined, signal);
+      else {
+        const { founders, met } = (await identity()) ?? {};
+        const isBootstrapping = (founders?.voters.length ?? 0) > 1 && met === undefined;
+        if (isBootstrapping) await this.#wait(await clusterIn(disk, this.#directory), signal);
+      }
+      return await identity();
+    } finally {
+      await lock.release();
+    }
+  }
+
+  /** Completes a join, also one that an earlier process began. Rejects only when `signal` aborts. */
+  becomeVoter(id: string, signal: AbortSignal): Promise<void> {
+    return this.#retry("this master is not a voter yet", signal, async () => {
+      const cluster = await this.#members(signal);
+      if (cluster === undefined || !hasLeader(cluster)) return "the cluster has no leader";
+      if (cluster.members.some((member) => member.id === id && member.voter)) return undefined;
+      if (cluster.removed?.includes(id) === true) return undefined;
+      const joining = this.#joining(id, cluster, signal);
+      await joining.check(await clusterIn(this.#runtime.privateDisk, this.#directory));
+      await joining.join();
+      return undefined;
+    });
+  }
+
+  /** Answers the other seats' probes until this master has joined, or all initial members are formatted. */
+  async #wait(formattedFor: ClusterId | undefined, signal: AbortSignal): Promise<void> {
+    let clusterId = formattedFor;
+    const listener = await answerProbes(this.#runtime, this.#config["journal.raft.listen"], () => ({ clusterId }));
+    const seats = Object.entries(this.#config["journal.raft.members"]).filter(([name]) => name !== this.#name);
+    const step = async (): Promise<string | undefined> => {
+      const others = await Promise.all(seats.map(([, address]) => probe(this.#runtime, address)));
+      const silent = seats.flatMap(([name], i) => (others[i] === undefined ? [name] : []));
+      if (silent.length > 0) {
+        const cluster = await this.#members(signal);
+        if (cluster === undefined) return `no master is running, and ${silent.join(", ")} did not respond`;
+        // An initial member that is running has seen all seats formatted.
+        return clusterId === undefined ? this.#formatToJoin(cluster, signal) : undefined;
+      }
+      const waiting = others.filter((other) => other !== undefined);
+      clusterId ??= await this.#formatToBootstrap(waiting);
+      const isComplete = clusterId !== undefined && waiting.every((other) => other.clusterId !== undefined);
+      return isComplete ? undefined : "the initial members are being formatted";
+    };
+    try {
+      await this.#retry("this master is waiting to start", signal, step);
+    } finally {
+      await listener.close();
+    }
+  }
+
+  /** The first seat chooses the cluster id, and the others adopt it. Undefined if it has not been chosen yet. */
+  async #formatToBootstrap(others: readonly WaitingMaster[]): Promise<ClusterId | undefined> {
+    const expected = this.#config["cluster.id"];
+    if (expected !== undefined) {
+      throw new HeadpondError(
+        "not-found",
+        `all masters are empty, and cluster ${expected} (cluster.id) may have existed before: remove cluster.id to bootstrap a new cluster, or restore a backup`,
+      );
+    }
+    const [first] = Object.keys(this.#config["journal.raft.members"]).sort();
+    const chosen = others.find((other) => other.clusterId !== undefined)?.clusterId;
+    const clusterId = chosen ?? (first === this.#name ? parseClusterId(randomUUID()) : undefined);
+    if (clusterId === undefined) return undefined;
+    await this.#format(journalToFormat(this.#config, clusterId));
+    this.#runtime.logger.warn("formatted a new, empty cluster", { clusterId, directory: this.#directory });
+    return clusterId;
+  }
+
+  /** Returns the reason if it cannot join yet. */
+  async #formatToJoin(cluster: MemberList, signal: AbortSignal): Promise<string | undefined> {
+    if (!hasLeader(cluster)) {
+      return (
+        `${this.#directory} is empty, and cluster ${cluster.clusterId} has no leader that could add this master. ` +
+        "If most masters have lost their disks, restore the journal (docs/operations/backup-restore.md)"
+      );
+    }
+    const id = `${this.#name.slice(0, seatLengthMax)}-${randomBytes(suffixBytes).toString("hex")}`;
+    const joining = this.#joining(id, cluster, signal);
+    const journal = await joining.prepare();
+    await joining.takeKeys(await SecretKeys.of(this.#runtime.privateDisk, secretsFile(this.#config)));
+    await this.#format(journal);
+    const replaces = this.#predecessor(id, cluster)?.id;
+    this.#runtime.logger.warn("the directory was empty: joining under a new id", { id, replaces });
+    return undefined;
+  }
+
+  #joining(id: string, cluster: MemberList, signal: AbortSignal): Joining {
+    const replace = this.#predecessor(id, cluster)?.id as MasterId | undefined;
+    return new Joining(this.configOf(id), this.#runtime, { seeds: this.#seeds, replace, learner: false, signal });
+  }
+
+  /** The member that had this seat before the master `id`. */
+  #predecessor(id: string, { members }: MemberList): MasterStatus | undefined {
+    const address = journalAddress(this.#config);
+    const others = members.filter((member) => member.id !== id);
+    // A member may be recorded under a shorter form of its host name: `pod.service` for `pod.service.namespace.svc`.
+    const isHere = ({ journalAddress: recorded = "" }: MasterStatus): boolean =>
+      recorded === address || (recorded.startsWith(`${this.#name}.`) && address.startsWith(`${this.#name}.`));
+    return others.find(isHere) ?? others.find((member) => member.id === this.#name);
+  }
+
+  #format(journal: NewJournal): Promise<void> {
+    const { privateDisk: disk, clock } = this.#runtime;
+    return formatLocked({ disk, clock, directory: this.#directory, journal });
+  }
+
+  /** The members, according to any running master. Undefined if none responds. */
+  async #members(signal: AbortSignal): Promise<MemberList | undefined> {
+    const { network, clock, partToken } = this.#runtime;
+    const token = partToken === undefined ? {} : { token: partToken };
+    const client = connect({ masters: this.#seeds, network, clock, clientName: `joining ${this.#name}`, ...token });
+    try {
+      return await client.membership.members({ signal, timeoutMs: membersTimeoutMs });
+    } catch (error) {
+      if (toHeadpondError(error).retryable || toHeadpondError(error).code === "timeout") return undefined;
+      throw error;
+    } finally {
+      await client.close();
+    }
+  }
+
+  /** Repeats `step` while it throws or returns a reason to wait. */
+  async #retry(message: string, signal: AbortSignal, step: () => Promise<string | undefined>): Promise<void> {
+    const { clock, logger } = this.#runtime;
+    let logged = { reason: "", atMs: 0 };
+    for (;;) {
+      const reason = await step().catch((error: unknown) => toHeadpondError(error).message);
+      signal.throwIfAborted();
+      if (reason === undefined) return;
+      if (reason !== logged.reason || clock.monotonicMs() - logged.atMs > remindMs) {
+        logger.info(message, { reason });
+        logged = { reason, atMs: clock.monotonicMs() };
+      }
+      await clock.sleep(retryMs, signal);
+    }
+  }
+}
+
+function hasLeader({ members }: MemberList): boolean {
+  return members.some(({ role }) => role === "leader");
+}

@@ -1,0 +1,63 @@
+/**
+ * The exchange by which masters that have not started yet find out that no cluster exists (docs/formats/peers.md). A
+ * waiting master answers on its Raft port. A running master never does.
+ */
+
+import { type ClusterId, parseClusterId } from "../base/ids.ts";
+import type { Address, Connection, Listener } from "../io/network.ts";
+import { mastersOnly } from "../io/tls/masters-only.ts";
+import type { Runtime } from "./serve.ts";
+
+/** `clusterId` is undefined while its directory is empty. Otherwise it is formatted as an initial member. */
+export type WaitingMaster = { readonly clusterId: ClusterId | undefined };
+
+type Parts = Pick<Runtime, "network" | "clock">;
+
+const request = "headpond-bootstrap 1\n";
+const lineBytesMax = 256;
+const probeTimeoutMs = 3000;
+
+export function answerProbes(parts: Parts, address: Address, state: () => WaitingMaster): Promise<Listener> {
+  return mastersOnly(parts.network).listen(address, (connection) => {
+    void readLine(parts, connection).then((line) => {
+      if (line !== request) return connection.destroy();
+      connection.write(Buffer.from(`${JSON.stringify({ waiting: true, ...state() })}\n`));
+      connection.end();
+    });
+  });
+}
+
+/** Returns undefined unless a waiting master answers. */
+export async function probe(parts: Parts, address: Address): Promise<WaitingMaster | undefined> {
+  let connection: Connection | undefined;
+  try {
+    connection = await mastersOnly(parts.network).connect(address, AbortSignal.timeout(probeTimeoutMs));
+    const response = readLine(parts, connection);
+    connection.write(Buffer.from(request));
+    const { waiting, clusterId } = JSON.parse(await response) as { waiting?: unknown; clusterId?: string };
+    if (waiting !== true) return undefined;
+    return { clusterId: clusterId === undefined ? undefined : parseClusterId(clusterId) };
+  } catch {
+    return undefined;
+  } finally {
+    connection?.destroy();
+  }
+}
+
+/** Resolves with what has arrived at the first newline, the end of the connection, the size limit or the timeout. */
+function readLine({ clock }: Parts, connection: Connection): Promise<string> {
+  return new Promise((resolve) => {
+    let text = "";
+    const finish = (): void => {
+      timer.clear();
+      connection.onData = () => {};
+      resolve(text);
+    };
+    const timer = clock.timer(probeTimeoutMs, finish);
+    connection.onClose = finish;
+    connection.onData = (chunk) => {
+      text += Buffer.from(chunk.subarray(0, lineBytesMax)).toString("latin1");
+      if (text.includes("\n") || text.length >= lineBytesMax) finish();
+    };
+  });
+}

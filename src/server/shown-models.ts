@@ -1,0 +1,90 @@
+/**
+ * The master queries that a worker needs to expose READY models as files: the models, their files, aliases and Hub refs.
+ */
+
+import { isHeadpondError } from "../base/errors.ts";
+import type { WorkerId } from "../base/ids.ts";
+import { splitAlias } from "../base/models/aliases.ts";
+import { type Path, relativePath } from "../base/path.ts";
+import type { HeadpondClient } from "../client/connect.ts";
+import { commitPattern } from "../gateway/hub/named-commits.ts";
+import type { ModelCatalogue } from "../worker/files/model-files.ts";
+
+const modelsMax = 10_000;
+/** Per Hub repository. */
+const refsMax = 1000;
+/** Short, because a failed query is retried soon. */
+const timeoutMs = 10_000;
+/** Enough for a commit id and trailing whitespace. */
+const refBytesMax = 128;
+
+export function modelCatalogue(client: HeadpondClient, worker: WorkerId): ModelCatalogue {
+  return {
+    ready: async () => {
+      const models = await client.models({ readyOn: worker, limit: modelsMax, timeoutMs });
+      return models.map(({ path, version, bytes, places: [place] }) => {
+        const selections = place?.selections ?? [];
+        return { path, version, selections, isPartial: selections.length > 0 && place?.bytes !== bytes };
+      });
+    },
+    files: async (path, version, selection) => {
+      const { files } = await client.revision(path, version, { timeoutMs, ...(selection && { selection }) });
+      return files.map((entry) => [entry.path, entry.file.id]);
+    },
+    aliases: async () => {
+      const aliases = await client.aliases.list({ historyMax: 0, timeoutMs }).catch((error: unknown) => {
+        // The masters predate aliases.
+        if (isHeadpondError(error, "unsupported")) return [];
+        throw error;
+      });
+      return aliases.map(({ path: name, target: { path, commit } }) => {
+        const isOverwritten = commit !== undefined && splitAlias(name).series === path;
+        return { name, path, ...(isOverwritten ? { commit } : {}) };
+      });
+    },
+    refs: async (path) => {
+      const directory = refsOf(path);
+      const refs = new Map<string, string>();
+      // A local read lists what the masters know, without a request to the Hub.
+      const options = { recursive: true, consistency: "local", limit: refsMax, timeoutMs } as const;
+      try {
+        for await (const { path: ref, etag = "" } of client.list(directory, options)) {
+          if (commitPattern.test(etag)) refs.set(relativePath(ref, directory), etag);
+        }
+      } catch (error) {
+        if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
+      }
+      return refs;
+    },
+    main: async (path) => {
+      try {
+        // `hf://` names the commit in the ETag; a cache of Hub clients in a directory has it in the file.
+        const ref = `${refsOf(path)}/main`;
+        const { etag = "" } = await client.stat(ref, { timeoutMs });
+        if (commitPattern.test(etag)) return etag;
+        await using file = await client.open(ref, { timeoutMs });
+        const bytes = await file.read({ position: 0, length: Math.min(file.sizeBytes, refBytesMax) });
+        return Buffer.from(bytes).toString("latin1").trim();
+      } catch (error) {
+        // One repository that the Hub refuses must not hold up the other models.
+        if (
+          isHeadpondError(
+            error,
+            "not-found",
+            "not-a-directory",
+            "is-a-directory",
+            "unauthenticated",
+            "denied",
+            "under-store",
+          )
+        )
+          return undefined;
+        throw error;
+      }
+    },
+  };
+}
+
+function refsOf(snapshot: Path): Path {
+  return `${snapshot.replace(/\/snapshots\/[^/]+$/, "")}/refs` as Path;
+}
