@@ -8,10 +8,11 @@ import { anonymousCaller, type Caller } from "../../base/auth/access.ts";
 import { type Audit, type AuditEntry, isRefusal } from "../../base/auth/audit.ts";
 import type { CallerRates } from "../../base/auth/caller-rates.ts";
 import { toHeadpondError } from "../../base/errors.ts";
-import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
-import type { AnyMethod } from "../../rpc/method.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access } from "./access.ts";
+import type { AnyHandler, AnyRule } from "./rules/rule.ts";
+import { wrapHandlers } from "./rules/rules.ts";
 
 export type AuditMiddlewareDependencies = {
   readonly access: Access;
@@ -19,144 +20,20 @@ export type AuditMiddlewareDependencies = {
   readonly rates: CallerRates | undefined;
 };
 
-/** `quiet`: only refusals are recorded. */
-type Kind = "change" | "read" | "quiet";
-type Handler = (request: unknown, context: RequestContext) => unknown;
-
-const kinds: { readonly [K in keyof MasterMethods]: Kind } = {
-  openSession: "quiet",
-  keepSession: "quiet",
-  closeSession: "quiet",
-  create: "change",
-  // The `create` was already recorded.
-  complete: "quiet",
-  abandon: "quiet",
-  beginWrite: "quiet",
-  renewWrite: "quiet",
-  commitWrite: "change",
-  abortWrite: "quiet",
-  mkdir: "change",
-  symlink: "change",
-  remove: "change",
-  rename: "change",
-  setAttributes: "change",
-  pin: "change",
-  ttl: "change",
-  replicas: "change",
-  mount: "change",
-  unmount: "change",
-  checkChain: "quiet",
-  stat: "quiet",
-  list: "quiet",
-  mounts: "quiet",
-  watch: "quiet",
-  sync: "quiet",
-  open: "read",
-  describe: "quiet",
-  holders: "quiet",
-  location: "quiet",
-  workers: "quiet",
-  authorize: "quiet",
-  confirm: "quiet",
-  signpost: "quiet",
-  revision: "read",
-  planLoad: "quiet",
-  estimate: "quiet",
-  modelPaths: "quiet",
-  modelSummaries: "quiet",
-  activity: "quiet",
-  mountHealth: "quiet",
-  persist: "quiet",
-  why: "quiet",
-  load: "change",
-  free: "change",
-  jobs: "quiet",
-  job: "quiet",
-  watchJob: "quiet",
-  cancelJob: "change",
-  retryJob: "change",
-  drain: "change",
-  forgetWorker: "change",
-  drains: "quiet",
-  prepareBench: "change",
-  models: "quiet",
-  leases: "quiet",
-  prepareLease: "change",
-  revokeLease: "change",
-  aliases: "quiet",
-  setAlias: "change",
-  removeAlias: "change",
-  versions: "quiet",
-  policies: "quiet",
-  setPolicy: "change",
-  removePolicy: "change",
-  planPolicies: "quiet",
-  masters: "quiet",
-  members: "quiet",
-  addMember: "change",
-  promoteMember: "change",
-  removeMember: "change",
-  transferLeadership: "change",
-  raiseFeatureLevel: "change",
-  clusterStatus: "quiet",
-  journalStatus: "quiet",
-  journalCheckpoint: "change",
-  journalBackup: "change",
-  journalMove: "change",
-  journalVerify: "quiet",
-  audit: "change",
-  secretKeys: "change",
-  serverInfo: "quiet",
-  logLevel: "quiet",
-  setLogLevel: "change",
-  nodeReport: "change",
-  prepareDiagnostics: "change",
-  hooks: "quiet",
-  setHook: "change",
-  testHook: "quiet",
-  lookAtStores: "quiet",
-  identify: "quiet",
-  access: "quiet",
-  changeAccess: "change",
-  egress: "quiet",
-  egressBudgets: "quiet",
-  setEgressBudget: "change",
-  removeEgressBudget: "change",
-  prices: "quiet",
-  changePrices: "change",
-  attachWorker: "quiet",
-  reportHoldings: "quiet",
-  heartbeat: "quiet",
-  reportLoad: "quiet",
-  leaseOrigins: "quiet",
-  copiers: "quiet",
-  keepers: "quiet",
-  reportEgress: "quiet",
-  workerChanges: "quiet",
-  readLeaseRecalls: "quiet",
-  releaseReadLeases: "quiet",
-  renewCertificate: "change",
-};
+type Kind = AnyRule["audit"];
 
 export function recorded(
   handlers: Handlers<MasterMethods>,
   given: AuditMiddlewareDependencies,
 ): Handlers<MasterMethods> {
   const deps = { ...given, rates: given.rates?.isLimited === true ? given.rates : undefined };
-  const methods = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>);
-  const entries = methods.map(([key, method]) => {
-    const handler = (handlers as unknown as Record<string, Handler>)[key] as Handler;
-    const kind = kinds[key as keyof MasterMethods];
-    return [
-      key,
-      method.kind === "unary" ? recordUnary(key, kind, handler, deps) : recordStream(key, kind, handler, deps),
-    ];
-  });
-  return Object.fromEntries(entries) as Handlers<MasterMethods>;
+  return wrapHandlers(handlers, ({ name, isStream, rule, handler }) =>
+    (isStream ? recordStream : recordUnary)(name, rule.audit, handler, deps),
+  );
 }
 
 /** Stays synchronous if the handler is, because `stat` is a hot path. */
-function recordUnary(key: string, kind: Kind, handler: Handler, deps: AuditMiddlewareDependencies): Handler {
+function recordUnary(key: string, kind: Kind, handler: AnyHandler, deps: AuditMiddlewareDependencies): AnyHandler {
   const { access, rates } = deps;
   return (request, context) => {
     if (!access.policy.isOn) return handler(request, context);
@@ -185,7 +62,7 @@ function recordUnary(key: string, kind: Kind, handler: Handler, deps: AuditMiddl
 }
 
 /** Records a stream when it ends or fails. */
-function recordStream(key: string, kind: Kind, handler: Handler, deps: AuditMiddlewareDependencies): Handler {
+function recordStream(key: string, kind: Kind, handler: AnyHandler, deps: AuditMiddlewareDependencies): AnyHandler {
   return async function* (request, context) {
     const { access, rates } = deps;
     let outcome: AuditEntry["outcome"] = "ok";

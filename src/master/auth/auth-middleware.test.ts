@@ -15,8 +15,9 @@ import type { AnyMethod, ItemOf, Method, StreamMethod } from "../../rpc/method.t
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { FakeWorker, TestMaster } from "../master.test-support.ts";
 import { Access, Requester } from "./access.ts";
-import { rules, type Whereabouts } from "./access-rules.ts";
 import { guarded } from "./auth-middleware.ts";
+import type { Whereabouts } from "./rules/rule.ts";
+import { rules } from "./rules/rules.ts";
 
 const { methods } = masterService;
 let master: TestMaster;

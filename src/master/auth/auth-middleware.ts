@@ -1,26 +1,24 @@
 /**
- * Applies access-rules.ts to the master's handlers. With access control off, requests pass unchanged. A refusal does
- * not reveal whether the path exists.
+ * Applies the permissions and views of rules/ to the master's handlers. With access control off, requests pass
+ * unchanged. A refusal does not reveal whether the path exists.
  */
 
 import { anonymousCaller } from "../../base/auth/access.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { rootPath } from "../../base/path.ts";
 import type { Policy } from "../../namespace/policy.ts";
-import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
-import type { AnyMethod } from "../../rpc/method.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access, Requester } from "./access.ts";
-import { type Rule, rules, type View, type Whereabouts } from "./access-rules.ts";
+import type { AnyHandler, AnyRule, View, Whereabouts } from "./rules/rule.ts";
+import { wrapHandlers } from "./rules/rules.ts";
 
-type AnyRule = Rule<unknown, unknown>;
 /** A stream's authorization, valid until the policy changes or the credential expires. */
 type Pass = {
   readonly policy: Policy;
   readonly requester: Requester | undefined;
   readonly view: View<unknown> | undefined;
 };
-type Handler = (request: unknown, context: RequestContext) => unknown;
 
 export type GuardDependencies = {
   readonly access: Access;
@@ -31,12 +29,9 @@ export type GuardDependencies = {
 
 export function guarded(handlers: Handlers<MasterMethods>, dependencies: GuardDependencies): Handlers<MasterMethods> {
   const guard = new Guard(dependencies);
-  const entries = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>).map(([key, method]) => {
-    const handler = (handlers as unknown as Record<string, Handler>)[key] as Handler;
-    const rule = (rules as unknown as Record<string, AnyRule>)[key] as AnyRule;
-    return [key, method.kind === "unary" ? guard.unary(rule, handler) : guard.stream(rule, handler)];
-  });
-  return Object.fromEntries(entries) as Handlers<MasterMethods>;
+  return wrapHandlers(handlers, ({ isStream, rule, handler }) =>
+    isStream ? guard.stream(rule, handler) : guard.unary(rule, handler),
+  );
 }
 
 class Guard {
@@ -47,7 +42,7 @@ class Guard {
   }
 
   /** Stays synchronous if the handler is, because `stat` is a hot path. */
-  unary(rule: AnyRule, handler: Handler): Handler {
+  unary(rule: AnyRule, handler: AnyHandler): AnyHandler {
     const { access } = this.#deps;
     const answer = (request: unknown, context: RequestContext, requester: Requester): unknown => {
       const { asks, ticketed } = rule;
@@ -74,7 +69,7 @@ class Guard {
   }
 
   /** Streams are long-lived, so they are authorized again when the policy changes or the credential expires. */
-  stream(rule: AnyRule, handler: Handler): Handler {
+  stream(rule: AnyRule, handler: AnyHandler): AnyHandler {
     const { access } = this.#deps;
     const admit = async (request: unknown, context: RequestContext): Promise<Pass> => {
       const { policy } = access;

@@ -12,8 +12,8 @@ import type { Policy } from "../../namespace/policy.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { Access } from "./access.ts";
-import type { Whereabouts } from "./access-rules.ts";
 import { guarded } from "./auth-middleware.ts";
+import type { Whereabouts } from "./rules/rule.ts";
 
 const off: Policy = { version: 0, isOn: false, grants: [], credentials: new Map() };
 const ann = { id: "ann", name: "ann", groups: [], hash: digestHex("sha256", "secret"), madeMs: 0, madeBy: "root" };

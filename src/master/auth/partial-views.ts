@@ -1,4 +1,4 @@
-/** Replies as a caller sees them that may read only a part of the namespace. access-rules.ts assigns them to methods. */
+/** Replies as a caller sees them that may read only a part of the namespace. The rules in rules/ assign them to methods. */
 
 import { redactProblems, redactStatus, redactText, redactUri } from "../../base/auth/redaction.ts";
 import type { ClusterStatus, JobStatus, MasterStatus, ModelStatus } from "../../base/cluster.ts";

@@ -5,14 +5,13 @@
 
 import { redactError } from "../../base/auth/redaction.ts";
 import { isHeadpondError } from "../../base/errors.ts";
-import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
-import type { AnyMethod } from "../../rpc/method.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access, Requester } from "./access.ts";
-import { type Rule, rules, type Whereabouts } from "./access-rules.ts";
 import { Refusal } from "./auth-middleware.ts";
+import type { AnyHandler, Whereabouts } from "./rules/rule.ts";
+import { wrapHandlers } from "./rules/rules.ts";
 
-type Handler = (request: unknown, context: RequestContext) => unknown;
 type Redact = (error: unknown, request: unknown, context: RequestContext) => unknown;
 
 export function redacted(
@@ -20,9 +19,7 @@ export function redacted(
   access: Access,
   where: Whereabouts,
 ): Handlers<MasterMethods> {
-  const entries = Object.entries(masterService.methods as Readonly<Record<string, AnyMethod>>).map(([key, method]) => {
-    const handler = (handlers as unknown as Record<string, Handler>)[key] as Handler;
-    const rule = (rules as unknown as Record<string, Rule<unknown, unknown>>)[key] as Rule<unknown, unknown>;
+  return wrapHandlers(handlers, ({ isStream, rule, handler }) => {
     const redact: Redact = (error, request, context) => {
       let requester: Requester;
       try {
@@ -37,15 +34,13 @@ export function redacted(
       if (isRefused) return new Refusal(requester, rule.names(request));
       return redactError(error, requester.visibility(stringsIn(request)));
     };
-    const wrapped = method.kind === "unary" ? redactUnary(handler, redact) : redactStream(handler, redact);
-    const either: Handler = (request, context) => (access.policy.isOn ? wrapped : handler)(request, context);
-    return [key, either];
+    const wrapped = isStream ? redactStream(handler, redact) : redactUnary(handler, redact);
+    return (request, context) => (access.policy.isOn ? wrapped : handler)(request, context);
   });
-  return Object.fromEntries(entries) as Handlers<MasterMethods>;
 }
 
 /** Stays synchronous if the handler is, because `stat` is a hot path. */
-function redactUnary(handler: Handler, redact: Redact): Handler {
+function redactUnary(handler: AnyHandler, redact: Redact): AnyHandler {
   return (request, context) => {
     let reply: unknown;
     try {
@@ -60,7 +55,7 @@ function redactUnary(handler: Handler, redact: Redact): Handler {
   };
 }
 
-function redactStream(handler: Handler, redact: Redact): Handler {
+function redactStream(handler: AnyHandler, redact: Redact): AnyHandler {
   return async function* (request, context) {
     try {
       yield* handler(request, context) as AsyncIterable<unknown>;

@@ -3,9 +3,10 @@
  * that `prod` points to, under the requested name. This runs before authorization, so permissions apply to the target.
  * If the version was overwritten in place, `pinnedReads` (after authorization) serves it from the retained commit.
  *
- * Writes through an alias are refused, because they would change the target and not the alias.
+ * Each method's rule in auth/rules/ says whether it follows an alias or refuses it.
  */
 
+import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type Alias, mayHaveAlias, movedPath } from "../../base/models/aliases.ts";
@@ -15,6 +16,8 @@ import { joinPath, type Path, parsePath, relativePath } from "../../base/path.ts
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { AnyHandler } from "../auth/rules/rule.ts";
+import { wrapHandlers } from "../auth/rules/rules.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Models } from "../models/models.ts";
 import type { AliasStore, Followed } from "../policies/alias-store.ts";
@@ -22,27 +25,7 @@ import type { PolicyService } from "../policies/policy-service.ts";
 import type { RevisionTrees } from "../policies/revision-trees.ts";
 import type { DataService } from "./data.ts";
 
-type Key = keyof MasterMethods;
-type Handler = (request: { readonly path: string }, context: RequestContext) => unknown;
-
-/** Methods that only need their path rewritten. */
-const followed = ["authorize", "confirm", "watch", "sync", "prepareLease"] as const satisfies readonly Key[];
-const refused = [
-  ...([
-    "create",
-    "beginWrite",
-    "commitWrite",
-    "mkdir",
-    "symlink",
-    "remove",
-    "setAttributes",
-    "pin",
-    "ttl",
-    "replicas",
-    "mount",
-    "unmount",
-  ] as const),
-] as const satisfies readonly Key[];
+type OnPaths = { readonly path?: string; readonly from?: string; readonly to?: string };
 
 /** Carries a request's commit from `aliased` to `pinnedReads`. Never serialized. */
 const pinned: unique symbol = Symbol("the commit that an alias leads to");
@@ -58,28 +41,9 @@ export type AliasMiddlewareDependencies = {
 
 export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddlewareDependencies): Handlers<MasterMethods> {
   const { aliases, leadership } = deps;
-  const find = (path: string): Followed | undefined =>
-    mayHaveAlias(path) ? aliases.follow(parsePath(path)) : undefined;
-  const changed: Record<string, Handler> = {};
-  for (const key of followed) {
-    const handler = handlers[key] as Handler;
-    changed[key] = (request, context) => {
-      const found = find(request.path);
-      return handler(found === undefined ? request : { ...request, path: found.path }, context);
-    };
-  }
-  for (const key of refused) {
-    const handler = handlers[key] as Handler;
-    changed[key] = (request, context) => {
-      const found = find(request.path);
-      if (found !== undefined) throw unchangeable(found.alias);
-      return handler(request, context);
-    };
-  }
-  const at = <Request extends { readonly path: string }>(
-    request: Request,
-    { alias, path }: Followed,
-  ): Request & Pinned => {
+  const find = (path: string | undefined): Followed | undefined =>
+    path !== undefined && mayHaveAlias(path) ? aliases.follow(parsePath(path)) : undefined;
+  const at = <Request extends OnPaths>(request: Request, { alias, path }: Followed): Request & Pinned => {
     const { target } = alias;
     const { commit } = target;
     // If versions are separate directories, the path alone identifies the version.
@@ -92,14 +56,7 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
     path: movedPath(status.path, alias.target.path, alias.path),
     target: status.path,
   });
-  return {
-    ...handlers,
-    ...(changed as Partial<Handlers<MasterMethods>>),
-    rename: (request, context) => {
-      const found = find(request.from) ?? find(request.to);
-      if (found !== undefined) throw unchangeable(found.alias);
-      return handlers.rename(request, context);
-    },
+  const custom: Partial<Handlers<MasterMethods>> = {
     stat: (request, context) => {
       if (!mayHaveAlias(request.path)) return handlers.stat(request, context);
       return after(leadership.barrier(request), async () => {
@@ -116,42 +73,6 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
         return handlers.open(found === undefined ? request : at(request, found), context);
       });
     },
-    location: (request, context) => {
-      const found = find(request.path);
-      return handlers.location(found === undefined ? request : at(request, found), context);
-    },
-    models: (request, context) => {
-      const { path } = request;
-      const found = path === undefined ? undefined : find(path);
-      return handlers.models(
-        path === undefined || found === undefined ? request : at({ ...request, path }, found),
-        context,
-      );
-    },
-    leases: (request, context) => {
-      const found = request.path === undefined ? undefined : find(request.path);
-      return handlers.leases(found === undefined ? request : { ...request, path: found.path }, context);
-    },
-    why: (request, context) => {
-      const found = request.path === undefined ? undefined : find(request.path);
-      return handlers.why(found === undefined ? request : { ...request, path: found.path }, context);
-    },
-    estimate: (request, context) => {
-      const found = find(request.path);
-      return handlers.estimate(found === undefined ? request : at(request, found), context);
-    },
-    planLoad: (request, context) => {
-      const found = find(request.path);
-      return handlers.planLoad(found === undefined ? request : at(request, found), context);
-    },
-    load: (request, context) => {
-      const found = find(request.path);
-      return handlers.load(found === undefined ? request : at(request, found), context);
-    },
-    free: (request, context) => {
-      const found = find(request.path);
-      return handlers.free(found === undefined ? request : at(request, found), context);
-    },
     list: async function* (request, context) {
       if (mayHaveAlias(request.path)) await leadership.barrier(request);
       const found = find(request.path);
@@ -165,6 +86,30 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
     },
     revision: (request, context) => revision(request, context, handlers, deps),
   };
+  return wrapHandlers(handlers, ({ name, rule, handler }): AnyHandler => {
+    switch (rule.aliases) {
+      case "ignore":
+        return handler;
+      case "custom":
+        assert(custom[name] !== undefined, `${name} has no handler for aliases`);
+        return custom[name] as AnyHandler;
+      case "refuse":
+        return (request, context) => {
+          const { path, from, to } = request as OnPaths;
+          const found = find(path) ?? find(from) ?? find(to);
+          if (found !== undefined) throw unchangeable(found.alias);
+          return handler(request, context);
+        };
+      case "follow":
+      case "pin":
+        return (given, context) => {
+          const request = given as OnPaths;
+          const found = find(request.path);
+          if (found === undefined) return handler(request, context);
+          return handler(rule.aliases === "pin" ? at(request, found) : { ...request, path: found.path }, context);
+        };
+    }
+  });
 }
 
 /** Resolves a Hub revision, which may be an alias, a version directory or a commit. */

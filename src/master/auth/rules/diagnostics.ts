@@ -1,0 +1,25 @@
+/** Rules of the methods for logs, reports and benchmarks. */
+
+import type { diagnosticsMethods } from "../../../rpc/master/diagnostics.ts";
+import { administrator } from "./callers.ts";
+import type { RulesOf } from "./rule.ts";
+
+export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
+  prepareBench: {
+    ...administrator,
+    audit: "change",
+    workerCertificate: "deny",
+    aliases: "ignore",
+    ticketed: (_reply, ticket) => ({ ticket: ticket({ bench: true }) }),
+  },
+  logLevel: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
+  setLogLevel: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },
+  nodeReport: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },
+  prepareDiagnostics: {
+    ...administrator,
+    audit: "change",
+    workerCertificate: "deny",
+    aliases: "ignore",
+    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ diagnose: reply.level ?? "read" }) }),
+  },
+};

@@ -1,0 +1,44 @@
+/** Rules of the methods for opening files and finding their blocks. */
+
+import { HeadpondError } from "../../../base/errors.ts";
+import type { locationMethods } from "../../../rpc/master/locations.ts";
+import { member, node, to } from "./callers.ts";
+import type { RulesOf } from "./rule.ts";
+
+export const locationRules: RulesOf<typeof locationMethods> = {
+  open: {
+    ...to("read"),
+    audit: "read",
+    workerCertificate: "allow",
+    aliases: "custom",
+    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }) }),
+  },
+  describe: {
+    ...member,
+    audit: "quiet",
+    workerCertificate: "allow",
+    aliases: "ignore",
+    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ read: reply.file.id }, reply.file.path) }),
+    view: (requester) => ({
+      show: (reply) => {
+        const [file, ...places] = [reply.file, ...(reply.places ?? [])].filter(({ path }) =>
+          requester.may("read", path),
+        );
+        if (file === undefined) {
+          throw new HeadpondError("denied", `${requester.caller.name} may not read file version ${reply.file.id}`);
+        }
+        const { places: _all, ...rest } = reply;
+        return { ...rest, file, ...(places.length === 0 ? {} : { places }) };
+      },
+    }),
+  },
+  holders: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  // A holder can delay changes.
+  readLeaseRecalls: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  releaseReadLeases: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  location: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "pin" },
+  workers: { ...member, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  authorize: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
+  confirm: { ...to("read"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
+  revision: { ...to("read"), audit: "read", workerCertificate: "allow", aliases: "custom" },
+};

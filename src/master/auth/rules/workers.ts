@@ -1,0 +1,49 @@
+/** Rules of the methods that workers call. */
+
+import type { WorkerId } from "../../../base/ids.ts";
+import type { workerMethods } from "../../../rpc/master/workers.ts";
+import type { MasterMethods } from "../../../rpc/master-service.ts";
+import type { RequestOf } from "../../../rpc/method.ts";
+import { node } from "./callers.ts";
+import type { Rule, RulesOf } from "./rule.ts";
+
+const attachingWorker = speaksFor<RequestOf<MasterMethods["attachWorker"]>>(({ address }) => address.id);
+const ownWorker = speaksFor<{ readonly workerId: WorkerId }>(({ workerId }) => workerId);
+
+export const workerRules: RulesOf<typeof workerMethods> = {
+  signpost: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+  attachWorker: {
+    allows: (requester, request, where) => enforcesAccess(request) && attachingWorker.allows(requester, request, where),
+    names: (request) =>
+      enforcesAccess(request)
+        ? attachingWorker.names(request)
+        : `attach worker ${request.address.id}: its release does not enforce access control, update it`,
+    audit: "quiet",
+    workerCertificate: attachingWorker.workerCertificate,
+    aliases: "ignore",
+  },
+  reportHoldings: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  heartbeat: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  reportLoad: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  leaseOrigins: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  copiers: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  keepers: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  reportEgress: { ...ownWorker, audit: "quiet", aliases: "ignore" },
+  workerChanges: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },
+};
+
+/** Workers enforce access control since the release that added `takesChanges`. */
+function enforcesAccess({ takesChanges }: RequestOf<MasterMethods["attachWorker"]>): boolean {
+  return takesChanges === true;
+}
+
+/** Requires the cluster node that owns the worker, whether it is known by its token or by its certificate. */
+function speaksFor<Request>(
+  workerOf: (request: Request) => WorkerId,
+): Pick<Rule<Request, unknown>, "allows" | "names" | "workerCertificate"> {
+  return {
+    allows: ({ caller }, request, { owners }) => caller.isPart && owners.owns(caller.name, workerOf(request)),
+    names: (request) => `speak for worker ${workerOf(request)}`,
+    workerCertificate: { speaksFor: workerOf },
+  };
+}
