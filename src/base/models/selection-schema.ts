@@ -19,7 +19,7 @@ export const FileSelection = Type.Object({
   include: Type.Optional(Patterns),
   /** Never select these files. */
   exclude: Type.Optional(Patterns),
-  /** `all` (default), `auto`, `safetensors[:VARIANT]` or `gguf[:QUANT]`. */
+  /** `all` (default), `auto`, `onnx`, `safetensors[:VARIANT]` or `gguf[:QUANT]`. */
   weights: Type.Optional(Type.String({ maxLength: 64 })),
 });
 export type FileSelection = Static<typeof FileSelection>;

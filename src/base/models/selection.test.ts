@@ -16,7 +16,7 @@ const layouts = {
     +model-00000-of-00002.safetensors +model-00001-of-00002.safetensors +model-00002-of-00002.safetensors
     metal/model.bin original/config.json original/model.safetensors`,
   "Llama, with Meta's checkpoint": `+config.json +tokenizer.json +model.safetensors +README.md
-    original/consolidated.00.pth original/params.json original/tokenizer.model`,
+    original/consolidated.00.pth original/params.json +original/tokenizer.model`,
   "Mistral, in both of its formats": `+config.json +params.json +tokenizer.json +tokenizer.model.v3
     consolidated.safetensors +model-00001-of-00002.safetensors +model-00002-of-00002.safetensors +model.safetensors.index.json`,
   "Mistral, without a transformers tokenizer": `+config.json +params.json +tekken.json +consolidated.safetensors
@@ -32,18 +32,23 @@ const layouts = {
     +model.safetensors-00002-of-00002.safetensors +model.safetensors.index.json`,
   "sentence-transformers": `+modules.json +config.json +model.safetensors pytorch_model.bin +1_Pooling/config.json
     +2_Dense/config.json +2_Dense/pytorch_model.bin onnx/model_O4.onnx onnx/model.onnx_data openvino/openvino_model.bin openvino/openvino_model.xml`,
-  "extra heads for custom code": `+config.json +pytorch_model.bin +colbert_linear.pt +sparse_linear.pt +modeling.py imgs/bm25.jpg`,
-  diffusers: `+model_index.json sd_xl_base_1.0.safetensors v1-5-pruned.ckpt 01.png +scheduler/scheduler_config.json +tokenizer/vocab.json
-    +text_encoder/config.json +text_encoder/model.safetensors text_encoder/model.fp16.safetensors text_encoder/pytorch_model.bin
+  "extra heads for custom code": `+config.json +pytorch_model.bin +colbert_linear.pt +sparse_linear.pt +modeling.py +imgs/bm25.jpg`,
+  diffusers: `+model_index.json +sd_xl_base_1.0.safetensors +v1-5-pruned.ckpt +01.png +scheduler/scheduler_config.json +tokenizer/vocab.json
+    +text_encoder/config.json +text_encoder/model.safetensors +text_encoder/model.fp16.safetensors text_encoder/pytorch_model.fp16.bin text_encoder/pytorch_model.bin
     text_encoder/model.onnx text_encoder/openvino_model.bin +unet/config.json +unet/diffusion_pytorch_model.safetensors
-    unet/diffusion_pytorch_model.fp16.safetensors unet/diffusion_pytorch_model.non_ema.bin unet/diffusion_flax_model.msgpack
+    +unet/diffusion_pytorch_model.fp16.safetensors +unet/diffusion_pytorch_model.non_ema.bin unet/diffusion_flax_model.msgpack
     +vae/diffusion_pytorch_model.bin`,
-  "diffusers, with an adapter": `+model_index.json base.safetensors +offset-lora_1.0.safetensors
+  "diffusers, with an adapter": `+model_index.json +pixel-art.safetensors +offset-lora_1.0.safetensors
     +unet/diffusion_pytorch_model.safetensors unet/model.onnx unet/model.onnx_data +vae_decoder/model.onnx`,
   "speech, with components that exist only as ONNX": `+llm.pt +flow.pt flow.onnx +text/config.json +text/model.safetensors
     +campplus.onnx +speech_tokenizer_v2.onnx +assets/vad/model.onnx +assets/vad/model.onnx.data +tagger/model.h5`,
   "a component beside the main weights": `+config.json +model.safetensors model_quantized.onnx decoder_model_merged.onnx
     +speech_tokenizer.onnx Q4/model-Q4_0.gguf`,
+  "IP-Adapter, whose files programs name": `+models/ip-adapter_sd15.bin +models/ip-adapter_sd15.safetensors
+    +models/image_encoder/config.json +models/image_encoder/model.safetensors models/image_encoder/pytorch_model.bin`,
+  "a sharded variant": `+config.json +model.safetensors +model.fp16-00001-of-00002.safetensors
+    +model.fp16-00002-of-00002.safetensors +model.safetensors.index.fp16.json pytorch_model.bin.index.fp16.json`,
+  "components in a folder for ONNX": "+config.json +model.safetensors +onnx/vad.onnx +onnx/vad.json",
   "a trainer's output": `+adapter_config.json +adapter_model.safetensors adapter_model.bin training_args.bin optimizer.pt
     checkpoint-500/adapter_model.safetensors runs/May01/events.out.tfevents.1.host`,
   "safetensors beside a GGUF": "+config.json +model.safetensors gemma-2b.gguf",
@@ -92,6 +97,23 @@ test("safetensors never selects a pickle, and a variant falls back to the plain 
   assert.throws(() => weightsOf("sentence-transformers", "safetensors:fp16"), /no fp16 variant/);
 });
 
+test("safetensors takes one copy of a pipeline, without its variants and single-file checkpoints", () => {
+  assert.deepEqual(
+    select(filesOf("diffusers"), { weights: "safetensors" }).filter(isModelWeights),
+    words("text_encoder/model.safetensors unet/diffusion_pytorch_model.safetensors"),
+  );
+});
+
+test("onnx selects the ONNX files with the configuration, in a form that earlier masters know", () => {
+  assert.deepEqual(
+    select(filesOf("gpt2, in every framework"), { weights: "ONNX" }),
+    words("config.json merges.txt vocab.json onnx/config.json onnx/decoder_model.onnx"),
+  );
+  const normal = normalizeSelection({ weights: "onnx", exclude: ["*_q4.onnx"] }) ?? {};
+  assert.equal(normal.weights, "auto");
+  assert.equal(describeSelection(normal), "--weights onnx --exclude '*_q4.onnx'");
+});
+
 test("include selects alone and adds to a format; exclude always wins, and the format is chosen among the rest", () => {
   const files = words("config.json model.safetensors pytorch_model.bin onnx/config.json onnx/model.onnx");
   assert.deepEqual(select(files, { include: ["*.json"] }), ["config.json", "onnx/config.json"]);
@@ -114,7 +136,7 @@ test("equal selections have one spelling, and malformed ones name the option", (
   assert.throws(() => normalizeSelection({ include: [" "] }), /--include " ": the pattern is empty/);
   assert.throws(() => normalizeSelection({ exclude: ["*.{bin,pt}"] }), /--exclude .* but not \{/);
   assert.throws(() => normalizeSelection({ include: Array.from({ length: 33 }, (_, i) => `${i}`) }), /at most 32/);
-  for (const weights of ["", "onnx", "gguf:", "auto:fp16", "safetensors:q4", "gguf:(Q"]) {
+  for (const weights of ["", "onnx:q4", "gguf:", "auto:fp16", "safetensors:q4", "gguf:(Q"]) {
     assert.throws(() => normalizeSelection({ weights }), /--weights .*: write auto/, weights);
   }
 });

@@ -8,12 +8,19 @@ import { matchWildcards } from "../path-pattern.ts";
 import { type FileSelection, patternLengthMax, selectionPatternsMax } from "./selection-schema.ts";
 import { chooseWeights, parseWeights } from "./weight-formats.ts";
 
+/** `--weights onnx` is `auto` without these files. Masters of every release understand it in that form. */
+const besideOnnx = [
+  ...["*.safetensors*", "*pytorch_model*", "*adapter_model.bin", "*.pt", "*.pth", "*.ckpt", "*.gguf"],
+  ...["*.h5", "*.msgpack", "*.ot", "*.tflite", "*openvino*", "*.mlpackage"],
+];
+
 /** The canonical spelling of a selection, or undefined if it selects every file of any model. Throws `invalid`. */
 export function normalizeSelection(selection: FileSelection | undefined): FileSelection | undefined {
   if (selection === undefined) return undefined;
   const include = normalizePatterns(selection.include ?? [], "include");
-  const exclude = normalizePatterns(selection.exclude ?? [], "exclude");
-  const { format, variant } = parseWeights(selection.weights ?? "all");
+  const { format: given, variant } = parseWeights(selection.weights ?? "all");
+  const [format, others] = given === "onnx" ? ["auto", besideOnnx] : [given, []];
+  const exclude = normalizePatterns([...(selection.exclude ?? []), ...others], "exclude");
   const normal = {
     ...(include.length === 0 ? {} : { include }),
     ...(exclude.length === 0 ? {} : { exclude }),
@@ -22,12 +29,19 @@ export function normalizeSelection(selection: FileSelection | undefined): FileSe
   return Object.keys(normal).length === 0 ? undefined : normal;
 }
 
+/** Whether `--weights onnx` adds this pattern, so that a user need not hear that it matches nothing. */
+export function isImpliedPattern(pattern: string): boolean {
+  return besideOnnx.includes(pattern);
+}
+
 /** A normalized selection as command-line options. Equal selections have equal texts. */
 export function describeSelection({ include = [], exclude = [], weights }: FileSelection): string {
+  const isOnnx = weights === "auto" && besideOnnx.every((pattern) => exclude.includes(pattern));
+  const excluded = isOnnx ? exclude.filter((pattern) => !besideOnnx.includes(pattern)) : exclude;
   return [
-    ...(weights === undefined ? [] : [`--weights ${weights}`]),
+    ...(weights === undefined ? [] : [`--weights ${isOnnx ? "onnx" : weights}`]),
     ...include.map((pattern) => `--include '${pattern}'`),
-    ...exclude.map((pattern) => `--exclude '${pattern}'`),
+    ...excluded.map((pattern) => `--exclude '${pattern}'`),
   ].join(" ");
 }
 

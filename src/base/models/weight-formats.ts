@@ -1,7 +1,7 @@
 /**
  * Chooses one copy of a model's weights among the formats in its repository, from file names alone. The rules follow
- * what the loaders of transformers, diffusers, vLLM and llama.cpp open by default. A file that is not recognized as a
- * duplicate stays selected, because custom model code may need it. Pure.
+ * what the loaders of transformers, diffusers, vLLM and llama.cpp open. `auto` drops a file only if a loader takes a kept
+ * one in its place: whatever a program could ask for by name stays. An explicit format keeps exactly one copy. Pure.
  */
 
 import { isWeightsName } from "../cluster.ts";
@@ -9,7 +9,7 @@ import { HeadpondError } from "../errors.ts";
 import { isModelWeights } from "./model-files.ts";
 
 export type WeightsChoice = {
-  readonly format: "all" | "auto" | "safetensors" | "gguf";
+  readonly format: "all" | "auto" | "safetensors" | "gguf" | "onnx";
   /** For GGUF a quantization in upper case, for safetensors one of `variants`. */
   readonly variant?: string;
 };
@@ -27,8 +27,10 @@ const foreignWeights =
   /\.(?:gguf|ggml|llamafile|onnx|onnx[._]data(?:_\d+)?|ort|h5|keras|msgpack|ot|tflite|mlmodel|engine|nemo|pdparams)$|(?:^|\/)(?:openvino_[^/]*\.(?:bin|xml)|ggml-[^/]*\.bin|(?:tf_model\.h5|flax_model\.msgpack)\.index\.json)$/i;
 /** Names that ONNX exporters give a whole model, as opposed to a component such as `speech_tokenizer.onnx`. */
 const onnxModelName = /^(?:(?:en|de)coder(?:_with_past)?_)?model(?:[-_.]|$)/i;
-/** Illustrations, training logs and quantization statistics. */
-const neverRead = /\.(?:png|jpe?g|gif|webp|mp4|mov|webm|pdf|ipynb|imatrix)$|\.tfevents\.|(?:^|\/)imatrix[^/]*$/i;
+/** Training logs and quantization statistics. */
+const neverRead = /\.imatrix$|\.tfevents\.|(?:^|\/)imatrix[^/]*$/i;
+/** Mostly illustrations, but custom code may read one as a default input. */
+const media = /\.(?:png|jpe?g|gif|webp|mp4|mov|webm|pdf|ipynb)$/i;
 /** The quantizations that `llama-server -hf` tries when none is named. */
 const defaultQuantizations = ["Q4_K_M", "Q8_0"];
 const quantizationPattern = /(?:^|[-._/])((?:[IT]?Q\d|B?F(?:16|32)|(?:MX|NV)FP\d)[A-Z0-9_]*)(?=[-./])/gi;
@@ -49,14 +51,15 @@ export function parseWeights(text: string): WeightsChoice {
   const [, name = "", given] = /^\s*([a-z]+)\s*(?::\s*([\w.-]+)\s*)?$/i.exec(text) ?? [];
   const format = name.toLowerCase();
   if (given === undefined) {
-    if (format === "all" || format === "auto" || format === "safetensors" || format === "gguf") return { format };
+    const known = (["all", "auto", "safetensors", "gguf", "onnx"] as const).find((each) => each === format);
+    if (known !== undefined) return { format: known };
   } else if (format === "gguf") return { format, variant: given.toUpperCase() };
   else if (format === "safetensors" && variants.includes(given.toLowerCase())) {
     return { format, variant: given.toLowerCase() };
   }
   throw new HeadpondError(
     "invalid",
-    `--weights ${JSON.stringify(text.slice(0, 64))}: write auto, all, safetensors, gguf, gguf:QUANT (e.g. gguf:Q4_K_M) or safetensors:VARIANT (${variants.join(", ")})`,
+    `--weights ${JSON.stringify(text.slice(0, 64))}: write auto, all, safetensors, onnx, gguf, gguf:QUANT (e.g. gguf:Q4_K_M) or safetensors:VARIANT (${variants.join(", ")})`,
   );
 }
 
@@ -64,12 +67,35 @@ export function parseWeights(text: string): WeightsChoice {
 export function chooseWeights(paths: readonly string[], { format, variant }: WeightsChoice): readonly string[] {
   if (format === "all") return paths;
   const useful = paths.filter((path) => !neverRead.test(path) && (isModelWeights(path) || !isWeightsName(path)));
-  if (format === "gguf") return chooseGguf(useful, variant);
-  if (format === "safetensors") return chooseSafetensors(useful, variant);
+  const lean = useful.filter((path) => !media.test(path));
+  if (format === "gguf") return chooseGguf(lean, variant);
+  if (format === "safetensors") return chooseSafetensors(lean, variant);
   const main = useful.filter((path) => !sideFolder.test(path));
-  if (hasTorchModel(main)) return chooseTorch(main, undefined);
-  if (useful.some(isGgufModel)) return chooseGguf(useful, undefined);
+  if (hasTorchModel(main)) {
+    const chosen = new Set([...chooseTorch(main, undefined), ...withoutSubstitute(useful)]);
+    return useful.filter((path) => chosen.has(path));
+  }
+  if (useful.some(isGgufModel)) return chooseGguf(lean, undefined);
   return useful.some(isModelWeights) ? useful : paths;
+}
+
+/** The files beside one copy of the PyTorch weights that a program may name, and for which no loader takes another. */
+function withoutSubstitute(paths: readonly string[]): string[] {
+  const files = torchFiles(paths.filter((path) => !sideFolder.test(path)));
+  const setOf = ({ folder, stem, variant }: TorchFile): string => `${folder}${stem} ${variant}`;
+  const safe = new Set(files.filter(({ isSafetensors, isIndex }) => isSafetensors && !isIndex).map(setOf));
+  const named = files.filter((file) => {
+    // These are alternatives among which loaders choose by themselves.
+    const isMain = file.folder === "" && file.stem === "model" && file.variant === undefined;
+    if (isMain || file.variant === "fp32" || file.variant === "consolidated") return false;
+    if (file.isIndex) return file.variant !== undefined && file.isSafetensors === safe.has(setOf(file));
+    // Loaders look for a safetensors twin only of their standard names, such as `pytorch_model.bin`.
+    return file.isSafetensors || !file.stem.endsWith("model") || !safe.has(setOf(file));
+  });
+  const onnx = paths.filter((path) => /(?:^|\/)onnx\//i.test(path));
+  const isExport = onnx.some((path) => onnxModelName.test(path.slice(folderOf(path).length)));
+  const tokenizers = paths.filter((path) => /^original\/tokenizer[^/]*$/.test(path));
+  return [...named.map(({ path }) => path), ...(isExport ? [] : onnx), ...tokenizers];
 }
 
 function hasTorchModel(paths: readonly string[]): boolean {

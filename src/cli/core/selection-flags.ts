@@ -9,7 +9,7 @@ export function withSelectionFlags(command: Leaf, weightsDefault: "all" | "auto"
   return command
     .option(
       "--weights <format>",
-      `Weights to load: auto (one format), all, safetensors[:VARIANT] or gguf[:QUANT] (default: ${weightsDefault})`,
+      `Weights to load: auto (one format), all, onnx, safetensors[:VARIANT] or gguf[:QUANT] (default: ${weightsDefault})`,
     )
     .option(
       "--include <pattern>",

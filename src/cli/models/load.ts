@@ -11,7 +11,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
-import { describeSelection } from "../../base/models/selection.ts";
+import { describeSelection, isImpliedPattern } from "../../base/models/selection.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -234,7 +234,7 @@ export function showPlan(context: Context, plan: LoadPlan): void {
   }
   if (plan.egress !== undefined) showLinks(context, plan.egress, plan.unpriced ?? []);
   for (const link of plan.unpriced ?? []) output.line(describeUnpricedLink(link));
-  for (const pattern of plan.unmatched ?? [])
+  for (const pattern of (plan.unmatched ?? []).filter((each) => !isImpliedPattern(each)))
     output.line(`warning: the pattern '${pattern}' matches no file; write e.g. '*.pth' or 'original/*'`);
   for (const { message } of plan.exceeded ?? []) output.line(message);
   for (const problem of plan.problems) output.line(`cannot: ${problem}`);
