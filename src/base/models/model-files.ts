@@ -37,6 +37,9 @@ const endingsBesideFiles: ReadonlySet<string> = new Set(["lock", "part", "tmp", 
 /** Temporary files of rsync: `.model.safetensors.Xy12Zz`. */
 const rsyncName = /^\.(.+)\.[A-Za-z0-9]{6}$/;
 
+/** The file that `headpond publish` keeps in a version's directory until the upload is complete. */
+export const uploadMarker = "publish.incomplete";
+
 /** `path` is absolute, or relative to the requested directory. */
 export function belongsToModel(path: string): boolean {
   // Fast path for large trees: most paths contain none of these.

@@ -104,6 +104,8 @@ export const VersionStatus = Type.Object({
   blocks: Type.Optional(Type.String()),
   /** The kind of `reason`, if it holds up a rollout, e.g. `room` or `load`. `progress` resolves by itself. Since 0.3.0. */
   cause: Type.Optional(Type.String()),
+  /** The alias that its policy moves. Since 0.7.0. */
+  policyAlias: Type.Optional(Type.String()),
 });
 export type VersionStatus = Static<typeof VersionStatus>;
 

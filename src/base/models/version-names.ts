@@ -44,6 +44,9 @@ const bystanderPattern =
 type Segment = { readonly label: string; readonly numbers: bigint[] };
 type Parsed = { readonly scheme: string; readonly segments: readonly Segment[] };
 
+/** The attribute of a model's directory that names the version directory which `main` means. `headpond publish` sets it. */
+export const mainAttribute = "revision.main";
+
 export function isVersionName(name: string): boolean {
   const parts = partsOf(name);
   return (
@@ -74,6 +77,21 @@ export function versionOrder(a: string, b: string): number | undefined {
   if (a === b) return 0;
   const { order, isCertain } = compare(parse(a), parse(b));
   return isCertain ? order : undefined;
+}
+
+/**
+ * A name that is newer than all of `versions`: the next number in the form of the newest (`v9`, `v10`; `1.2.0`,
+ * `1.2.1`), or else `suggested`. Undefined if the versions are not numbered and `suggested` does not follow them.
+ */
+export function nextVersionName(versions: readonly string[], suggested?: string): string | undefined {
+  const newest = versions.toSorted(compareVersionNames).at(-1);
+  if (newest === undefined) return "v1";
+  const [, start, number] = /^([a-z_-]*(?:\d+\.)*)(\d+)/i.exec(newest) ?? [];
+  const isNumbered = number !== undefined && schemeOf(newest) === "number";
+  const next = isNumbered ? start + String(BigInt(number) + 1n).padStart(number.length, "0") : undefined;
+  const follows = (name: string | undefined): boolean =>
+    name !== undefined && isVersionName(name) && versions.every((each) => (versionOrder(name, each) ?? 0) > 0);
+  return [next, suggested].find(follows);
 }
 
 /** A total order for sorting, oldest first. It agrees with `versionOrder` wherever that is defined. */

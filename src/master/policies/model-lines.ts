@@ -8,7 +8,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
 import { wholeHubUri } from "../../base/models/hub-settings.ts";
-import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
+import { belongsToModel, isModelWeights, unfinishedFile, uploadMarker } from "../../base/models/model-files.ts";
 import {
   hubRootDefault,
   marksModel,
@@ -414,7 +414,7 @@ function withSelection(version: Version, selection: FileSelection | undefined): 
   return { ...version, waits: version.waits ?? subset.message.slice(`${version.path}: `.length) };
 }
 
-/** Per model: a file that exists only under a temporary name, or that aria2 is still filling in place. */
+/** Per model: a running `publish`, a file that exists only under a temporary name, or one that aria2 fills in place. */
 function unfinishedIn(
   roots: ReadonlySet<Path>,
   temporary: readonly Path[],
@@ -423,6 +423,10 @@ function unfinishedIn(
   const unfinished = new Map<Path, string>();
   const present = new Set(temporary.length === 0 ? [] : files.map(({ path }) => path));
   for (const path of temporary) {
+    const published = baseName(path) === uploadMarker ? parentPath(path) : undefined;
+    if (published !== undefined && roots.has(published)) {
+      unfinished.set(published, `\`headpond publish\` is still uploading it or was cut off, as ${uploadMarker} shows`);
+    }
     const target = unfinishedFile(path) as Path | undefined;
     const root = target === undefined ? undefined : modelOf(target, roots);
     if (target === undefined || root === undefined || (present.has(target) && !path.endsWith(".aria2"))) continue;

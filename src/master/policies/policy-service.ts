@@ -186,6 +186,7 @@ export class PolicyService {
             ...(reason === undefined ? {} : { reason }),
             ...(obstacle === undefined || alias === undefined || names.includes(alias) ? {} : { blocks: alias }),
             ...(obstacle === undefined ? {} : { cause: obstacle.cause }),
+            ...(alias === undefined ? {} : { policyAlias: alias }),
           };
         });
     });

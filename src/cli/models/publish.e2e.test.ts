@@ -1,0 +1,115 @@
+/** `headpond publish` against one real cluster: names, rollouts, and uploads that fail or race. */
+
+import assert from "node:assert/strict";
+import { existsSync, mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { test } from "node:test";
+import { connect } from "../../client/connect.ts";
+import { publishModel } from "../../client/models/publish.ts";
+import { runCli } from "../../testing/processes/cluster.ts";
+import { freePortBlock, startRole } from "../../testing/processes/role-process.ts";
+
+test("publish", { timeout: 300_000 }, async (context) => {
+  const directory = await mkdtemp(join(tmpdir(), "headpond-publish-"));
+  const store = join(directory, "store");
+  mkdirSync(store);
+  const port = await freePortBlock(40);
+  const masters = `127.0.0.1:${port}`;
+  const options = ["--dir", join(directory, "data"), "--port-base", `${port}`, "--hub", "off"];
+  const server = await startRole("up", ["up", ...options, "--mount", `/models=file://${store}`]);
+  const client = connect({ masters });
+  context.after(async () => {
+    await client.close();
+    await server.process.stop("SIGKILL");
+    await rm(directory, { recursive: true, force: true });
+  });
+  const local = (name: string, files: Record<string, string>): string => {
+    for (const [file, text] of Object.entries(files)) {
+      mkdirSync(dirname(join(directory, name, file)), { recursive: true });
+      writeFileSync(join(directory, name, file), text);
+    }
+    return name;
+  };
+  const model = (text: string) => ({ "config.json": "{}", "model.onnx": text });
+  const publish = async (...words: string[]) => {
+    const result = await runCli(["publish", ...words, "--json", "--masters", masters], directory);
+    return { ...result, json: JSON.parse(result.stdout) };
+  };
+  const filesOf = (texts: Record<string, string>) =>
+    Object.entries(texts).map(([name, text]) => ({
+      name,
+      upload: (path: string) => client.write(path, Buffer.from(text)),
+    }));
+  await client.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod" });
+
+  await context.test("--wait returns when the alias points to the next version", async () => {
+    const first = local("out 1", { ...model("one"), ".git/config": "token", "sub/notes.txt": "" });
+    assert.equal((await publish(first, "acme/chat")).json.version, "v1");
+    assert.deepEqual(readdirSync(join(store, "acme/chat/v1")).sort(), ["config.json", "model.onnx", "sub"]);
+    const { code, json } = await publish(local("out2", model("two")), "acme/chat/", "--wait");
+    const [alias] = await client.aliases.list({ path: "/models/acme/chat" });
+    assert.deepEqual([code, json.rollout.aliases, json.rollout.readyOn.length], [0, ["prod"], 1]);
+    assert.deepEqual(alias?.target, { path: "/models/acme/chat/v2", commit: json.commit });
+  });
+
+  await context.test("--wait says why a version is not rolled out", async () => {
+    const shard = local("shard", { "config.json": "{}", "model-00001-of-00002.onnx": "half" });
+    const results = [
+      await publish(shard, "acme/chat", "--wait"),
+      await publish("out2", "acme/chat@v1.5", "--wait"),
+      await publish("out2", "acme/other", "--wait"),
+    ];
+    assert.deepEqual(
+      results.map(({ code, json }) => [code, json.version, json.isMain, json.rollout.cause]),
+      [
+        [5, "v3", true, "incomplete"],
+        [5, "v1.5", false, "older"],
+        [5, "v1", true, "no-policy"],
+      ],
+    );
+    assert.match(results[0]?.stderr ?? "", /1 of the 2 files/);
+  });
+
+  await context.test("what cannot become a sound new version is refused before any upload", async () => {
+    symlinkSync("gone", join(directory, local("broken", model("x")), "tokenizer.json"));
+    await client.write("/models/acme/flat/model.onnx", Buffer.from("flat"));
+    const before = readdirSync(store, { recursive: true });
+    const refusals: [string[], RegExp][] = [
+      [["out2", "acme/chat@v1"], /never changes/],
+      [["out2", "acme/chat@prod"], /not a version name/],
+      [["out2", "chat"], /write org\/name/],
+      [["out2", "acme/flat"], /weights of its own/],
+      [["broken", "acme/chat"], /tokenizer.json is a link to nothing/],
+      [[local("part", { "config.json": "{}", "model.onnx.incomplete": "" }), "acme/chat"], /unfinished/],
+    ];
+    for (const [words, message] of refusals) assert.match((await publish(...words)).json.message, message);
+    assert.deepEqual(readdirSync(store, { recursive: true }), before);
+  });
+
+  await context.test("publishers at the same time get a version each, and main is the newest", async () => {
+    const texts = ["a", "b", "c", "d"];
+    const all = await Promise.all(texts.map((text) => publishModel(client, "acme/race", filesOf(model(text)))));
+    assert.deepEqual(all.map(({ version }) => version).sort(), ["v1", "v2", "v3", "v4"]);
+    assert.deepEqual(
+      all.map(({ version }) => readFileSync(join(store, "acme/race", version, "model.onnx"), "utf8")),
+      texts,
+    );
+    assert.equal((await client.stat("/models/acme/race")).attributes["revision.main"], "v4");
+  });
+
+  await context.test(
+    "a policy waits for a version that only looks complete, and a failed upload is removed",
+    async () => {
+      const last = async (): Promise<void> => {
+        const versions = await client.policies.versions({ path: "/models/acme/chat/v4" });
+        throw new Error(versions.map(({ state, reason }) => `${state}: ${reason}`).join());
+      };
+      const files = [...filesOf(model("four")), { name: "_SUCCESS", upload: last }];
+      await assert.rejects(publishModel(client, "acme/chat", files), /waiting: .* is still uploading it/);
+      assert.equal(existsSync(join(store, "acme/chat/v4")), false);
+      assert.equal((await client.stat("/models/acme/chat")).attributes["revision.main"], "v3");
+    },
+  );
+});

@@ -1,0 +1,84 @@
+/** Waits until the policies of a model have rolled out one of its versions, or finds the reason why they will not. */
+
+import type { VersionStatus } from "../../base/models/policies.ts";
+import { baseName, type Path } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HeadpondClient } from "../client.ts";
+
+export type Rollout =
+  /** `aliases` is empty if no policy has one: the version is then READY on the policies' targets. */
+  | { readonly state: "done"; readonly aliases: readonly string[]; readonly readyOn: readonly string[] }
+  | { readonly state: "running"; readonly reason: string }
+  /** `mayPass`: the masters keep trying, and may succeed without an operator. */
+  | { readonly state: "blocked"; readonly cause: string; readonly reason: string; readonly mayPass: boolean };
+
+export type RolloutOptions = {
+  readonly clock: Clock;
+  readonly signal: AbortSignal;
+  /** Called after every look at a rollout that has not ended. */
+  readonly onWaiting: (reason: string) => Promise<void> | void;
+};
+
+const checkMs = 250;
+/** How long an obstacle that may pass, such as a worker that restarts, must last to end the wait. */
+const obstacleMs = 10_000;
+/** Causes that only a new upload or an operator removes. */
+const lastingCauses: ReadonlySet<string> = new Set(["incomplete", "name", "held"]);
+
+export async function waitForRollout(
+  client: Pick<HeadpondClient, "policies">,
+  version: { readonly model: Path; readonly path: Path },
+  { clock, signal, onWaiting }: RolloutOptions,
+): Promise<Exclude<Rollout, { state: "running" }>> {
+  let blockedMs: number | undefined;
+  for (;;) {
+    const rollout = rolloutOf(version, await client.policies.versions({ path: version.model, signal }));
+    if (rollout.state === "done") return rollout;
+    if (rollout.state === "blocked") {
+      blockedMs ??= clock.monotonicMs();
+      if (!rollout.mayPass || clock.monotonicMs() - blockedMs >= obstacleMs) return rollout;
+    } else blockedMs = undefined;
+    await onWaiting(rollout.reason);
+    await clock.sleep(checkMs, signal);
+  }
+}
+
+/** Of several policies, those with an alias count. A version has one row in `versions` for each policy. */
+export function rolloutOf(
+  { model, path }: { readonly model: Path; readonly path: Path },
+  versions: readonly VersionStatus[],
+): Rollout {
+  const governed = versions.filter(({ policy }) => policy !== undefined);
+  const rows = governed.filter((row) => row.path === path);
+  if (rows.length === 0) {
+    if (governed.length > 0) return blocked("incomplete", "policies do not see a version in it: it has no weights");
+    const remedy = `headpond policy set NAME --match ${model} --to all --alias prod`;
+    return blocked("no-policy", `no policy covers ${model}, so nothing loads it or moves an alias. Set one: ${remedy}`);
+  }
+  const withAlias = rows.filter(({ policyAlias }) => policyAlias !== undefined);
+  const awaited = withAlias.length > 0 ? withAlias : rows;
+  const open = awaited.flatMap((row) => obstacleOf(row, governed) ?? []);
+  const aliases = [...new Set(awaited.flatMap(({ policyAlias }) => policyAlias ?? []))];
+  const readyOn = [...new Set(awaited.flatMap((row) => row.readyOn))];
+  return open.find(({ state }) => state === "blocked") ?? open[0] ?? { state: "done", aliases, readyOn };
+}
+
+/** Undefined if the row's policy has rolled the version out. */
+function obstacleOf(row: VersionStatus, versions: readonly VersionStatus[]): Rollout | undefined {
+  const { state, policy, policyAlias, aliases, readyMs, cause, reason } = row;
+  if (policyAlias === undefined ? readyMs !== undefined : aliases.includes(policyAlias)) return undefined;
+  if (cause !== undefined && cause !== "progress") {
+    return { state: "blocked", cause, reason: reason ?? cause, mayPass: !lastingCauses.has(cause) };
+  }
+  if (state === "kept" || state === "replaced") {
+    const newest = versions.findLast((each) => each.policy === policy && ["loading", "ready"].includes(each.state));
+    return blocked("older", `policy ${policy} follows ${baseName(newest?.path ?? row.model)}, which is newer`);
+  }
+  // Only the last version of a model has a cause.
+  if (state === "waiting" && cause === undefined && reason !== undefined) return blocked("incomplete", reason);
+  return { state: "running", reason: reason ?? (state === "ready" ? "the alias is about to move" : `it is ${state}`) };
+}
+
+function blocked(cause: string, reason: string): Rollout {
+  return { state: "blocked", cause, reason, mayPass: false };
+}
