@@ -22,7 +22,8 @@ import { Hooks } from "./hooks.ts";
 import { Leases } from "./leases.ts";
 import type { CallOptions } from "./master-calls.ts";
 import { Membership } from "./membership.ts";
-import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./model-resolver.ts";
+import { type AcquiredModel, type AcquireModelOptions, acquireModel } from "./models/acquire.ts";
+import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./models/resolve-name.ts";
 import { Permissions } from "./permissions.ts";
 import { PriceList } from "./prices.ts";
 import { openProbe, type Probe, type ProbedWorker } from "./probes.ts";
@@ -59,9 +60,9 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
   }
 
   /**
-   * Resolves a path, `org/name[@revision]` or `hf://org/name[@revision]` to a path. A revision is an alias, a version
-   * directory, or a branch, tag or commit on the Hub. A name without a directory in the cluster is looked up on the
-   * Hub. Throws `not-found`, or `unauthenticated` or `denied` for a gated repository that no token may read.
+   * Resolves a path, `org/name[@revision][:quantization]` or the same after `hf://`, to a path and a commit, exactly as
+   * every other interface does. A name without a directory in the cluster is looked up on the Hub. Throws `not-found`,
+   * or `unauthenticated` or `denied` for a gated repository that no token may read.
    *
    * @example
    * const { path, commit } = await client.resolveModel("acme/tiny@v1.0", { hubToken: "hf_..." });
@@ -69,6 +70,20 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    */
   resolveModel(model: string, options: ResolveModelOptions = {}): Promise<ResolvedModel> {
     return resolveModel(this, model, options);
+  }
+
+  /**
+   * Makes a model available as ordinary files on one worker's machine, and keeps it there until it is released or this
+   * client is closed. It resolves the name, loads what is missing, waits for the directory and leases it. Throws what
+   * `resolveModel` and `load` throw, `not-found` for a repository without weights, `invalid` for a path with several
+   * models, and `unsupported` if the worker exports no models (`worker.files`).
+   *
+   * @example
+   * await using model = await client.acquireModel("acme/tiny@v1.0", { holder: "my engine" });
+   * console.log(model.directory, model.commit);
+   */
+  acquireModel(model: string | ResolvedModel, options: AcquireModelOptions): Promise<AcquiredModel> {
+    return acquireModel(this, this.#core.parts, model, options);
   }
 
   // Access.

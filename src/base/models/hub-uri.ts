@@ -1,5 +1,5 @@
 /**
- * Parses Hub URIs and the directory names of Hub client caches. `hf://` is the whole Hub, and
+ * Parses Hub URIs. `hf://` is the whole Hub, and
  * `hf://[datasets/|spaces/]org/name[@revision]` one repository ("HF URIs" in the huggingface_hub documentation). Paths
  * inside a repository and names without an organisation are valid there, but cannot be mounted.
  */
@@ -17,14 +17,11 @@ export type HubUri = {
   readonly revision: string | undefined;
 };
 
-const kinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
+export const repositoryKinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
 /** The Hub forbids `--` and `..` in names, which makes the directory names unambiguous. */
 const namePart = /^(?!.*(?:--|\.\.))[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,94}[A-Za-z0-9_])?$/;
 const specialRevision = /^refs\/(?:pr\/\d+|convert\/[A-Za-z0-9_-]+)(?=\/|$)/;
 const revisionLengthMax = 200;
-
-/** A full commit id, SHA-1 or SHA-256. */
-export const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
 
 /** Throws `invalid` without quoting the URI, which may contain a secret. */
 export function parseHubUri(uri: string): HubUri {
@@ -32,15 +29,10 @@ export function parseHubUri(uri: string): HubUri {
   if (text === "") return { repository: undefined, revision: undefined };
   const at = text.indexOf("@");
   const parts = (at === -1 ? text.replace(/\/$/, "") : text.slice(0, at)).split("/");
-  const prefixed = kinds.find((kind) => parts[0] === `${kind}s`);
+  const prefixed = repositoryKinds.find((kind) => parts[0] === `${kind}s`);
   if (prefixed !== undefined) parts.shift();
   if (!parts.every((part) => namePart.test(part)) || parts.length === 0) throw notARepository();
-  if (parts.length === 1) {
-    throw new HeadpondError(
-      "invalid",
-      `${parts[0]} is the name of a repository without its organisation: write hf://organisation/${parts[0]}`,
-    );
-  }
+  if (parts.length === 1) throw new HeadpondError("invalid", withoutOrganisation(parts[0] ?? ""));
   if (parts.length > 2) {
     throw new HeadpondError(
       "invalid",
@@ -95,14 +87,14 @@ function notARepository(): HeadpondError {
   return new HeadpondError("invalid", `not a repository of the Hub: ${remedy} (a token belongs into option token)`);
 }
 
-/** Parses `models--org--name`. Undefined if it is not a valid repository directory. */
-export function repositoryOfDirectory(directory: string): HubRepository | undefined {
-  const [plural, ...parts] = directory.split("--");
-  const kind = kinds.find((each) => plural === `${each}s`);
-  if (kind === undefined || parts.length < 1 || parts.length > 2 || !parts.every((part) => namePart.test(part))) {
-    return undefined;
-  }
-  return { kind, name: parts.join("/") };
+/** Whether the Hub accepts this name for an organisation or a repository. */
+export function isRepositoryNamePart(text: string): boolean {
+  return namePart.test(text);
+}
+
+/** The advice for a name such as `gpt2`. */
+export function withoutOrganisation(name: string): string {
+  return `${name} is the name of a repository without its organisation: write hf://organisation/${name}`;
 }
 
 /** `/api/datasets/org/name`. */
@@ -113,9 +105,4 @@ export function apiPath({ kind, name }: HubRepository): string {
 /** `/datasets/org/name/resolve/COMMIT`. The revision is encoded as a single path segment. */
 export function resolvePath({ kind, name }: HubRepository, revision: string): string {
   return `${kind === "model" ? "" : `/${kind}s`}/${name}/resolve/${encodeURIComponent(revision)}`;
-}
-
-/** `models--org--name`. */
-export function directoryOfRepository({ kind, name }: HubRepository): string {
-  return `${kind}s--${name.replaceAll("/", "--")}`;
 }

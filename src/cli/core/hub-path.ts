@@ -3,8 +3,8 @@
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { isHeadpondError } from "../../base/errors.ts";
+import { directoryOfRepository } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import { directoryOfRepository } from "../../base/models/hub-uri.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { ResolvedModel } from "../../client/connect.ts";

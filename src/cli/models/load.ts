@@ -13,18 +13,14 @@ import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { describeSelection, isImpliedPattern } from "../../base/models/selection.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
+import type { ModelDirectory } from "../../client/connect.ts";
+import { loadablePath } from "../../client/models/resolve-name.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { knownModelPath, modelPath } from "../core/hub-path.ts";
-import {
-  exportedDirectory,
-  leaseDirectory,
-  type ModelDirectory,
-  waitForDirectory,
-  workerHere,
-} from "../core/model-directory.ts";
+import { knownModelPath, resolveModel } from "../core/hub-path.ts";
+import { holderHere, modelDirectories, workerHere } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
@@ -68,9 +64,11 @@ export function addLoad({ program, signal }: Commands): void {
       `With --path: protect the directory from eviction and free for this long, or 0 (default ${leaseDefault})`,
     )
     .run(signal, async (context, flags, word: string) => {
-      const selected = selectionOfFlags(flags);
-      const { selection } = selected;
-      const path = await modelPath(context, word);
+      const chosen = selectionOfFlags(flags);
+      const resolved = await resolveModel(context, word);
+      const path = loadablePath(resolved);
+      const selected = resolved.selection ? { selection: { ...resolved.selection, ...chosen.selection } } : chosen;
+      const wantedModel = { ...resolved, ...selected };
       const wantsPath = flags["path"] === true;
       const leaseMs = parseLease(flags["lease"] as string | undefined, wantsPath);
       const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
@@ -79,7 +77,7 @@ export function addLoad({ program, signal }: Commands): void {
       if (wantsPath) {
         // Reject an ambiguous path before loading every version below it.
         const worker = /^worker=(.+)$/.exec(to)?.[1] as WorkerId | undefined;
-        const present = await exportedDirectory(context, path, worker, selection);
+        const present = await modelDirectories(context).find(wantedModel, worker);
         // An alias pins one version, whatever its store has now.
         if (mayHaveAlias(path) && present !== undefined) {
           await showDirectory(context, present, leaseMs);
@@ -114,7 +112,7 @@ export function addLoad({ program, signal }: Commands): void {
       if (wantsPath && code === 0) {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
-        const shown = await waitForDirectory(context, path, only ?? (await workerHere(context, workers)), selection);
+        const shown = await modelDirectories(context).wait(wantedModel, only ?? (await workerHere(context, workers)));
         await showDirectory(context, shown, leaseMs);
         return 0;
       }
@@ -162,10 +160,8 @@ function parseLease(text: string | undefined, wantsPath: boolean): number {
 
 /** Prints the directory only once it is leased. */
 async function showDirectory(context: Context, shown: ModelDirectory, durationMs: number): Promise<void> {
-  const lease =
-    durationMs === 0
-      ? undefined
-      : await leaseDirectory(context, shown, { kind: "timed", durationMs, holder: "load --path" });
+  const terms = { kind: "timed", durationMs, holder: holderHere("load --path") } as const;
+  const lease = durationMs === 0 ? undefined : await modelDirectories(context).lease(shown, terms);
   const leased = lease === undefined ? {} : { lease: { id: lease.id, expiresMs: lease.expiresMs } };
   context.output.message({ ...shown, ...leased }, shown.directory);
 }

@@ -7,12 +7,12 @@ import type { VersionStatus } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes } from "../../base/units.ts";
+import { theModel } from "../../client/models/directory.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
 import { type Question, queryClusters } from "../core/many-clusters.ts";
-import { theModel } from "../core/model-directory.ts";
 
 /** Holders of leases that `models ls` names in one row. */
 const holdersShownMax = 3;

@@ -5,10 +5,10 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
+import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import { repositoryOfDirectory } from "../../base/models/hub-uri.ts";
 import { baseName, joinPath, type Path } from "../../base/path.ts";
-import { HubMount, type HubSnapshot, statIfExists } from "../../client/hub-mount.ts";
+import { HubMount, type HubSnapshot, statIfExists } from "../../client/models/hub-mount.ts";
 import type { Clock } from "../../io/clock.ts";
 import { cached } from "./cached.ts";
 import type { MountAccess } from "./tree.ts";

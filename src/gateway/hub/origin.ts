@@ -1,11 +1,11 @@
 /**
- * Pull-through access to repositories that have no directory in the cluster (client/hub-mount.ts), with errors in the
+ * Pull-through access to repositories that have no directory in the cluster (client/models/hub-mount.ts), with errors in the
  * Hub's format. Authorization is in callers.ts.
  */
 
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import { HubMount, type HubMountSettings, type HubSnapshot } from "../../client/hub-mount.ts";
+import { HubMount, type HubMountSettings, type HubSnapshot } from "../../client/models/hub-mount.ts";
 import type { Logger } from "../../io/logger.ts";
 import { asHubAnswers } from "./error.ts";
 import type { Repository } from "./routes.ts";

@@ -1,22 +1,25 @@
 /**
- * Resolves the Hub mirror's repositories and commits: `org/name` is a directory, and `main` is its current content.
- * Commits are immutable and cached; `main` is resolved on every request. A directory may also be a Hub client cache or
- * record Hub commits (named-commits.ts). A repository without a directory comes from the Hub (origin.ts).
+ * The Hub mirror's repositories and commits. client/models/resolve.ts decides what a name means; this file caches the
+ * immutable commits, hides repositories from callers that may not read them, and answers with the Hub's errors.
  */
 
 import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
+import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { formatHubUri, withoutOrganisation } from "../../base/models/hub-uri.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { baseName, isWithin, type Path, parsePath } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
+import { attributedNames } from "../../client/models/named-commits.ts";
+import { isAbsent, ModelResolver } from "../../client/models/resolve.ts";
 import type { GatewayCaller } from "../gateway-callers.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { HubCaller, HubCallers, HubNotes } from "./callers.ts";
 import { HubCommit, type HubFile } from "./commit.ts";
-import { asHubAnswers, HubError, repositoryNeedsToken, repositoryNotFound, revisionNotFound } from "./error.ts";
-import { cachedRepositoryName, commitPattern, NamedCommits } from "./named-commits.ts";
+import { asHubAnswers, HubError, repositoryNeedsToken, repositoryNotFound } from "./error.ts";
 import type { HubOrigin } from "./origin.ts";
 import type { Repository, RepositoryKind } from "./routes.ts";
 
@@ -35,7 +38,6 @@ export type HubRepositoriesLimits = {
 };
 
 const defaultLimits: HubRepositoriesLimits = { entriesMax: 200_000, metadataTimeoutMs: 5000, firstListingMs: 60_000 };
-const revisionCharactersMax = 256;
 const foundMax = 100_000;
 
 /** A caller's identity in this cluster, and its Hub token if any. */
@@ -48,7 +50,7 @@ export class HubRepositories {
   readonly #client: HeadpondClient;
   readonly #roots: Readonly<Record<RepositoryKind, Path>>;
   readonly #limits: HubRepositoriesLimits;
-  readonly #named: NamedCommits;
+  readonly #resolver: ModelResolver;
   readonly #origin: HubOrigin | undefined;
   readonly #callers: HubCallers;
   /** Directories that have been listed before. */
@@ -77,7 +79,14 @@ export class HubRepositories {
       space: parsePath(roots.space),
     };
     this.#limits = { ...defaultLimits, ...parts.limits };
-    this.#named = new NamedCommits({ client: parts.client, timeoutMs: this.#limits.metadataTimeoutMs });
+    this.#resolver = new ModelResolver({
+      client: parts.client,
+      rootOf: (kind) => this.#roots[kind],
+      hub: parts.origin,
+      call: { timeoutMs: this.#limits.metadataTimeoutMs },
+      list: (directory, revision) => this.#revision(directory, revision),
+      mountOf: (directory) => parts.callers.mountOf(directory),
+    });
   }
 
   /**
@@ -123,8 +132,8 @@ export class HubRepositories {
   ): ReturnType<HeadpondClient["hubRefs"]> {
     if (!isOfHub || this.#origin === undefined) return [];
     const isPulled = isWithin(directory, this.#origin.directory(repository));
-    if (!isPulled && (await this.#callers.mountOf(directory))?.uri.replace(/@.*$/s, "") !== hubUri(repository))
-      return [];
+    const uri = formatHubUri({ repository, revision: undefined });
+    if (!isPulled && (await this.#callers.mountOf(directory))?.uri.replace(/@.*$/s, "") !== uri) return [];
     return this.#client
       .hubRefs(directory, { token, timeoutMs: this.#limits.metadataTimeoutMs })
       .catch((error: unknown) => {
@@ -149,7 +158,7 @@ export class HubRepositories {
     const mayRead = (path: Path): boolean => identity.mayDo("read", path);
     const hidden = (): HubError =>
       identity.isAnonymous ? repositoryNeedsToken(repository.name) : repositoryNotFound(repository.name);
-    const shown = [this.directory(repository), this.#clientCache(repository)];
+    const shown = [this.directory(repository), this.#resolver.cacheDirectory(repository)];
     const candidates = this.#origin === undefined ? shown : [...shown, this.#origin.directory(repository)];
     // A caller that may read none of the candidates must not start a lookup, which could reach the Hub.
     if (!candidates.some(mayRead)) throw hidden();
@@ -217,7 +226,7 @@ export class HubRepositories {
   /** Lists the revision names set by attributes. */
   async tags(repository: Repository): Promise<readonly { readonly name: string; readonly commit: string }[]> {
     const status = await this.#status(this.directory(repository));
-    return status === undefined ? [] : this.#named.names(status);
+    return status === undefined ? [] : attributedNames(status);
   }
 
   /** Lists the repository's aliases, which move like branches. */
@@ -256,7 +265,8 @@ export class HubRepositories {
     const root = this.#roots[kind];
     const names: string[] = [];
     for await (const first of directoriesIn(client, root, signal)) {
-      const cached = cachedRepositoryName(first.path, kind);
+      const inCache = repositoryOfDirectory(baseName(first.path));
+      const cached = inCache?.kind === kind ? inCache.name : undefined;
       const children: string[] = [];
       let hasFiles = cached !== undefined;
       if (!hasFiles) {
@@ -277,7 +287,7 @@ export class HubRepositories {
   /** The repository's path. Throws if its name is not valid. */
   directory(repository: Repository): Path {
     try {
-      const path = parsePath(`${this.#roots[repository.kind]}/${repository.name}`);
+      const path = this.#resolver.directory(repository);
       // A name like `org/.git` is not part of any model.
       if (path !== this.#roots[repository.kind] && belongsToModel(repository.name)) return path;
     } catch (error) {
@@ -312,7 +322,7 @@ export class HubRepositories {
   }
 
   async #load(repository: Repository, directory: Path, revision: string): Promise<HubCommit> {
-    const answer = await this.#find(repository, directory, revision);
+    const answer = await this.#find(repository, revision);
     const key = `${directory}@${answer.commit}`;
     const known = this.#commits.get(key);
     if (known !== undefined) return known;
@@ -327,62 +337,18 @@ export class HubRepositories {
     return commit;
   }
 
-  async #find(repository: Repository, directory: Path, revision: string): Promise<Revision> {
-    try {
-      return await this.#findMounted(repository, directory, revision);
-    } catch (error) {
-      if (this.#origin === undefined || !(error instanceof HubError)) throw error;
-      const isShown = error.code === "RevisionNotFound";
-      const shown = isShown ? (await this.#callers.mountOf(directory))?.uri.replace(/@.*$/s, "") : undefined;
-      // A repository mount has one revision; the Hub has the others.
-      if (error.code !== "RepoNotFound" && shown !== hubUri(repository)) throw error;
-    }
-    const { directory: snapshot, commit } = await this.#origin.snapshot(repository, revision);
-    const found = await this.#revision(snapshot, "main");
-    if (found === undefined) throw revisionNotFound(repository.name, revision);
-    return { ...found, commit };
-  }
-
   /** Throws `RepoNotFound` or `RevisionNotFound`, and passes other errors on. */
-  async #findMounted(repository: Repository, directory: Path, revision: string): Promise<Revision> {
-    if (revision.length > revisionCharactersMax) throw revisionNotFound(repository.name, revision);
-    const now = await this.#revision(directory, revision);
-    if (now !== undefined && !isClientCache(now)) return now;
-    const status = now === undefined ? await this.#status(directory) : undefined;
-    // An alias needs no directory: `acme/chat@prod` may point to a model on the Hub.
-    const isNamed = now === undefined && status === undefined && revision !== "main";
-    const aliased = isNamed ? await this.#aliased(directory, revision) : undefined;
-    if (aliased !== undefined) return aliased;
-    const cache = now === undefined && status === undefined ? this.#clientCache(repository) : directory;
-    const snapshot = await this.#named.snapshot(cache, revision);
-    const cached = snapshot === undefined ? undefined : await this.#revision(snapshot.directory, "main");
-    if (snapshot !== undefined && cached !== undefined) return { ...cached, commit: snapshot.commit };
-    if (now !== undefined) return now;
-    if (status?.kind !== "directory") {
-      const isCached = cache !== directory && (await this.#status(cache)) !== undefined;
-      throw isCached ? revisionNotFound(repository.name, revision) : repositoryNotFound(repository.name);
+  async #find(repository: Repository, revision: string): Promise<Revision> {
+    const { name } = repository;
+    try {
+      const found = await this.#resolver.files(repository, revision);
+      if (found === undefined) throw repositoryNotFound(name);
+      return found;
+    } catch (failure) {
+      const error = isHeadpondError(failure, "not-found") ? asHubAnswers(failure, name) : failure;
+      if (!(error instanceof HubError) || error.code !== "RepoNotFound" || name.includes("/")) throw error;
+      throw new HubError(error.status, `${error.message}. ${withoutOrganisation(name)}`, error.code);
     }
-    const meant = this.#named.attributed(status, revision);
-    const named =
-      meant !== undefined && meant !== revision
-        ? await this.#revision(directory, meant)
-        : await this.#downloaded(directory, revision);
-    if (named === undefined) throw revisionNotFound(repository.name, revision);
-    return commitPattern.test(revision) ? { ...named, commit: revision } : named;
-  }
-
-  #aliased(directory: Path, revision: string): Promise<Revision | undefined> {
-    const options = { timeoutMs: this.#limits.metadataTimeoutMs };
-    return this.#client.revision(directory, revision, options).catch((error: unknown) => {
-      if (isAbsent(error)) return undefined;
-      throw error;
-    });
-  }
-
-  async #downloaded(directory: Path, revision: string): Promise<Revision | undefined> {
-    const now = commitPattern.test(revision) ? await this.#revision(directory, "main") : undefined;
-    const named = now === undefined ? undefined : await this.#named.downloaded(now, revision);
-    return now === undefined || named === undefined ? undefined : { ...now, ...named };
   }
 
   /** Returns undefined if the directory or the revision does not exist. */
@@ -412,11 +378,6 @@ export class HubRepositories {
     }
   }
 
-  /** Returns the repository's directory in a Hub client cache mounted at the root. */
-  #clientCache({ kind, name }: Repository): Path {
-    return parsePath(`${this.#roots[kind]}/${kind}s--${name.replaceAll("/", "--")}`);
-  }
-
   #cache(key: string, commit: HubCommit): void {
     this.#commits.set(key, commit);
     this.#weight += commit.weight;
@@ -443,26 +404,12 @@ async function* directoriesIn(
   }
 }
 
-/** Returns the repository's `hf://` URI without a revision. */
-function hubUri({ kind, name }: Repository): string {
-  return `hf://${kind === "model" ? "" : `${kind}s/`}${name}`;
-}
-
-/** Whether all model files are below `refs` or `snapshots`. */
-function isClientCache({ files }: Revision): boolean {
-  return files.length > 0 && files.every(({ path }) => /^(?:snapshots|refs)\/./.test(path));
-}
-
 /** Compares names in listing order. */
 function isAfter(name: string, other: string): boolean {
   const [org = "", rest = ""] = name.split("/");
   const [otherOrg = "", otherRest = ""] = other.split("/");
   const order = Buffer.compare(Buffer.from(org), Buffer.from(otherOrg));
   return order === 0 ? Buffer.compare(Buffer.from(rest), Buffer.from(otherRest)) > 0 : order > 0;
-}
-
-function isAbsent(error: unknown): boolean {
-  return isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "compacted");
 }
 
 function isUnreachable(error: unknown): boolean {

@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { percentEncode } from "../../base/uri-encoding.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import { readCurrent } from "../../client/read-current.ts";
@@ -18,7 +19,6 @@ import { contentType } from "../content-type.ts";
 import { sendFile } from "../send-file.ts";
 import type { HubCommit, HubFile } from "./commit.ts";
 import { entryNotFound, fileReplaced, HubError } from "./error.ts";
-import { commitPattern } from "./named-commits.ts";
 import type { HubRepositories, MirrorCaller } from "./repositories.ts";
 import type { HubRoute } from "./routes.ts";
 

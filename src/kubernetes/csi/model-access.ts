@@ -13,7 +13,7 @@ import { repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
-import { HubMount } from "../../client/hub-mount.ts";
+import { HubMount } from "../../client/models/hub-mount.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";

@@ -7,7 +7,7 @@
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
-import { commitPattern } from "../../base/models/hub-uri.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { type Disk, replaceFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { fileSystemType } from "../../io/fuse/mounting.ts";

@@ -1,6 +1,7 @@
 /** Finds a Hub repository's directories. The Hub accepts any case and former names, but its webhooks use the current one. */
 
-import { type HubRepository, parseHubUri, repositoryOfDirectory } from "../../base/models/hub-uri.ts";
+import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { type HubRepository, parseHubUri } from "../../base/models/hub-uri.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { HubRecords, isHubMount, mountedRepositories } from "./records.ts";

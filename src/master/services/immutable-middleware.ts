@@ -6,7 +6,9 @@
  */
 
 import { mayHaveAlias } from "../../base/models/aliases.ts";
-import { commitPattern, parseHubUri, repositoryOfDirectory } from "../../base/models/hub-uri.ts";
+import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { parseHubUri } from "../../base/models/hub-uri.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { isWithin, parsePath, relativePath } from "../../base/path.ts";
 import type { MountRow } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";

@@ -1,7 +1,8 @@
 /** Calls to the Hub's API for repositories, revisions and file trees. Each sends one request per page; none caches. */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { apiPath, commitPattern, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
+import { apiPath, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import type { StoreRef } from "../under-store.ts";
 import type { HubCall, HubClient } from "./client.ts";
 import { type HubTree, HubTreeBuilder } from "./tree.ts";

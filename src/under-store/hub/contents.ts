@@ -13,7 +13,8 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { commitPattern, type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
+import { type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Digest } from "../../io/hash/hash.ts";

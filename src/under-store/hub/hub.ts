@@ -9,13 +9,9 @@
  */
 
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
-import {
-  commitPattern,
-  formatHubUri,
-  type HubRepository,
-  type HubUri,
-  repositoryOfDirectory,
-} from "../../base/models/hub-uri.ts";
+import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { formatHubUri, type HubRepository, type HubUri } from "../../base/models/hub-uri.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { UnderStoreMetrics } from "../metrics.ts";

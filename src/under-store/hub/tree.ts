@@ -2,7 +2,7 @@
 
 import { compareCodePoints } from "../../base/compare.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { commitPattern } from "../../base/models/hub-uri.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import { pathBytesMax } from "../../base/path.ts";
 import { isValidName } from "../under-store.ts";
 

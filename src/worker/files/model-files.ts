@@ -10,10 +10,11 @@
  * whose files count as verified are handed out (export-checks.ts).
  */
 
-import type { SelectionStatus, ShownModel } from "../../base/cluster.ts";
+import type { ShownModel } from "../../base/cluster.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
+import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -53,28 +54,6 @@ export const modelFilesLimits: ModelFilesLimits = {
 };
 
 const treesNotifiedPerMs = 10;
-
-/** A model that is READY on this worker, with its current commit. */
-export type ReadyModel = {
-  readonly path: Path;
-  readonly version: string;
-  /** Only `selections` are complete here. */
-  readonly isPartial?: boolean;
-  readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];
-};
-
-/** The masters' view of models. */
-export type ModelCatalogue = {
-  ready(): Promise<readonly ReadyModel[]>;
-  /** The files of a commit: all, or the selected ones. */
-  files(path: Path, version: string, selection?: FileSelection): Promise<TreeRecord["files"]>;
-  /** Aliases of model versions. `commit` is set if the target at `path` has since been overwritten. */
-  aliases(): Promise<readonly { readonly name: Path; readonly path: Path; readonly commit?: string }[]>;
-  /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
-  main(path: Path): Promise<string | undefined>;
-  /** That repository's other branches and tags that clients have requested, with their commits. */
-  refs?(path: Path): Promise<ReadonlyMap<string, string>>;
-};
 
 export type ModelFilesDependencies = {
   readonly cache: BlockCache;

@@ -3,13 +3,14 @@
 import { present } from "../../base/assert.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import type { Path } from "../../base/path.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { hexContents } from "../../testing/faults/cached-files.ts";
 import { type TestCluster, type TestWorkerOptions, testBlockBytes } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 import type { LeaseRequest } from "./lease-store.ts";
-import { type ModelCatalogue, modelFilesLimits } from "./model-files.ts";
+import { modelFilesLimits } from "./model-files.ts";
 
 export const sizeBytes = 4 * testBlockBytes + 9;
 export const commits = ["a".repeat(40), "b".repeat(40)] as const;

@@ -4,19 +4,21 @@
  * namespace, so the masters query the Hub once for the whole cluster.
  */
 
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
-import type { FileStatus, MountInfo } from "../base/file.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { FileStatus, MountInfo } from "../../base/file.ts";
+import { directoryOfRepository, refPath, snapshotOf, snapshotPath } from "../../base/models/hub-layout.ts";
 import {
   type HubSettings,
   hasOwnHubSource,
   hubMountOptions,
   isAutomaticHubMount,
   wholeHubUri,
-} from "../base/models/hub-settings.ts";
-import { commitPattern, directoryOfRepository, type HubRepository } from "../base/models/hub-uri.ts";
-import { baseName, type Path, parsePath } from "../base/path.ts";
-import type { CallOptions } from "./master-calls.ts";
-import type { ReadOptions } from "./read-options.ts";
+} from "../../base/models/hub-settings.ts";
+import type { HubRepository } from "../../base/models/hub-uri.ts";
+import { commitPattern, normalRevision } from "../../base/models/name.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import type { CallOptions } from "../master-calls.ts";
+import type { ReadOptions } from "../read-options.ts";
 
 /** The part of `HeadpondClient` that is needed here. */
 export type HubMountClient = {
@@ -99,27 +101,27 @@ export class HubMount {
       if (again !== undefined) return again;
     }
     const { name } = repository;
-    const [hubError, message] =
-      (await statIfExists(this.#client, this.directory(repository), this.#call)) === undefined
-        ? ["RepoNotFound", `Repository not found: ${name}`]
-        : ["RevisionNotFound", `Revision not found: ${revision} of ${name}`];
-    throw new HeadpondError("not-found", message, { details: { hubStatus: 404, hubError } });
+    const exists = (await statIfExists(this.#client, this.directory(repository), this.#call)) !== undefined;
+    if (exists) throw revisionNotFound(name, revision);
+    const details = { hubStatus: 404, hubError: "RepoNotFound" };
+    throw new HeadpondError("not-found", `Repository not found: ${name}`, { details });
   }
 
   /** Like `snapshot`, but mounts nothing. With `consistency: "local"` it does not contact the Hub either. */
   async find(repository: HubRepository, revision: string, read: ReadOptions = {}): Promise<HubSnapshot | undefined> {
     const directory = this.directory(repository);
     const stat = (path: string) => statIfExists(this.#client, path, { ...this.#call, ...read });
-    const name = revision === "HEAD" ? "main" : revision;
+    const name = normalRevision(revision);
     if (name !== "main" && !commitPattern.test(name) && !name.includes("/")) {
       const { target = "" } = (await stat(`${directory}@${name}`)) ?? {};
-      if (target.startsWith(`${directory}/snapshots/`) && commitPattern.test(baseName(target as Path))) {
-        return { directory: target as Path, commit: baseName(target as Path) };
+      const aliased = snapshotOf(target);
+      if (aliased?.path === target && aliased.repository === directory) {
+        return { directory: target as Path, commit: aliased.commit };
       }
     }
-    const commit = commitPattern.test(name) ? name : (await stat(`${directory}/refs/${name}`))?.etag;
+    const commit = commitPattern.test(name) ? name : (await stat(refPath(directory, name)))?.etag;
     if (commit === undefined || !commitPattern.test(commit)) return undefined;
-    const snapshot = parsePath(`${directory}/snapshots/${commit}`);
+    const snapshot = parsePath(snapshotPath(directory, commit));
     return (await stat(snapshot))?.kind === "directory" ? { directory: snapshot, commit } : undefined;
   }
 
@@ -150,6 +152,12 @@ export class HubMount {
     const message = `${this.path} is a mount of ${mount.uri}, not of the Hub: set hub.path to another path`;
     throw new HeadpondError("unavailable", message, { retryable: false, details: { hubStatus: 503 } });
   }
+}
+
+/** Its details are the Hub's own answer, which the mirror passes on. */
+export function revisionNotFound(name: string, revision: string): HeadpondError {
+  const details = { hubStatus: 404, hubError: "RevisionNotFound" };
+  return new HeadpondError("not-found", `Revision not found: ${revision} of ${name}`, { details });
 }
 
 /** Returns undefined for a missing path, and for a name that is not a valid path. */

@@ -2,13 +2,14 @@
  * The master queries that a worker needs to expose READY models as files: the models, their files, aliases and Hub refs.
  */
 
-import { isHeadpondError } from "../base/errors.ts";
-import type { WorkerId } from "../base/ids.ts";
-import { splitAlias } from "../base/models/aliases.ts";
-import { type Path, relativePath } from "../base/path.ts";
-import type { HeadpondClient } from "../client/connect.ts";
-import { commitPattern } from "../gateway/hub/named-commits.ts";
-import type { ModelCatalogue } from "../worker/files/model-files.ts";
+import { isHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { splitAlias } from "../../base/models/aliases.ts";
+import type { ModelCatalogue } from "../../base/models/catalogue.ts";
+import { refPath, snapshotOf } from "../../base/models/hub-layout.ts";
+import { commitPattern } from "../../base/models/name.ts";
+import { type Path, relativePath } from "../../base/path.ts";
+import type { ModelsApi } from "../api/models.ts";
 
 const modelsMax = 10_000;
 /** Per Hub repository. */
@@ -18,7 +19,7 @@ const timeoutMs = 10_000;
 /** Enough for a commit id and trailing whitespace. */
 const refBytesMax = 128;
 
-export function modelCatalogue(client: HeadpondClient, worker: WorkerId): ModelCatalogue {
+export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalogue {
   return {
     ready: async () => {
       const models = await client.models({ readyOn: worker, limit: modelsMax, timeoutMs });
@@ -86,5 +87,5 @@ export function modelCatalogue(client: HeadpondClient, worker: WorkerId): ModelC
 }
 
 function refsOf(snapshot: Path): Path {
-  return `${snapshot.replace(/\/snapshots\/[^/]+$/, "")}/refs` as Path;
+  return refPath(snapshotOf(snapshot)?.repository ?? snapshot) as Path;
 }

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { type HubSettings, hubSettingsDefault } from "../base/models/hub-settings.ts";
-import { startFakeHub } from "../testing/hub/fake-hub.ts";
-import { MemoryCluster } from "../testing/memory/cluster.ts";
-import { connect } from "./connect.ts";
+import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { startFakeHub } from "../../testing/hub/fake-hub.ts";
+import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { connect } from "../connect.ts";
 
 const repository = "/hub/models--acme--m";
 

@@ -12,17 +12,18 @@
 import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { baseName, type Path, parsePath, relativePath } from "../../base/path.ts";
-import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
+import { refPath, snapshotPath } from "../../base/models/hub-layout.ts";
+import { commitPattern } from "../../base/models/name.ts";
+import { type Path, parsePath, relativePath } from "../../base/path.ts";
 import { Digest } from "../../io/hash/hash.ts";
+import type { FilesApi } from "../api/files.ts";
+import type { HeadpondFile } from "../file.ts";
+import type { CallOptions } from "../master-calls.ts";
+import type { HubSnapshot } from "./hub-mount.ts";
 
-export type NamedCommit = { readonly commit: string; readonly files: Revision["files"] };
+/** The part of `HeadpondClient` that is needed here. */
+export type NamedCommitsClient = Pick<FilesApi, "stat" | "list" | "withFile" | "openVersion">;
 
-/** The directory that contains a commit's files. */
-export type SnapshotDirectory = { readonly directory: Path; readonly commit: string };
-
-/** Git names commits by SHA-1 or by SHA-256. */
-export const commitPattern = /^(?:[0-9a-f]{40}|[0-9a-f]{64})$/;
 const attributePrefix = "revision.";
 const notesDirectory = ".cache/huggingface/download";
 const notesAtOnce = 16;
@@ -32,48 +33,45 @@ const textBytesMax = 4096;
 const hashedBytesMax = 16 * 1024 * 1024;
 /** The tolerance that the Hub client uses for coarse file system timestamps. */
 const noteSlackMs = 1000;
+const timeoutMsDefault = 30_000;
+
+/** Returns the commit (or `main`) that an attribute assigns to `revision`. */
+export function attributedRevision({ attributes }: FileStatus, revision: string): string | undefined {
+  const name = attributePrefix + revision;
+  return Object.hasOwn(attributes, name) ? attributes[name] : undefined;
+}
+
+/** Returns all revision names that attributes assign to commits. */
+export function attributedNames({ attributes }: FileStatus): { readonly name: string; readonly commit: string }[] {
+  return Object.entries(attributes)
+    .filter(([name, value]) => name.startsWith(attributePrefix) && commitPattern.test(value))
+    .map(([name, commit]) => ({ name: name.slice(attributePrefix.length), commit }));
+}
 
 export class NamedCommits {
-  readonly #client: HeadpondClient;
-  readonly #timeoutMs: number;
+  readonly #client: NamedCommitsClient;
+  readonly #call: CallOptions;
 
-  constructor(parts: { readonly client: HeadpondClient; readonly timeoutMs: number }) {
-    this.#client = parts.client;
-    this.#timeoutMs = parts.timeoutMs;
-  }
-
-  /** Returns the commit (or `main`) that an attribute assigns to `revision`. */
-  attributed({ attributes }: FileStatus, revision: string): string | undefined {
-    const name = attributePrefix + revision;
-    return Object.hasOwn(attributes, name) ? attributes[name] : undefined;
-  }
-
-  /** Returns all revision names set by attributes. */
-  names({ attributes }: FileStatus): readonly { readonly name: string; readonly commit: string }[] {
-    return Object.entries(attributes)
-      .filter(([name, value]) => name.startsWith(attributePrefix) && commitPattern.test(value))
-      .map(([name, commit]) => ({ name: name.slice(attributePrefix.length), commit }));
+  constructor(client: NamedCommitsClient, call: CallOptions) {
+    this.#client = client;
+    this.#call = call;
   }
 
   /** Finds a revision in the Hub client cache at `directory`. */
-  async snapshot(directory: Path, revision: string): Promise<SnapshotDirectory | undefined> {
-    const name = revision === "HEAD" ? "main" : revision;
-    const commit = commitPattern.test(name) ? name : (await this.#text(`${directory}/refs/${name}`))?.trim();
+  async snapshot(directory: Path, revision: string): Promise<HubSnapshot | undefined> {
+    const commit = commitPattern.test(revision) ? revision : (await this.#text(refPath(directory, revision)))?.trim();
     if (commit === undefined || !commitPattern.test(commit)) return undefined;
-    const snapshot = parsePath(`${directory}/snapshots/${commit}`);
-    const status = await absentAsUndefined(this.#client.stat(snapshot, this.#call()));
+    const snapshot = parsePath(snapshotPath(directory, commit));
+    const status = await absentAsUndefined(this.#client.stat(snapshot, this.#call));
     return status?.kind === "directory" ? { directory: snapshot, commit } : undefined;
   }
 
   /** Returns the files of `now` that were downloaded at `commit`, or undefined if the records show another commit. */
-  async downloaded(now: Revision, commit: string): Promise<NamedCommit | undefined> {
+  async downloadedFiles(now: Revision, commit: string): Promise<Revision["files"] | undefined> {
     const notes = new Map<string, FileStatus>();
     const root = parsePath(`${now.path}/${notesDirectory}`);
     try {
-      for await (const status of this.#client.list(root, {
-        recursive: true,
-        signal: AbortSignal.timeout(this.#timeoutMs),
-      })) {
+      for await (const status of this.#client.list(root, { recursive: true, signal: this.#signal() })) {
         const name = relativePath(status.path, root);
         if (status.kind === "file" && name.endsWith(".metadata")) notes.set(name.slice(0, -".metadata".length), status);
       }
@@ -88,7 +86,7 @@ export class NamedCommits {
       );
       if (proofs.includes(false)) return undefined;
     }
-    return files.length === 0 ? undefined : { commit, files };
+    return files.length === 0 ? undefined : files;
   }
 
   async #isNoted(file: FileDescriptor, note: FileStatus, commit: string): Promise<boolean> {
@@ -103,7 +101,7 @@ export class NamedCommits {
   async #hash(file: FileDescriptor, digits: number): Promise<string> {
     const digest = new Digest(digits === 64 ? "sha256" : "sha1");
     if (digits !== 64) digest.update(Buffer.from(`blob ${file.sizeBytes}\0`));
-    const signal = AbortSignal.timeout(this.#timeoutMs);
+    const signal = this.#signal();
     for await (const chunk of this.#client.openVersion(file).borrowedStream({ signal })) digest.update(chunk);
     return digest.hex();
   }
@@ -111,25 +109,18 @@ export class NamedCommits {
   async #text(path: string): Promise<string | undefined> {
     const read = async (file: HeadpondFile): Promise<string | undefined> => {
       if (file.sizeBytes > textBytesMax) return undefined;
-      const bytes = await file.read({
-        position: 0,
-        length: textBytesMax,
-        signal: AbortSignal.timeout(this.#timeoutMs),
-      });
+      const bytes = await file.read({ position: 0, length: textBytesMax, signal: this.#signal() });
       return Buffer.from(bytes).toString("utf8");
     };
-    return absentAsUndefined(this.#client.withFile(path, read, this.#call()));
+    return absentAsUndefined(this.#client.withFile(path, read, this.#call));
   }
 
-  #call(): { readonly timeoutMs: number } {
-    return { timeoutMs: this.#timeoutMs };
+  /** For streams, which have no timeout of their own. */
+  #signal(): AbortSignal {
+    const { signal, timeoutMs = timeoutMsDefault } = this.#call;
+    const timeout = AbortSignal.timeout(timeoutMs);
+    return signal === undefined ? timeout : AbortSignal.any([signal, timeout]);
   }
-}
-
-/** Converts a Hub cache directory name (`models--org--name`) to `org/name`. Returns undefined for other names. */
-export function cachedRepositoryName(path: Path, kind: string): string | undefined {
-  const [prefix, ...parts] = baseName(path).split("--");
-  return prefix === `${kind}s` && parts.length > 0 ? parts.join("/") : undefined;
 }
 
 async function absentAsUndefined<T>(request: Promise<T>): Promise<T | undefined> {

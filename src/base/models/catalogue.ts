@@ -1,0 +1,32 @@
+/** What a worker needs to know from the masters to export models. client/models/catalogue.ts implements it. */
+
+import type { SelectionStatus } from "../cluster.ts";
+import type { FileVersionId } from "../ids.ts";
+import type { Path } from "../path.ts";
+import type { FileSelection } from "./selection-schema.ts";
+
+/** A model that is READY on this worker, with its current commit. */
+export type ReadyModel = {
+  readonly path: Path;
+  readonly version: string;
+  /** Only `selections` are complete here. */
+  readonly isPartial?: boolean;
+  readonly selections?: readonly Pick<SelectionStatus, "selection" | "subset">[];
+};
+
+/** The masters' view of models. */
+export type ModelCatalogue = {
+  ready(): Promise<readonly ReadyModel[]>;
+  /** The files of a commit: all, or the selected ones. */
+  files(
+    path: Path,
+    version: string,
+    selection?: FileSelection,
+  ): Promise<readonly (readonly [path: string, id: FileVersionId])[]>;
+  /** Aliases of model versions. `commit` is set if the target at `path` has since been overwritten. */
+  aliases(): Promise<readonly { readonly name: Path; readonly path: Path; readonly commit?: string }[]>;
+  /** The commit of `main` in the Hub repository whose snapshot is at `path`, if known. */
+  main(path: Path): Promise<string | undefined>;
+  /** That repository's other branches and tags that clients have requested, with their commits. */
+  refs?(path: Path): Promise<ReadonlyMap<string, string>>;
+};

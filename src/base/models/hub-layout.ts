@@ -1,0 +1,85 @@
+/**
+ * The two directory layouts in which models are offered, as pure functions. Workers, FUSE trees, volumes, `run` and the
+ * `hf://` store build them from links, mounts or nodes.
+ *
+ *     models--org--name/refs/NAME            a file with a commit id       the cache of Hub clients
+ *     models--org--name/snapshots/COMMIT/    that commit's files
+ *
+ *     .versions/org/name/COMMIT[-SUBSET]/    a commit's files              docs/guides/model-files.md
+ *     .hub/                                  a cache of Hub clients that leads there
+ */
+
+import { type HubRepository, isRepositoryNamePart, repositoryKinds } from "./hub-uri.ts";
+import { commitSource } from "./name.ts";
+
+export const versionsDirectory = ".versions";
+export const hubCacheDirectory = ".hub";
+
+/** A commit of a model, or the files of one selection of it. `name` may include a version directory. */
+export type VersionName = { readonly name: string; readonly commit: string; readonly subset?: string };
+
+const snapshotPattern = new RegExp(`^(.+?)/snapshots/(${commitSource})(?=/|$)`, "s");
+const versionPattern = new RegExp(`(?:^|/)\\.versions/(.+)/(${commitSource})(?:-([0-9a-f]+))?$`, "s");
+
+/** `models--org--name`. */
+export function directoryOfRepository({ kind, name }: { readonly kind: string; readonly name: string }): string {
+  return `${kind}s--${name.replaceAll("/", "--")}`;
+}
+
+/** Parses `models--org--name`. Undefined if it is not a valid repository directory. */
+export function repositoryOfDirectory(directory: string): HubRepository | undefined {
+  const [plural, ...parts] = directory.split("--");
+  const kind = repositoryKinds.find((each) => plural === `${each}s`);
+  if (kind === undefined || parts.length < 1 || parts.length > 2 || !parts.every(isRepositoryNamePart))
+    return undefined;
+  return { kind, name: parts.join("/") };
+}
+
+/** The file that names the commit of a branch or tag. Without `ref`, the directory of these files. */
+export function refPath(repository: string, ref?: string): string {
+  return ref === undefined ? `${repository}/refs` : `${repository}/refs/${ref}`;
+}
+
+/** The directory of a commit's files. Without `commit`, the directory of all commits. */
+export function snapshotPath(repository: string, commit?: string): string {
+  return commit === undefined ? `${repository}/snapshots` : `${repository}/snapshots/${commit}`;
+}
+
+/** The snapshot at or above `path`, if any. */
+export function snapshotOf(
+  path: string,
+): { readonly path: string; readonly repository: string; readonly commit: string } | undefined {
+  const [snapshot, repository = "", commit = ""] = snapshotPattern.exec(path) ?? [];
+  return snapshot === undefined ? undefined : { path: snapshot, repository, commit };
+}
+
+/** Whether the files of a directory, by relative path, are those of one repository in a cache of Hub clients. */
+export function isCachedRepository(files: readonly { readonly path: string }[]): boolean {
+  return files.length > 0 && files.every(({ path }) => /^(?:snapshots|refs)\/./.test(path));
+}
+
+/** `.versions/org/name/COMMIT[-SUBSET]`. */
+export function versionPath({ name, commit, subset }: VersionName): string {
+  return `${versionsDirectory}/${name}/${subset === undefined ? commit : `${commit}-${subset}`}`;
+}
+
+/** Parses a path that ends with a `versionPath`. */
+export function versionOfPath(path: string): VersionName | undefined {
+  const [, name, commit = "", subset] = versionPattern.exec(path) ?? [];
+  return name === undefined ? undefined : { name, commit, ...(subset === undefined ? {} : { subset }) };
+}
+
+/** `org/name@ref` as the name of a link, in which `%2F` stands for a slash of the ref. */
+export function linkOfRef(name: string, ref: string): string {
+  return `${name}@${ref.replaceAll("/", "%2F")}`;
+}
+
+/** For Hub clients, the links `org/name`, `org/name/v12` and `org/name@prod` are refs of one repository. */
+export function refOfLink(link: string): { readonly name: string; readonly ref: string } {
+  const [org = "", model, version] = link.split("/");
+  if (model !== undefined && version !== undefined) return { name: `${org}/${model}`, ref: version };
+  const at = link.lastIndexOf("@");
+  return at > link.lastIndexOf("/") + 1
+    ? { name: link.slice(0, at), ref: link.slice(at + 1).replaceAll(/%2F/gi, "/") }
+    : { name: link, ref: "main" };
+}

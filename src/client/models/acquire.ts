@@ -1,0 +1,128 @@
+/** `client.acquireModel`: resolves a name, loads the model onto one worker, waits for its directory, and leases it. */
+
+import type { JobStatus } from "../../base/cluster.ts";
+import { HeadpondError, isErrorCode, isHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import type { Path } from "../../base/path.ts";
+import type { ClientParts } from "../api/core.ts";
+import type { ModelsApi } from "../api/models.ts";
+import type { LoadJob } from "../job.ts";
+import type { AcquireLeaseOptions, Lease } from "../leases.ts";
+import type { CallOptions } from "../master-calls.ts";
+import { type DirectoryClient, ModelDirectories, type ModelDirectory } from "./directory.ts";
+import {
+  loadablePath,
+  type NameClient,
+  type ResolvedModel,
+  type ResolveModelOptions,
+  resolveModel,
+} from "./resolve-name.ts";
+
+/** Options of `acquireModel`. `timeoutMs` limits each request and the wait for the directory, but not the load. */
+export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
+  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost"> & {
+    /** Default: the `preferredWorker` of `connect`, else the worker at its `place`, else the cluster's only worker. */
+    readonly worker?: WorkerId;
+    /** The files to acquire, e.g. `{ weights: "auto" }`. Default: those that the name chooses, else all. */
+    readonly selection?: FileSelection;
+    /** Waits for the load and returns its final status, e.g. to show its progress. Default: `job.done()`. */
+    readonly follow?: (job: LoadJob) => Promise<JobStatus>;
+    /** Gets remarks for the user, such as the progress of a verification. */
+    readonly onNote?: (message: string) => void;
+  };
+
+/** A model that stays on its worker until it is released. Disposing of it releases it. */
+export type AcquiredModel = ModelDirectory &
+  AsyncDisposable & {
+    /** What the name meant. */
+    readonly resolved: ResolvedModel;
+    /** Undefined if the worker or the masters predate leases. */
+    readonly lease: Lease | undefined;
+    /** Ends the lease. Needs no master, and does nothing if the lease has ended. */
+    release(options?: CallOptions): Promise<void>;
+  };
+
+type AcquiringClient = NameClient & DirectoryClient & Pick<ModelsApi, "load">;
+
+/** A full cache may evict the model between the load and the lease. */
+const attemptsMax = 3;
+
+/** @internal */
+export async function acquireModel(
+  client: AcquiringClient,
+  parts: ClientParts,
+  model: string | ResolvedModel,
+  options: AcquireModelOptions,
+): Promise<AcquiredModel> {
+  const { worker: given, selection: selected, follow: _, onNote, ...others } = options;
+  const { holder, kind, durationMs, key = crypto.randomUUID(), onLost, ...resolving } = others;
+  const { signal, timeoutMs } = options;
+  const resolved = typeof model === "string" ? await resolveModel(client, model, resolving) : model;
+  loadablePath(resolved);
+  const worker = given ?? (await defaultWorker(client, parts, resolving));
+  const selection = resolved.selection || selected ? { ...resolved.selection, ...selected } : undefined;
+  const wanted = { ...resolved, ...(selection && { selection }) };
+  const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
+  const terms = { holder, key, ...(kind && { kind }), ...(onLost && { onLost }) };
+  for (let attempt = 1; ; attempt++) {
+    const exported = await exportModel({ client, directories, worker, options }, wanted, attempt > 1);
+    try {
+      const lease = await directories.lease(exported, durationMs === undefined ? terms : { ...terms, durationMs });
+      const release = async (call?: CallOptions): Promise<void> => lease?.release(call);
+      return { ...exported, resolved, lease, release, [Symbol.asyncDispose]: () => release() };
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found") || attempt === attemptsMax) throw error;
+    }
+  }
+}
+
+type Export = {
+  readonly client: AcquiringClient;
+  readonly directories: ModelDirectories;
+  readonly worker: WorkerId;
+  readonly options: AcquireModelOptions;
+};
+
+async function exportModel(request: Export, wanted: ResolvedModel, wasEvicted: boolean): Promise<ModelDirectory> {
+  const { directories, worker, options } = request;
+  const present = await directories.find(wanted, worker);
+  // A Hub commit never changes, and an alias means one version whatever its store has now.
+  if (present !== undefined && !wasEvicted && (wanted.source === "hub" || mayHaveAlias(wanted.path))) return present;
+  try {
+    return await directories.wait({ ...wanted, path: await load(request, wanted) }, worker);
+  } catch (error) {
+    if (present === undefined || !isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
+    options.onNote?.(`using the cached version of ${wanted.path}: ${error.message}`);
+    return present;
+  }
+}
+
+/** Returns the path that was loaded. It differs from an alias, which may move meanwhile. */
+async function load({ client, worker, options }: Export, { path, selection }: ResolvedModel): Promise<Path> {
+  const call = options.signal === undefined ? {} : { signal: options.signal };
+  const job = await client.load(path, { to: `worker=${worker}`, ...call, ...(selection && { selection }) });
+  const { id, state, failed, reason = state } = await (options.follow?.(job) ?? job.done(call));
+  if (state === "succeeded") return job.plan.path;
+  const [first] = failed;
+  throw new HeadpondError(
+    first !== undefined && isErrorCode(first.code) ? first.code : "unavailable",
+    `${path} was not fully loaded by job ${id}: ${first?.message ?? reason}`,
+    { details: { jobId: id } },
+  );
+}
+
+async function defaultWorker(
+  client: AcquiringClient,
+  { preferredWorker, place }: ClientParts,
+  call: CallOptions,
+): Promise<WorkerId> {
+  if (preferredWorker !== undefined) return preferredWorker.id;
+  const workers = (await client.cluster(call)).workers.filter(({ state }) => state !== "lost");
+  const found = workers.find((each) => each.place === place) ?? (workers.length === 1 ? workers[0] : undefined);
+  if (found !== undefined) return found.id;
+  if (workers.length === 0) throw new HeadpondError("unavailable", "the cluster has no workers");
+  const remedy = `name the one whose directory is wanted, e.g. worker: "${workers[0]?.id}"`;
+  throw new HeadpondError("invalid", `the cluster has ${workers.length} workers: ${remedy}`);
+}

@@ -1,0 +1,210 @@
+/** Finds, awaits and leases the directory in which a worker exports a model as ordinary files. */
+
+import type { ModelStatus, WorkerStatus } from "../../base/cluster.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { isVerifyingProblem } from "../../base/models/verifying.ts";
+import type { Path } from "../../base/path.ts";
+import { formatCount } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { ModelsApi } from "../api/models.ts";
+import type { AcquireLeaseOptions, Lease, Leases } from "../leases.ts";
+import type { CallOptions } from "../master-calls.ts";
+import type { ResolvedModel } from "./resolve-name.ts";
+
+/** A model as ordinary files on a worker's machine. */
+export type ModelDirectory = {
+  readonly worker: WorkerId;
+  /** The model's namespace path. For an alias, that of its target. */
+  readonly path: Path;
+  readonly commit: string;
+  /** On the worker's machine. */
+  readonly directory: string;
+};
+
+/**
+ * The part of `HeadpondClient` that is needed here.
+ * @internal
+ */
+export type DirectoryClient = Pick<ModelsApi, "models"> & {
+  readonly leases: Pick<Leases, "acquire">;
+  cluster(options: CallOptions): Promise<{ readonly workers: readonly WorkerStatus[] }>;
+};
+
+/** @internal */
+export type DirectoryParts = {
+  readonly client: DirectoryClient;
+  readonly clock: Clock;
+  readonly signal?: AbortSignal | undefined;
+  /** The limit of each wait. Without it, a wait ends when it has made no progress for `waitMsMax`. */
+  readonly timeoutMs?: number | undefined;
+  /** Gets the progress of a verification. */
+  readonly onNote?: ((message: string) => void) | undefined;
+};
+
+type Wanted = Pick<ResolvedModel, "path" | "commit" | "version" | "repository" | "revision" | "selection">;
+
+/** A fully cached model normally appears in under a second, but a busy machine needs longer. */
+const waitMsMax = 30_000;
+const pollMs = 100;
+/** Intervals at which the progress of a verification is requested and reported. */
+const progressPollMs = 2000;
+const progressNoteMs = 10_000;
+
+/** @internal */
+export class ModelDirectories {
+  readonly #parts: DirectoryParts;
+  readonly #call: CallOptions;
+
+  constructor(parts: DirectoryParts) {
+    this.#parts = parts;
+    this.#call = parts.signal === undefined ? {} : { signal: parts.signal };
+  }
+
+  /** Throws `not-found` if the path is not a model or lacks the selected weights, and `invalid` if it has several. */
+  async model(path: Path, selection?: FileSelection): Promise<ModelStatus> {
+    const models = await this.#parts.client.models({ path, ...this.#call, ...(selection && { selection }) });
+    const model = theModel(models, path);
+    if (model !== undefined) return model;
+    if (models[0] !== undefined) throw ambiguous(models, path);
+    throw new HeadpondError("not-found", `${path} is not a model: it has no weight files, or is a part of one`);
+  }
+
+  /** Undefined unless the worker exports the selected files already. Throws `invalid` for an ambiguous path. */
+  async find(wanted: Wanted, worker: WorkerId | undefined): Promise<ModelDirectory | undefined> {
+    try {
+      return directoryOf(wanted, await this.model(wanted.path, wanted.selection), worker);
+    } catch (error) {
+      // The selected weights may not have been listed yet.
+      if (isHeadpondError(error, "not-found")) return undefined;
+      throw error;
+    }
+  }
+
+  /** Waits for the directory of loaded files. Throws `not-found` if they are not a model, or `unavailable`. */
+  async wait(wanted: Wanted, worker: WorkerId): Promise<ModelDirectory> {
+    const { client, clock, signal } = this.#parts;
+    const deadline = new Deadline(this.#parts);
+    let askedMs = Number.NEGATIVE_INFINITY;
+    for (;;) {
+      const model = await this.model(wanted.path, wanted.selection);
+      const found = directoryOf(wanted, model, worker);
+      if (found !== undefined) return found;
+      if (deadline.isOver || clock.monotonicMs() - askedMs >= progressPollMs) {
+        askedMs = clock.monotonicMs();
+        const status = (await client.cluster(this.#call)).workers.find(({ id }) => id === worker);
+        requireExports(status);
+        const why = status?.problems.find((problem) => problem.startsWith(`${model.path}:`));
+        if (why !== undefined && isVerifyingProblem(why)) deadline.noteProgress(why);
+        if (deadline.isOver) throw new HeadpondError("unavailable", why ?? notExported(model, worker));
+      }
+      await clock.sleep(pollMs, signal);
+    }
+  }
+
+  /** Throws `not-found` if the model was just evicted. Returns undefined if the worker or the masters predate leases. */
+  async lease(
+    { worker, path, directory }: ModelDirectory,
+    options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost">,
+  ): Promise<Lease | undefined> {
+    const { client, clock, signal, timeoutMs, onNote } = this.#parts;
+    const call = timeoutMs === undefined ? this.#call : { ...this.#call, timeoutMs };
+    const request = { key: crypto.randomUUID(), ...options, worker, path, directory, ...call };
+    for (const deadline = new Deadline(this.#parts); ; ) {
+      try {
+        return await client.leases.acquire(request);
+      } catch (error) {
+        if (isHeadpondError(error, "unsupported")) break;
+        if (!isHeadpondError(error, "unavailable") || !isVerifyingProblem(error.message)) throw error;
+        deadline.noteProgress(error.message);
+        if (deadline.isOver) throw error;
+      }
+      await clock.sleep(pollMs, signal);
+    }
+    onNote?.(`${path} is not protected from eviction: leases need release 0.3.0 on the masters and on ${worker}`);
+    return undefined;
+  }
+}
+
+/**
+ * Picks the model that `path` names from those at or below it. Throws `invalid` if the path is ambiguous.
+ * @internal
+ */
+export function theModel(models: readonly ModelStatus[], path: Path): ModelStatus | undefined {
+  const [first, ...others] = models;
+  // An alias resolves to exactly one model, at another path.
+  const named = models.find((candidate) => candidate.path === path) ?? (mayHaveAlias(path) ? first : undefined);
+  if (named !== undefined || others.length === 0) return named;
+  throw ambiguous(models, path);
+}
+
+function ambiguous(models: readonly ModelStatus[], path: Path): HeadpondError {
+  const remedy = `name one of them, e.g. ${models[0]?.path}, or an alias (headpond alias set)`;
+  return new HeadpondError("invalid", `${path} holds ${formatCount(models.length, "model")}: ${remedy}`);
+}
+
+/**
+ * Throws `unsupported` if the worker exports no models.
+ * @internal
+ */
+export function requireExports(worker: WorkerStatus | undefined): void {
+  if (worker === undefined || worker.showsModels === true) return;
+  throw new HeadpondError(
+    "unsupported",
+    `worker ${worker.id} does not show models as files: set worker.files: ready there, and start it again`,
+  );
+}
+
+function directoryOf(wanted: Wanted, model: ModelStatus, worker: WorkerId | undefined): ModelDirectory | undefined {
+  const place = model.places.find((each) => each.worker === worker && each.state === "READY");
+  if (place?.directory === undefined) return undefined;
+  return { worker: place.worker, path: model.path, commit: commitOf(wanted, model), directory: place.directory };
+}
+
+/** Throws `not-found` if the name fixes a commit, and its directory has been overwritten since it was resolved. */
+function commitOf({ path, commit, version, repository, revision = "main" }: Wanted, model: ModelStatus): string {
+  if (commit !== undefined && model.version === version) return commit;
+  if (version !== undefined && path === repository && revision !== "main") {
+    throw new HeadpondError("not-found", `${path} no longer has revision ${revision}: its commit is ${model.version}`);
+  }
+  return snapshotOf(model.path)?.commit ?? model.version;
+}
+
+function notExported({ path, places }: ModelStatus, worker: WorkerId): string {
+  const isReady = places.some((place) => place.worker === worker && place.state === "READY");
+  const why = isReady
+    ? "only repositories below gateways.hubRoot and those of hf:// are"
+    : "it was evicted or has changed";
+  return `worker ${worker} does not show ${path} as files: ${why}`;
+}
+
+/** The end of a wait for a worker. */
+class Deadline {
+  readonly #parts: DirectoryParts;
+  #untilMs: number;
+  #progress: string | undefined;
+  #notedMs = Number.NEGATIVE_INFINITY;
+
+  constructor(parts: DirectoryParts) {
+    this.#parts = parts;
+    this.#untilMs = parts.clock.monotonicMs() + (parts.timeoutMs ?? waitMsMax);
+  }
+
+  get isOver(): boolean {
+    return this.#parts.clock.monotonicMs() >= this.#untilMs;
+  }
+
+  noteProgress(progress: string): void {
+    const { clock, timeoutMs, onNote } = this.#parts;
+    if (progress === this.#progress) return;
+    const nowMs = clock.monotonicMs();
+    this.#progress = progress;
+    if (timeoutMs === undefined) this.#untilMs = nowMs + waitMsMax;
+    if (nowMs - this.#notedMs < progressNoteMs) return;
+    this.#notedMs = nowMs;
+    onNote?.(progress);
+  }
+}

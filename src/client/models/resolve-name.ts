@@ -1,0 +1,276 @@
+/**
+ * `client.resolveModel`: parses any name of a model, applies the order of precedence (resolve.ts) with the cluster's Hub
+ * settings, presents the caller's Hub token where it is needed, and says in its errors where it looked.
+ */
+
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { FileStatus } from "../../base/file.ts";
+import { parseModelPath } from "../../base/models/aliases.ts";
+import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { type HubRepository, isRepositoryNamePart, withoutOrganisation } from "../../base/models/hub-uri.ts";
+import { formatModelName, parseModelName, type RepositoryName } from "../../base/models/name.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import type { ModelsApi } from "../api/models.ts";
+import type { CallOptions } from "../master-calls.ts";
+import { HubMount, type HubMountClient, type HubSnapshot, statIfExists } from "./hub-mount.ts";
+import { type FoundRevision, type HubLookup, ModelResolver, type ResolverClient } from "./resolve.ts";
+
+/** Options of `resolveModel`. */
+export type ResolveModelOptions = CallOptions & {
+  /**
+   * A Hugging Face token for gated and private repositories. It is sent only if the Hub refuses access without it. The
+   * leader holds it in memory and fetches this repository with it.
+   */
+  readonly hubToken?: string;
+  /** Use only what the cluster already knows: do not mount or contact the Hub, and do not fail for unknown names. */
+  readonly offline?: boolean;
+  /** Overrides the masters' `hub.*` settings. They matter mainly if the Hub has not been mounted yet. */
+  readonly hub?: Partial<HubSettings>;
+};
+
+/** The result of `resolveModel`. */
+export type ResolvedModel = {
+  /** The path for `load`, `free`, `models` and other calls. Unless `source` is `hub`, it may not exist. */
+  readonly path: Path;
+  readonly source: "cluster" | "hub";
+  /** The directory with all versions of the model. Set for names. */
+  readonly repository?: Path;
+  /** `org/name`, under which Hub clients know the model. Set for names. */
+  readonly name?: string;
+  /** The text after `@`, if any. */
+  readonly revision?: string;
+  /**
+   * The commit under which every interface shows the model. Set for names, unless the model does not exist, its store
+   * cannot be listed now, or an `offline` lookup does not know it.
+   */
+  readonly commit?: string;
+  /** The cluster's own commit of the files (`ModelStatus.version`), if they were listed. A directory may record another. */
+  readonly version?: string;
+  /** The name means a commit that its directory no longer has. It cannot be loaded, but workers may still cache it. */
+  readonly isOverwritten?: boolean;
+  /** The files that the name chooses: `org/name:Q4_K_M` is `{ weights: "gguf:Q4_K_M" }`. */
+  readonly selection?: FileSelection;
+};
+
+/**
+ * The part of `HeadpondClient` that is needed here.
+ * @internal
+ */
+export type NameClient = HubMountClient &
+  ResolverClient &
+  Pick<ModelsApi, "authorize"> & { serverInfo(options: CallOptions): Promise<{ readonly hub?: HubSettings }> };
+
+/** One call of `resolveModel`. */
+type Lookup = {
+  readonly client: NameClient;
+  readonly call: CallOptions;
+  readonly settings: HubSettings;
+  readonly offline: boolean;
+  readonly token: string | undefined;
+  /** Older masters cannot use a caller's token. */
+  readonly checksAccess: boolean;
+};
+
+type Located = Omit<ResolvedModel, "name" | "revision" | "selection">;
+
+const accessTimeoutMs = 10_000;
+/** For the commit of a directory that exists. A slow store must not hold up a model that is cached. */
+const listingTimeoutMs = 10_000;
+
+/**
+ * Throws `invalid`, `not-found`, `unauthenticated`, `denied`, or `unsupported` if `hub.endpoint` is off.
+ * @internal
+ */
+export async function resolveModel(
+  client: NameClient,
+  model: string,
+  { hubToken, offline = false, hub: overrides, ...call }: ResolveModelOptions,
+): Promise<ResolvedModel> {
+  const named = parseModelName(model);
+  if (named.kind === "path" && named.path.startsWith("/")) return { path: parsePath(named.path), source: "cluster" };
+  const { hub: ofMasters } = await client.serverInfo(call);
+  const settings = { ...hubSettingsDefault, ...ofMasters, ...overrides };
+  const lookup = { client, call, settings, offline, token: hubToken, checksAccess: ofMasters !== undefined };
+  if (named.kind === "path") return locatePath(lookup, named.path);
+  const { repository, revision, quantization } = named;
+  return {
+    ...(named.isHubOnly ? await locateOnHub(lookup, named) : await locate(lookup, named)),
+    name: repository.name,
+    ...(revision === undefined ? {} : { revision }),
+    ...(quantization === undefined ? {} : { selection: { weights: `gguf:${quantization}` } }),
+  };
+}
+
+/** Throws `unsupported` for a commit that can no longer be loaded. */
+export function loadablePath({ path, isOverwritten, version }: ResolvedModel): Path {
+  if (isOverwritten !== true) return path;
+  const remedy = "name its current version, or an alias of that commit";
+  throw new HeadpondError("unsupported", `${path} was overwritten since ${version}: ${remedy}`);
+}
+
+/** A path below the root. One word that names nothing there is probably a Hub model without its organisation. */
+async function locatePath(lookup: Lookup, relative: string): Promise<Located> {
+  const root = parsePath(lookup.settings.root);
+  const path = parseModelPath(relative, root);
+  const [, word = "", revision] = /^([^/@:]+)(?:@([^/:]+))?(?::[^/]*|\/)?$/.exec(relative) ?? [];
+  if (!isRepositoryNamePart(word)) return { path, source: "cluster" };
+  const repository = { kind: "model", name: word } as const;
+  const found = await locateInCluster(lookup, repository, revision, path, undefined);
+  if (found !== undefined) return found.path === path ? { path, source: "cluster" } : found;
+  if (lookup.offline) return { path, source: "cluster" };
+  throw new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}, and ${withoutOrganisation(word)}`);
+}
+
+async function locate(lookup: Lookup, named: RepositoryName): Promise<Located> {
+  const { client, call, settings, offline, token } = lookup;
+  const { repository, revision } = named;
+  const root = parsePath(settings.root);
+  const path = parseModelPath(formatModelName({ ...named, quantization: undefined }), root);
+  const hub = new HubMount(client, settings, call);
+  const onHub: HubLookup = {
+    directory: (each) => hub.directory(each),
+    snapshot: (each, name) => findOnHub(lookup, hub, each, name, path),
+  };
+  const found = await locateInCluster(lookup, repository, revision, path, onHub);
+  if (found !== undefined) {
+    // It may be a mount of one Hub repository. Its load reports any refusal.
+    if (found.source === "cluster" && token !== undefined && !offline)
+      await requireAccess(found.path, lookup).catch(() => {});
+    return found;
+  }
+  const isKnown =
+    offline &&
+    (await statIfExists(client, hub.directory(repository), { ...call, consistency: "local" }).catch(ignoreDenied));
+  if (isKnown) return unresolvedOnHub(hub.directory(repository), revision);
+  return { path, source: "cluster", repository: parseModelPath(repository.name, root) };
+}
+
+/** Undefined if there is no such repository. `path` is the name as a path below the root. */
+async function locateInCluster(
+  { client, call, settings, offline }: Lookup,
+  repository: HubRepository,
+  revision: string | undefined,
+  path: Path,
+  hub: HubLookup | undefined,
+): Promise<Located | undefined> {
+  const root = parsePath(settings.root);
+  const asWritten = { path, source: "cluster", repository: parseModelPath(repository.name, root) } as const;
+  let status: FileStatus | undefined;
+  let hasAskedHub = false;
+  const noted: HubLookup | undefined = hub && {
+    ...hub,
+    snapshot: (each, name) => {
+      hasAskedHub = !offline;
+      return hub.snapshot(each, name);
+    },
+  };
+  try {
+    status = await statIfExists(client, path, call);
+    // One word may be an organisation, whose files must not be listed.
+    if (status !== undefined && (offline || !repository.name.includes("/"))) return asWritten;
+    const limited = status === undefined ? call : { timeoutMs: listingTimeoutMs, ...call };
+    const resolver = new ModelResolver({ client, rootOf: () => root, hub: status ? undefined : noted, call: limited });
+    const found = await resolver.find(repository, revision ?? "main");
+    return found === undefined ? status && asWritten : located(found);
+  } catch (error) {
+    if (hasAskedHub || call.signal?.aborted === true) throw error;
+    // A directory that the caller may not see still takes the name from the Hub. An unknown revision may be an alias
+    // that does not exist yet.
+    if (status !== undefined || offline || isHeadpondError(error, "denied", "not-found")) return asWritten;
+    throw error;
+  }
+}
+
+function located({ listed, ...found }: FoundRevision): Located {
+  return listed === undefined ? found : { ...found, version: listed.commit };
+}
+
+async function locateOnHub(lookup: Lookup, named: RepositoryName): Promise<Located> {
+  const { client, call, settings, offline } = lookup;
+  if (settings.endpoint === "off" && !offline) {
+    const message = `${formatModelName(named)}: the setting hub.endpoint is off, nothing is taken from the Hub`;
+    throw new HeadpondError("unsupported", message);
+  }
+  const hub = new HubMount(client, settings, call);
+  const repository = hub.directory(named.repository);
+  const snapshot = await findOnHub(lookup, hub, named.repository, named.revision ?? "main", undefined);
+  if (snapshot === undefined) return unresolvedOnHub(repository, named.revision);
+  return { source: "hub", repository, path: snapshot.directory, commit: snapshot.commit };
+}
+
+function unresolvedOnHub(repository: Path, revision: string | undefined): Located {
+  return {
+    source: "hub",
+    repository,
+    path: revision === undefined ? repository : parsePath(`${repository}@${revision}`),
+  };
+}
+
+/** Undefined if the Hub is not asked, and the cluster does not know the revision. `local` is where else it was sought. */
+async function findOnHub(
+  lookup: Lookup,
+  hub: HubMount,
+  repository: HubRepository,
+  revision: string,
+  local: Path | undefined,
+): Promise<HubSnapshot | undefined> {
+  const { call, settings, offline, token, checksAccess } = lookup;
+  if (offline) return hub.find(repository, revision, { ...call, consistency: "local" }).catch(ignoreDenied);
+  if (settings.endpoint === "off") return undefined;
+  try {
+    const snapshot = await hub.snapshot(repository, revision).catch(async (error: unknown) => {
+      // A private repository appears only after a token with access has been presented.
+      const isHidden = isHubRefusal(error) && error.details?.["hubError"] !== "RevisionNotFound";
+      if (!checksAccess || token === undefined || !isHidden) throw error;
+      await hub.open(repository);
+      await requireAccess(hub.directory(repository), lookup);
+      return hub.snapshot(repository, revision);
+    });
+    if (checksAccess) await requireAccess(snapshot.directory, lookup);
+    return snapshot;
+  } catch (error) {
+    throw explained(error, repository, local);
+  }
+}
+
+/**
+ * Throws the Hub's refusal if neither the cluster's token nor the caller's may read the model, which would otherwise
+ * fail file by file during the load. Without a verdict it passes, so that cached models work during an outage.
+ */
+async function requireAccess(path: Path, { client, token, call }: Lookup): Promise<void> {
+  const access = { ...call, to: "bytes", orMount: true, timeoutMs: accessTimeoutMs } as const;
+  try {
+    await client.authorize(path, access).catch((error: unknown) => {
+      if (token === undefined || !isHubRefusal(error)) throw error;
+      return client.authorize(path, { ...access, token });
+    });
+  } catch (error) {
+    if (isHubRefusal(error) || call.signal?.aborted === true) throw error;
+  }
+}
+
+function isHubRefusal(error: unknown): error is HeadpondError {
+  return isHeadpondError(error, "unauthenticated", "denied", "not-found") && error.details?.["hubStatus"] !== undefined;
+}
+
+/** Says where the model was looked for. The Hub reports a missing repository to anonymous callers with status 401. */
+function explained(error: unknown, { name }: HubRepository, local: Path | undefined): unknown {
+  if (!(error instanceof HeadpondError)) return error;
+  const { hubStatus, hubError, hubMessage = "" } = error.details ?? {};
+  const isHidden = hubError === undefined && hubStatus === 401 && !/credentials/i.test(String(hubMessage));
+  const isMissing = isHidden || hubError === "RepoNotFound";
+  if (!isMissing && (local === undefined || hubError !== undefined)) return error;
+  const reason = isMissing
+    ? `the Hub has no repository ${name}: check the name, or set HF_TOKEN if it is private`
+    : `the lookup on the Hub failed: ${error.message}`;
+  const message = local === undefined ? reason : `no such path: ${JSON.stringify(local)}, and ${reason}`;
+  const details = error.details === undefined ? {} : { details: error.details };
+  if (isMissing) return new HeadpondError("not-found", message, { cause: error, ...details });
+  return new HeadpondError(error.code, message, { cause: error, retryable: error.retryable, ...details });
+}
+
+function ignoreDenied(error: unknown): undefined {
+  if (!isHeadpondError(error, "denied")) throw error;
+  return undefined;
+}
