@@ -99,6 +99,19 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.equal((await client.stat("/models/acme/race")).attributes["revision.main"], "v4");
   });
 
+  await context.test("the name means the last published version, or the one before if that is removed", async () => {
+    const meant = async (): Promise<string[]> => {
+      const response = await fetch(`${server.ready.endpoints["hf"]}/acme/race/resolve/main/model.onnx`);
+      await using acquired = await client.acquireModel("acme/race", { holder: "test" });
+      return [await response.text(), readFileSync(join(acquired.directory, "model.onnx"), "utf8")];
+    };
+    for (const version of ["v4", "v3"]) {
+      const text = readFileSync(join(store, "acme/race", version, "model.onnx"), "utf8");
+      assert.deepEqual(await meant(), [text, text]);
+      await client.remove(`/models/acme/race/${version}`, { recursive: true });
+    }
+  });
+
   await context.test(
     "a policy waits for a version that only looks complete, and a failed upload is removed",
     async () => {

@@ -10,9 +10,10 @@ import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type Alias, mayHaveAlias, movedPath } from "../../base/models/aliases.ts";
+import { uploadMarker } from "../../base/models/model-files.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
-import { isVersionName } from "../../base/models/version-names.ts";
-import { joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
+import { compareVersionNames, isVersionName, mainAttribute, versionOrder } from "../../base/models/version-names.ts";
+import { baseName, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
@@ -130,6 +131,8 @@ async function revision(
     const meant = isNewest && isOverwritten ? (target.commit ?? asked) : asked;
     return handlers.revision({ ...request, path: found.path, revision: meant }, context);
   }
+  const published = isNewest ? publishedVersion(leadership.namespace, path) : undefined;
+  if (published !== undefined) return handlers.revision({ ...request, path: published }, context);
   const named = isNewest ? undefined : aliases.named(path, asked);
   if (named !== undefined) {
     // A request for a commit gets that commit, even if the version's directory has changed since.
@@ -145,6 +148,26 @@ async function revision(
     if (leadership.namespace.find(version)?.kind !== "directory") throw error;
     return handlers.revision({ ...request, path: version, revision: "main" }, context);
   }
+}
+
+/**
+ * The version directory that `main` means, if `headpond publish` has recorded one. If that was removed since, it is the
+ * newest of those before it.
+ */
+function publishedVersion(namespace: Leadership["namespace"], model: Path): Path | undefined {
+  const recorded = namespace.find(model)?.attributes[mainAttribute];
+  if (recorded === undefined || !isVersionName(recorded)) return undefined;
+  const isComplete = (name: string): boolean =>
+    (namespace.find(joinPath(model, name))?.childCount ?? 0) > 0 &&
+    namespace.find(joinPath(joinPath(model, name), uploadMarker)) === undefined;
+  if (isComplete(recorded)) return joinPath(model, recorded);
+  const earlier = [...namespace.children(model, { limit: entriesPerPage })]
+    .flat()
+    .map(({ path }) => baseName(path))
+    .filter((name) => isVersionName(name) && (versionOrder(name, recorded) ?? 0) < 0)
+    .sort(compareVersionNames)
+    .findLast(isComplete);
+  return earlier === undefined ? undefined : joinPath(model, earlier);
 }
 
 export type PinnedDependencies = {
