@@ -265,6 +265,18 @@ test("writable mounts", options, (t) =>
       await writer.succeeds();
     });
 
+    await t.test("a writer can be killed while its mount has no server", step, async () => {
+      const { path } = await writing.directory("disk");
+      // Far beyond the time of this test, so that the keeper's timeout cannot be what ends the writer.
+      const { directory } = await stage.mount(path, "-o", "rw,timeout=1h", ...servedBy(stage, 1));
+      const writer = writing.start("killed_unserved", directory);
+      await writer.nextLine();
+      await cluster.workers[1]?.process.stop("SIGKILL");
+      await writer.ask();
+      await cluster.restartWorker(1);
+      await writer.succeeds();
+    });
+
     await t.test("must hold 19: a user that is not root can list, create, chmod and copystat", step, async () => {
       await writing.run("as_user", ["disk"]);
       const { path } = await writing.directory("runs");

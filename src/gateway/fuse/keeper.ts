@@ -16,7 +16,8 @@ import type { ChannelToServer, KeeperMethods, MountCredentials, MountStatus } fr
 import { decodeHeader, headerBytes, type MountRecord } from "./mount-state.ts";
 import { expireEntryNotice, invalidatePagesNotice, sealStoreNotice, storeHeaderBytes } from "./replies.ts";
 import type { MountDescriptors } from "./served-mount.ts";
-import { failRequests } from "./unserved.ts";
+import { sessionLimits } from "./session.ts";
+import { EndingProcesses, failRequests } from "./unserved.ts";
 
 export type KeeperParts = MountDescriptors & {
   readonly linux: Linux;
@@ -29,8 +30,10 @@ export type KeeperParts = MountDescriptors & {
   readonly version: string;
 };
 
-/** Pauses between checks: with a server, and the shortest and the longest without one. */
-const sleepMs = { serving: 250, min: 50, max: 1000 };
+/** Pauses between checks: with a server, the shortest and the longest without one, and while a process closes its files. */
+const sleepMs = { serving: 250, min: 50, max: 1000, closing: 5 };
+/** The keeper leaves all requests to a server that may be back within this time. */
+const restartMs = 1000;
 const credentialsMs = 2000;
 const statusTimeoutMs = 2000;
 
@@ -44,6 +47,8 @@ export class Keeper {
   #channel: ChannelToServer | undefined;
   #state: MountStatus["state"] = "paused";
   #pausedMs: number;
+  /** Set during a pause. */
+  #ending: EndingProcesses | undefined;
   #reason = "no server has attached yet";
   #backingProblem: string | undefined;
   #sent = { credentials: "", atMs: 0 };
@@ -71,9 +76,9 @@ export class Keeper {
     const { device, file, clock } = this.#parts;
     while (!signal.aborted && !device.hasEnded) {
       if (this.#state === "serving") this.#refreshCredentials();
-      else this.#failIfOverdue();
+      const isClosing = this.#state !== "serving" && this.#answerWithoutServer();
       if (this.#channel === undefined) void this.#attach();
-      await clock.sleep(this.#sleepMs(), signal).catch(() => {});
+      await clock.sleep(isClosing ? sleepMs.closing : this.#sleepMs(), signal).catch(() => {});
     }
     this.#channel?.close();
     await Promise.all([this.#expiring, this.#storing, this.#invalidating]);
@@ -123,6 +128,7 @@ export class Keeper {
       await channel.call("attach", sent, this.descriptors);
       this.#sent = { credentials: JSON.stringify(sent), atMs: clock.monotonicMs() };
       this.#state = "serving";
+      this.#ending = undefined;
       logger.info("a server has attached");
       this.#markServed();
       await channel.closed;
@@ -191,17 +197,25 @@ export class Keeper {
     }
   }
 
-  /** A process whose request was read cannot be killed until it has a reply, so waiting must end. */
-  #failIfOverdue(): void {
+  /** Returns whether a process was let go, which may now send another request. */
+  #answerWithoutServer(): boolean {
     const { clock, logger, device, file } = this.#parts;
-    if (clock.monotonicMs() - this.#pausedMs < this.record.options.timeoutMs) return;
-    const memory = file.tryLock();
-    if (memory === undefined) return;
-    if (this.#state === "paused")
-      logger.error("no server within the mount's timeout: calls now fail", { reason: this.#reason });
-    this.#state = "failing";
+    const nowMs = clock.monotonicMs();
+    const { timeoutMs, writable = false } = this.record.options;
+    const isOverdue = nowMs - this.#pausedMs >= timeoutMs;
+    const memory = isOverdue || nowMs - this.#pausedMs >= restartMs ? file.tryLock() : undefined;
+    if (memory === undefined) return false;
     try {
+      if (!isOverdue) {
+        const { exitMs } = sessionLimits;
+        this.#ending ??= new EndingProcesses({ device, isWritable: writable, exitMs, describeThread });
+        return this.#ending.release(memory, nowMs);
+      }
+      if (this.#state === "paused")
+        logger.error("no server within the mount's timeout: calls now fail", { reason: this.#reason });
+      this.#state = "failing";
       failRequests(device, memory);
+      return false;
     } finally {
       memory.unlock();
     }

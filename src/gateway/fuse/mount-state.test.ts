@@ -7,7 +7,7 @@ import { decodeHeader, encodeHeader, type MountRecord, StateTables, stateBytes }
 import { errno, parseRequest, type Request, transferBytesMax } from "./protocol.ts";
 import { emptyReply, seal } from "./replies.ts";
 import { RequestSlots } from "./request-slots.ts";
-import { failedWrites, failRequests } from "./unserved.ts";
+import { EndingProcesses, failedWrites, failRequests } from "./unserved.ts";
 
 const newMemory = (layout = smallLayout) => memoryOf(Buffer.alloc(stateBytes(layout)));
 
@@ -67,6 +67,31 @@ test("without a server, a change that was made gets its stored reply, and a fail
   failRequests(kernel.device(), memory, layout);
   assert.deepEqual([await removed, await written], [Buffer.alloc(0), errno.EIO]);
   assert.deepEqual([...failedWrites(new StateTables(memory, layout)).rows.keys()], [7]);
+});
+
+test("without a server, processes that end are let go, and all other calls are left to the next server", () => {
+  const layout = { ...smallLayout, requestsMax: 128, largeWritesMax: 2 };
+  const [memory, kernel] = [newMemory(layout), new SimKernel()];
+  const [killed, exiting, healthy, unknown] = [1, 2, 3, 0];
+  const replies = new Map<number, unknown>();
+  for (const pid of [killed, exiting, healthy, unknown]) {
+    kernel.pid = pid;
+    void kernel.call(opcodes.flush, 10 + pid, words(1, 0, 1), (reply) => replies.set(pid, reply));
+  }
+  kernel.send(opcodes.interrupt, 0, words(Number(kernel.lastUnique)));
+  const describeThread = (id: number) => ({ isDying: id === killed, isExiting: id === exiting });
+  const ending = new EndingProcesses({ device: kernel.device(), isWritable: true, exitMs: 10, describeThread, layout });
+  assert.deepEqual(
+    [ending.release(memory, 0), ending.release(memory, 9), [...replies.keys()]],
+    [true, false, [killed]],
+  );
+  ending.release(memory, 10);
+  assert.deepEqual(replies, new Map([killed, exiting, unknown].map((pid) => [pid, errno.EINTR])));
+  const failed = [...failedWrites(new StateTables(memory, layout)).rows.keys()];
+  assert.deepEqual(failed, [10 + unknown], "only a process that lives on has seen its error");
+  const next = new RequestSlots(memory, layout);
+  const [first = -1] = next.inherited;
+  assert.deepEqual([parseRequest(next.buffer(first))?.pid, next.isUnstarted(first)], [healthy, true]);
 });
 
 test("a full state refuses new rows, and takes them again after a deletion", () => {

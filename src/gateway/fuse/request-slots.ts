@@ -12,6 +12,8 @@ const keptReplyBytes = 256;
 /** Large slots that keep their memory when they are free. */
 const warmSlotsMax = 8;
 const pageBytesMin = 4096;
+/** A byte of padding in a request's header, which the kernel sets to 0. */
+const unstartedAt = 39;
 
 /** Slots of one size. Those below `used` have held a request at some time. */
 type Pool = { readonly first: number; readonly countMax: number; readonly usedWord: number; readonly free: number[] };
@@ -105,6 +107,15 @@ export class RequestSlots {
     const kept = buffer.subarray(-keptReplyBytes);
     const isValid = this.#large.countMax > 0 && kept.readBigUInt64LE(8) === buffer.readBigUInt64LE(8);
     return isValid ? kept.subarray(0, kept.readUInt32LE(0)) : undefined;
+  }
+
+  /** Whether the keeper has read the request, and no server has begun it. */
+  isUnstarted(slot: number): boolean {
+    return this.buffer(slot)[unstartedAt] === 1;
+  }
+
+  setUnstarted(slot: number, isUnstarted: boolean): void {
+    this.buffer(slot)[unstartedAt] = Number(isUnstarted);
   }
 
   #take(pool: Pool): number | undefined {

@@ -199,7 +199,9 @@ export class Session {
     const { slots, device } = this.#parts;
     for (const slot of slots.inherited) {
       const kept = slots.keptReply(slot);
-      if (kept === undefined) this.#begin(slot, true);
+      const isReplay = !slots.isUnstarted(slot);
+      slots.setUnstarted(slot, false);
+      if (kept === undefined) this.#begin(slot, isReplay);
       else {
         device.write(kept);
         slots.release(slot);

@@ -6,6 +6,7 @@ import fcntl
 import mmap
 import os
 import shutil
+import signal
 import stat
 import subprocess
 import sys
@@ -405,6 +406,38 @@ def unserved(here):
     pause("failed")
     fails(errno.EIO, os.close, fd)
     assert get(f"{here}/file") == b"old"
+
+
+def killed_unserved(here):
+    """Writers end while the mount has no server. One that waits for it loses nothing."""
+
+    def start(name, then):
+        ready, go = os.pipe(), os.pipe()
+        pid = os.fork()
+        if pid == 0:
+            fds = [os.open(f"{here}/{name}-{i}", os.O_WRONLY | os.O_CREAT) for i in range(3)]
+            for fd in fds:
+                os.write(fd, name.encode())
+            os.write(ready[1], b".")
+            os.read(go[0], 1)
+            then(fds)
+            os._exit(0)
+        os.read(ready[0], 1)
+        return pid, go[1]
+
+    def close_all(fds):
+        for fd in fds:
+            os.close(fd)
+
+    (killed, go_killed), (patient, go_patient) = start("killed", close_all), start("patient", close_all)
+    pause("written")
+    for go in (go_killed, go_patient):
+        os.write(go, b".")
+    os.kill(killed, signal.SIGKILL)
+    os.waitpid(killed, 0)
+    pause("killed")
+    assert os.waitpid(patient, 0)[1] == 0
+    assert [get(f"{here}/{name}-2") for name in ("killed", "patient")] == [b"killed", b"patient"]
 
 
 def as_user(here, there):
