@@ -242,6 +242,45 @@ test("an overwritten shard stays on the workers until it is archived, so its mar
     await cluster.until("the first version is freed", () => !isCached(first));
   }));
 
+test("a checkpoint that is saved again under its name loses its old markers before its first shard is replaced", () =>
+  withWorld(onDemand, async ({ client, changes, write }) => {
+    const save = async (names: readonly string[], text: string): Promise<string[]> => {
+      changes.length = 0;
+      for (const name of names) await write(`a/${name}`, text);
+      await client.persist("/runs");
+      return changes.map((change) => change.replace("a/", ""));
+    };
+    const [shard, index] = ["m-1-of-1.safetensors", "m.safetensors.index.json"];
+    await save(["log", shard, index, "_SUCCESS"], "1");
+    assert.deepEqual(await save(["log", shard], "2"), ["+log", `+${shard}`], "as on the mount");
+    const again = await save([shard, index, "_SUCCESS"], "3");
+    assert.deepEqual(again, ["-_SUCCESS", `-${index}`, `+${shard}`, `+${index}`, "+_SUCCESS"]);
+    await client.remove("/runs/a", { recursive: true });
+    assert.deepEqual(await save(["log"], "4"), ["+log"], "a log is no shard");
+    assert.deepEqual(await save([shard], "5"), ["-_SUCCESS", `-${index}`, `+${shard}`]);
+  }));
+
+test("a file that is deleted during its upload is reported, unlike one that is renamed or archived", () =>
+  withWorld({ missedAfterMs: 0 }, async ({ cluster, client, write, stall, backlog }) => {
+    const uploading = async (key: string): Promise<() => void> => {
+      const [resume, before] = [stall("write", key), cluster.store("/bucket").requests("write")];
+      await write(key);
+      await cluster.until("its upload runs", () => cluster.store("/bucket").requests("write") > before);
+      return resume;
+    };
+    const resumeRenamed = await uploading("tmp/shard");
+    await client.rename("/runs/tmp", "/runs/step-1");
+    await client.persist("/runs");
+    await client.remove("/runs/step-1", { recursive: true });
+    assert.equal((await backlog()).state, "ok");
+    const resumeDeleted = await uploading("step-2/shard");
+    await client.remove("/runs/step-2", { recursive: true });
+    await cluster.until("it is reported", async () => (await backlog()).state === "warning");
+    assert.match((await backlog()).message, /1 file left the mount before the store had them/);
+    assert.match(await page(cluster, "/metrics"), /^headpond_master_archive_missed_files\{mount="\/runs"\} 1$/m);
+    for (const resume of [resumeRenamed, resumeDeleted]) resume();
+  }));
+
 test("a full backlog delays a write until there is space", () =>
   withWorld(onDemand, async ({ cluster, client, write, backlog }) => {
     await client.mount("/runs", "workers://", { options: { ...options, archiveBacklog: "10B" } });

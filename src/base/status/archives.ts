@@ -30,6 +30,8 @@ export const ArchiveStatus = Type.Object({
       attempts: Count,
     }),
   ),
+  /** Files that were deleted during their upload in the last hour, under this leader. Since 0.7.0. */
+  missedFiles: Type.Optional(Count),
 });
 export type ArchiveStatus = Static<typeof ArchiveStatus>;
 
@@ -51,7 +53,7 @@ export function checkArchive(status: ArchiveStatus): {
   readonly state: "ok" | "warning" | "problem";
   readonly message: string;
 } {
-  const { path, bytesMax, isFull, oldestAgeMs, error } = status;
+  const { path, bytesMax, isFull, oldestAgeMs, error, missedFiles = 0 } = status;
   const check = `archive of ${path}`;
   const isBehind = oldestAgeMs > backlogWarningAgeMs;
   const message = [
@@ -59,8 +61,14 @@ export function checkArchive(status: ArchiveStatus): {
     isFull && `the backlog is full (archiveBacklog is ${formatBytes(bytesMax)}), so writes wait and then fail`,
     error?.message,
     error === undefined && (isFull || isBehind) && "the store is slower than the writers: save less often",
+    missedFiles > 0 &&
+      `in the last hour, ${formatCount(missedFiles, "file")} left the mount before the store had them, so the archive may have no whole checkpoint: keep checkpoints longer, or remove them with a TTL`,
   ]
     .filter(Boolean)
     .join("; ");
-  return { check, state: isFull || error !== undefined ? "problem" : isBehind ? "warning" : "ok", message };
+  return {
+    check,
+    state: isFull || error !== undefined ? "problem" : isBehind || missedFiles > 0 ? "warning" : "ok",
+    message,
+  };
 }

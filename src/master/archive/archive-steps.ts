@@ -3,10 +3,12 @@
  * namespace, read leases and watchers see each change, and the journal fences a former leader.
  */
 
+import { isWeightsName } from "../../base/cluster.ts";
 import { type ContentMetadata, metadataOf } from "../../base/content-metadata.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
+import { markersOf } from "../../base/marker-files.ts";
 import { joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CopyEntry, RemoveEntry } from "../../namespace/archive-backlog.ts";
@@ -72,8 +74,10 @@ export class ArchiveSteps {
     transfer.sentBytes = sizeBytes;
   }
 
-  async publish({ mountId, path }: Route, entry: CopyEntry, { write, receipt = "" }: Transfer): Promise<void> {
+  async publish(route: Route, entry: CopyEntry, { write, receipt = "" }: Transfer): Promise<void> {
     if (write === undefined) return;
+    const { mountId, path } = route;
+    await this.#removeStaleMarkers(route, entry);
     const { proposer, intents, sync, namespace } = this.#deps.leadership;
     await this.#untilIdle(write.path);
     const metadata = metadataToCopy(namespace.find(joinPath(path, entry.key)), entry);
@@ -107,6 +111,32 @@ export class ArchiveSteps {
       route,
       done.map(({ sequence }) => sequence),
     );
+  }
+
+  /**
+   * A checkpoint that is saved again under its name must not look complete while its shards are replaced one by one.
+   * So before a copy replaces a file, the markers of that file go if a new version of them waits, or if the file is a
+   * shard and they were deleted from the mount.
+   */
+  async #removeStaleMarkers({ mountId, path: source, archive }: Route, { key, sha256 }: CopyEntry): Promise<void> {
+    const { leadership, logger } = this.#deps;
+    const { namespace } = leadership;
+    const old = namespace.find(joinPath(archive, key));
+    if (old?.kind !== "file" || old.digest?.value === sha256) return;
+    const isShard = isWeightsName(key) || key.endsWith(".distcp");
+    for (const marker of markersOf(key)) {
+      const isWaiting = namespace.archives.of(mountId).copiesAt(marker).length > 0;
+      if (!isWaiting && (!isShard || namespace.find(joinPath(source, marker)) !== undefined)) continue;
+      const path = joinPath(archive, marker);
+      await this.#untilIdle(path);
+      if (namespace.find(path)?.kind !== "file") continue;
+      try {
+        await this.#remove({ path, expect: "file" });
+      } catch (error) {
+        if (!isHeadpondError(error, "denied")) throw error;
+        logger.warn("the archive refuses deletes, so it keeps the marker of a checkpoint that is replaced", { path });
+      }
+    }
   }
 
   /** Leaves the old name alone if another program has written it since. */

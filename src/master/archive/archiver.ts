@@ -19,6 +19,7 @@ import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { ArchiveSteps, Route, Transfer } from "./archive-steps.ts";
 import { backlogBytesMax, targetMountOf } from "./archive-target.ts";
 import type { ArchiveCounters } from "./metrics.ts";
+import { MissedFiles } from "./missed-files.ts";
 import { ArchiveSchedule, type Failure, type ScheduleLimits, type Step, scheduleLimits } from "./schedule.ts";
 import type { WorkerUploads } from "./worker-uploads.ts";
 
@@ -29,9 +30,17 @@ export type ArchiveLimits = ScheduleLimits & {
   readonly fullWaitMs: number;
   /** An overwritten version that no live worker has is skipped after this time. Its successor is archived instead. */
   readonly lostVersionMs: number;
+  /** A file that is deleted during its upload counts as missed if it is this old. A younger one may be temporary. */
+  readonly missedAfterMs: number;
 };
 
-const archiveLimits: ArchiveLimits = { ...scheduleLimits, intervalMs: 250, fullWaitMs: 20_000, lostVersionMs: 120_000 };
+const archiveLimits: ArchiveLimits = {
+  ...scheduleLimits,
+  intervalMs: 250,
+  fullWaitMs: 20_000,
+  lostVersionMs: 120_000,
+  missedAfterMs: 10_000,
+};
 
 export type ArchiverDependencies = {
   readonly leadership: Leadership;
@@ -47,7 +56,7 @@ export type ArchiverDependencies = {
 type Run = {
   readonly schedule: ArchiveSchedule;
   /** By sequence. */
-  readonly transfers: Map<number, Transfer & { readonly stop: AbortController }>;
+  readonly transfers: Map<number, Transfer & { readonly entry: CopyEntry; readonly stop: AbortController }>;
 };
 
 /** A waiting write leaves this part of its timeout for the refusal to arrive. */
@@ -57,6 +66,7 @@ export class Archiver {
   readonly #deps: ArchiverDependencies;
   readonly #limits: ArchiveLimits;
   readonly #runs = new Map<MountId, Run>();
+  readonly #missed = new MissedFiles();
   /** Set while this master leads. */
   #timer: Timer | undefined;
 
@@ -135,8 +145,10 @@ export class Archiver {
     const queue = leadership.namespace.archives.of(mountId);
     const run = this.#runOf(mountId);
     for (const step of run.schedule.next(queue, leadership.proposer.nowMs())) {
-      if (step.kind === "cancel") this.#endTransfer(run, step.sequence);
-      else if (mount && archive) void this.#perform({ mountId, path: mount.path, archive }, run, step);
+      if (step.kind === "cancel") {
+        this.#noteIfMissed(run.transfers.get(step.sequence)?.entry, mount);
+        this.#endTransfer(run, step.sequence);
+      } else if (mount && archive) void this.#perform({ mountId, path: mount.path, archive }, run, step);
     }
     if (queue.size === 0) this.#runs.delete(mountId);
   }
@@ -180,7 +192,7 @@ export class Archiver {
       await steps.drop(route, [entry.sequence]);
     } else {
       const stop = new AbortController();
-      const transfer = { stop, signal: stop.signal, sentBytes: 0 };
+      const transfer = { entry, stop, signal: stop.signal, sentBytes: 0 };
       run.transfers.set(entry.sequence, transfer);
       const onProgress = (): void => run.schedule.progressed(entry.sequence, leadership.proposer.nowMs());
       try {
@@ -190,6 +202,18 @@ export class Archiver {
         if (stop.signal.aborted) await steps.discard(transfer);
       }
     }
+  }
+
+  /** The entry has left the backlog. It was not missed if it was published, overwritten or renamed. */
+  #noteIfMissed(entry: CopyEntry | undefined, mount: MountRow | undefined): void {
+    const { namespace, proposer } = this.#deps.leadership;
+    const archive = archiveOf(mount);
+    if (entry === undefined || archive === undefined) return;
+    const { mountId, key, id, sha256, sinceMs } = entry;
+    if (proposer.nowMs() - sinceMs < this.#limits.missedAfterMs) return;
+    if (namespace.find(joinPath(archive, key))?.digest?.value === sha256) return;
+    if (namespace.archives.of(mountId).copiesAt(key).length > 0 || namespace.current(id) !== undefined) return;
+    this.#missed.add(mountId, proposer.nowMs());
   }
 
   #isLostForGood(entry: CopyEntry, failure: Failure | undefined): boolean {
@@ -255,7 +279,8 @@ export class Archiver {
       totals.uploadedBytes += run?.transfers.get(entry.sequence)?.sentBytes ?? 0;
     }
     const bounds = { bytesMax: backlogBytesMax(mount.options), isFull: this.#isFull(mount) };
-    const status = { path: mount.path, archive, ...totals, ...bounds };
+    const missedFiles = this.#missed.count(mount.id, nowMs);
+    const status = { path: mount.path, archive, ...totals, ...bounds, ...(missedFiles > 0 && { missedFiles }) };
     if (failure === undefined) return status;
     const { error, sinceMs, attempts } = failure;
     const { code, message, retryable } = error;

@@ -38,6 +38,12 @@ export function addArchiveMetrics(metrics: Metrics, statuses: () => readonly Arc
     ["mount"],
     perMount(({ error }) => Number(error !== undefined)),
   );
+  metrics.gaugeVector(
+    "headpond_master_archive_missed_files",
+    "Files that were deleted during their upload to the archive, in the last hour (leader only)",
+    ["mount"],
+    perMount(({ missedFiles = 0 }) => missedFiles),
+  );
   return {
     files: metrics.counter("headpond_master_archived_files_total", "File versions published in archives"),
     bytes: metrics.counter("headpond_master_archived_bytes_total", "Bytes published in archives"),

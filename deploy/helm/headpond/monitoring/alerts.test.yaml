@@ -104,6 +104,21 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondArchiveBehind }]
   - interval: 1m
     input_series:
+      - { series: 'headpond_master_archive_missed_files{mount="/runs"}', values: "8x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondArchiveMissesFiles
+        exp_alerts:
+          - exp_labels: { severity: warning, mount: /runs }
+            exp_annotations:
+              summary: Files are deleted before their archive has them, so it may have no whole checkpoint.
+              runbook: docs/operations/troubleshooting.md#an-archive-is-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_archive_missed_files{mount="/runs"}', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondArchiveMissesFiles }]
+  - interval: 1m
+    input_series:
       - {
           series: 'headpond_gateway_requests_total{gateway="s3",operation="read",result="server_error"}',
           values: "0+10x70",

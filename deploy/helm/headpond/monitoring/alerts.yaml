@@ -151,6 +151,12 @@ groups:
         annotations:
           summary: A file has waited more than 30 minutes for its archive.
           runbook: docs/operations/troubleshooting.md#an-archive-is-behind
+      - alert: HeadpondArchiveMissesFiles
+        expr: max by (mount) (headpond_master_archive_missed_files) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Files are deleted before their archive has them, so it may have no whole checkpoint.
+          runbook: docs/operations/troubleshooting.md#an-archive-is-behind
       - alert: HeadpondFrequentElections
         expr: max(changes(headpond_journal_term[15m])) > 3
         labels: { severity: warning }
