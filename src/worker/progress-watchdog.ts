@@ -50,3 +50,23 @@ export class ProgressWatchdog {
     });
   }
 }
+
+export type AttemptWatch = {
+  /** Ends the attempt. */
+  readonly signal: AbortSignal;
+  readonly abort: (reason: Error) => void;
+  readonly stop: () => void;
+};
+
+/** A watchdog whose signal fires as soon as `abortReason` returns one. */
+export function watchAttempt(
+  options: Omit<ProgressWatchdogOptions, "check"> & { readonly abortReason: (idleMs: number) => Error | undefined },
+): AttemptWatch {
+  const attempt = new AbortController();
+  const check = (idleMs: number): void => {
+    const reason = options.abortReason(idleMs);
+    if (reason !== undefined) attempt.abort(reason);
+  };
+  const watchdog = new ProgressWatchdog({ ...options, check });
+  return { signal: attempt.signal, abort: (reason) => attempt.abort(reason), stop: () => watchdog.stop() };
+}

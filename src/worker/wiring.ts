@@ -80,6 +80,7 @@ import { workerHandlers } from "./serve/handlers.ts";
 import { HeldFiles } from "./serve/held-files.ts";
 import { leaseHandlers } from "./serve/lease-handlers.ts";
 import { ObjectRoutes } from "./serve/object-routes.ts";
+import { PeerLoads } from "./serve/peer-loads.ts";
 import { PeerRoutes } from "./serve/peer-routes.ts";
 import { Reader } from "./serve/reader.ts";
 import { readerPriority } from "./slots.ts";
@@ -408,7 +409,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
     heldElsewhere: (file) => holders.elsewhere(file),
   });
   const fetcher = new Fetcher({
-    isNowhereElse: (file) => isNowhereElse(file, stores),
+    hasNoUnderStore: (file) => hasNoUnderStore(file, stores),
     outside,
     egress,
     allowances,
@@ -470,7 +471,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
         metrics.filled(domain === undefined ? "peer" : "region");
         egress.copied(file.descriptor, length);
       },
-      onLie: () => metrics.damaged("peer"),
+      onChecksumMismatch: () => metrics.damaged("peer"),
       onStale: ({ id, descriptor, heldBytes }) => {
         metrics.stale();
         logger.warn("the content changed in the under store: only its cached blocks can still be served", {
@@ -503,7 +504,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       metrics.damaged("file");
       guard.noteMismatch(file);
     },
-    isNowhereElse: (file) => isNowhereElse(file, stores),
+    hasNoUnderStore: (file) => hasNoUnderStore(file, stores),
   });
   const guard: ReadGuard = new ReadGuard({
     clock,
@@ -548,8 +549,8 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
       end: (file) => claims.end(file),
     },
     fetcher: {
-      get bringsInAll() {
-        return fetcher.bringsInAll;
+      get hasNoPeers() {
+        return fetcher.hasNoPeers;
       },
       // The scheduler starts runs on behalf of other callers than its own.
       startRun: (file, blocks, options) =>
@@ -580,6 +581,7 @@ function makeFetching(given: Given, metrics: WorkerMetrics, { peering, masters, 
   return {
     buffers,
     claims,
+    domains,
     fetcher,
     digests,
     guard,
@@ -734,6 +736,7 @@ function makeServing(
     spans: given.tracer && fetching.spans && new DataSpans(given.tracer, fetching.spans, clock),
     files: new FileRoutes({ descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
     peers: new PeerRoutes({
+      loads: new PeerLoads({ ...fetching, ...peering, clock, loadBeginsMs: limits.fetcher.loadBeginsMs }),
       digests,
       cache,
       fetcher,
@@ -838,12 +841,12 @@ function listenToCache(
     onDiscarded: (id) => links.noteChange(id, { gone: true }),
     onStorable: (file, block) => void fetcher.start(file, block, { priority: readerPriority }),
     withdraw: () => links.reported(),
-    isNowhereElse: (file) => isNowhereElse(file, stores),
+    hasNoUnderStore: (file) => hasNoUnderStore(file, stores),
   });
 }
 
 /** Whether the file has no under store. Until a master has sent the mounts, any pinned file may be such a file. */
-function isNowhereElse({ isPinned, descriptor }: CachedFile, stores: Pick<UnderStores, "mount">): boolean {
+function hasNoUnderStore({ isPinned, descriptor }: CachedFile, stores: Pick<UnderStores, "mount">): boolean {
   const mount = stores.mount(descriptor.mountId);
   return mount === undefined ? isPinned : isWorkerStorage(mount);
 }

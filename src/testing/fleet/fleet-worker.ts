@@ -15,12 +15,14 @@ import { silentLogger } from "../../io/logger.ts";
 import { ClaimService, type ClaimServiceLimits } from "../../worker/claims/service.ts";
 import { ClaimSession, type ClaimSessionLimits, type SessionUser } from "../../worker/claims/session.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
-import { type ClaimedFill, type ClaimedResources, fetchClaimed } from "../../worker/fetch/claimed-fetch.ts";
-import { fetchFromOutside, type OutsideFill } from "../../worker/fetch/cross-region-fetch.ts";
+import { type ClaimPlanDependencies, claimPlan } from "../../worker/fetch/claim-plan.ts";
 import { CrossRegionSources } from "../../worker/fetch/cross-region-sources.ts";
+import { type FetchLoop, fetchRun } from "../../worker/fetch/fetch-loop.ts";
 import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
-import type { PeerRequest } from "../../worker/fetch/peer-request.ts";
+import { PendingRun, type PlannedFill, type RunBlock } from "../../worker/fetch/pending-run.ts";
+import type { PeerSource, Plan } from "../../worker/fetch/source.ts";
 import { Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
+import { originLimits } from "../../worker/origin/source.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
 import { type Life, Liveness, signsOfLifeLimits } from "../../worker/peers/liveness.ts";
@@ -127,7 +129,7 @@ export class FleetFile {
   }
 }
 
-export class FleetFill implements ClaimedFill, OutsideFill {
+export class FleetFill implements PlannedFill {
   readonly file: FleetFile;
   readonly length: number;
   /** Resolves when the fill has succeeded or failed. */
@@ -135,7 +137,7 @@ export class FleetFill implements ClaimedFill, OutsideFill {
   readonly waits = new DomainWaits();
   readonly priority = priority;
   readonly block: BlockIndex;
-  phase: ClaimedFill["phase"] = "filling";
+  phase: PlannedFill["phase"] = "filling";
   filledBytes = 0;
   /** The bytes that the process has seen, if it is paused. */
   seenBytes = 0;
@@ -176,7 +178,7 @@ export class FleetFill implements ClaimedFill, OutsideFill {
   }
 }
 
-class FleetResources implements ClaimedResources {
+class FleetResources implements RunBlock {
   readonly fill: FleetFill;
   readonly #slots = new Map<Slots, () => void>();
   readonly #signal: AbortSignal;
@@ -217,12 +219,27 @@ export class FleetWorker {
   readonly #scheduler: Scheduler<FleetFile>;
   readonly #peerSlots: Slots;
   readonly #originSlots = new Slots({ name: "origin reads", limit: originReadsMax });
-  readonly #sources = {
-    fromPeer: (reception: FleetResources, question: PeerRequest) => this.#fromPeer(reception, question),
-    fromOutside: (reception: FleetResources, signal?: AbortSignal) => this.#fromOutside(reception, signal),
+  readonly #loop: FetchLoop<FleetResources> = {
+    plan: (run) => this.#plan(run),
+    readers: {
+      peer: {
+        read: async (blocks, source, onBlock) => {
+          const [resources] = blocks as [FleetResources];
+          await this.#fromPeer(resources, source);
+          onBlock(resources, Promise.resolve());
+        },
+      },
+      origin: {
+        read: async (blocks, { signal }, onBlock) => {
+          const [resources] = blocks as [FleetResources];
+          await (this.#paysForOrigin ? this.#fromSilentOrigin(resources, signal) : this.#fromOrigin(resources, signal));
+          onBlock(resources, Promise.resolve());
+        },
+      },
+    },
+    signal: this.closing.signal,
   };
-  readonly #outside: CrossRegionSources;
-  readonly #outsidePace = new SourcePace();
+  readonly #planning: ClaimPlanDependencies;
   readonly #signs: Liveness;
   readonly #probes = new Map<WorkerId, Promise<boolean>>();
   #sessions = 0;
@@ -261,13 +278,13 @@ export class FleetWorker {
         },
       },
       fetcher: {
-        bringsInAll: false,
+        hasNoPeers: false,
         startRun: (file, blocks) => this.#startRun(file, blocks),
         underWay: (file) => file.underWay(),
         isOriginAhead: () => undefined,
       },
     });
-    this.#outside = new CrossRegionSources({
+    const outside = new CrossRegionSources({
       hasStore: () => true,
       members: this.members,
       prices: {
@@ -276,7 +293,7 @@ export class FleetWorker {
         },
       },
       placeOf: () => network.origin,
-      loading: { of: () => network.domains, hear: () => {} },
+      loading: { of: () => network.domains },
       heldElsewhere: ({ id }) =>
         network.holders(
           this,
@@ -284,6 +301,18 @@ export class FleetWorker {
           true,
         ),
     });
+    this.#planning = {
+      clock: this.clock,
+      logger: silentLogger,
+      members: this.members,
+      holders: { find: async () => [], areSilent: async () => false },
+      outside,
+      outsidePace: new SourcePace(),
+      cutOff: { hasMaster: () => true, receivedMs: () => 0, cutOffMs: originLimits.cutOffMs, nameOf: () => "/model" },
+      hasNoUnderStore: () => false,
+      silenceMs: async () => 0,
+      signal: this.closing.signal,
+    };
     this.#signs = new Liveness({
       clock: options.clock,
       limits: signsOfLifeLimits,
@@ -309,7 +338,7 @@ export class FleetWorker {
   async serve(
     { file: { index }, block, filledBytes: from }: FleetFill,
     by: WorkerId,
-    { claimant, elsewhere, skipped, heldOnly }: PeerRequest,
+    { claimant, elsewhere, skipped = [], heldOnly }: PeerSource,
     signal: AbortSignal,
   ): Promise<void> {
     const file = this.files[index] as FleetFile;
@@ -449,52 +478,48 @@ export class FleetWorker {
   }
 
   async #run(fill: FleetFill): Promise<void> {
-    const reception = new FleetResources(fill, this.closing.signal);
+    const resources = new FleetResources(fill, this.closing.signal);
     try {
-      for (;;) {
-        const { session } = fill.file;
-        if (session === undefined) throw new HeadpondError("unavailable", "the load is over");
-        try {
-          await fetchClaimed(reception, {
-            session,
-            members: this.members,
-            clock: this.clock,
-            logger: silentLogger,
-            sources: this.#sources,
-            signal: this.closing.signal,
-          });
-          break;
-        } catch (error) {
-          if (!session.isClosed || fill.phase !== "filling") throw error;
-        }
-      }
+      await fetchRun(new PendingRun([resources], { onBlock: () => {}, onDeferred: () => {} }), this.#loop);
     } catch {
       fill.phase = "failed";
     } finally {
-      reception.giveUp();
+      resources.giveUp();
       fill.file.fills.delete(fill.block);
       fill.wake();
     }
   }
 
-  async #fromPeer(reception: FleetResources, question: PeerRequest): Promise<void> {
-    const { fill } = reception;
-    const { worker, claimant } = question;
+  async *#plan(run: PendingRun<FleetResources>): Plan {
+    for (;;) {
+      const { session } = run.current.fill.file;
+      if (session === undefined) throw new HeadpondError("unavailable", "the load is over");
+      try {
+        return yield* claimPlan(run, session, this.#planning);
+      } catch (error) {
+        if (!session.isClosed || run.isComplete || this.closing.signal.aborted) throw error;
+      }
+    }
+  }
+
+  async #fromPeer(resources: FleetResources, source: PeerSource): Promise<void> {
+    const { fill } = resources;
+    const { worker, claimant } = source;
     const attempt = new AbortController();
-    const end = (): void => attempt.abort(question.signal?.reason);
-    question.signal?.addEventListener("abort", end, { once: true });
+    const end = (): void => attempt.abort(source.signal?.reason);
+    source.signal?.addEventListener("abort", end, { once: true });
     const { length } = fill;
     if (fill.filledBytes >= length) fill.filledBytes = length - 1;
     fill.asking = worker;
     const watch = claimant === undefined || claimant === worker ? this.#watch(fill, worker, attempt) : undefined;
     try {
-      if (question.signal?.aborted === true) throw question.signal.reason;
+      if (source.signal?.aborted === true) throw source.signal.reason;
       await this.#network.ask(this, worker, { timeoutMs: 120_000, signal: attempt.signal }, (peer, left) =>
-        peer.serve(fill, this.id, question, left),
+        peer.serve(fill, this.id, source, left),
       );
       fill.awaitsResources = true;
       try {
-        await reception.take(this.#peerSlots);
+        await resources.take(this.#peerSlots);
       } finally {
         fill.awaitsResources = false;
       }
@@ -502,7 +527,7 @@ export class FleetWorker {
       this.#store(fill);
       this.members.trust(worker);
     } catch (thrown) {
-      if (attempt.signal.aborted && question.signal?.aborted === true) throw thrown;
+      if (attempt.signal.aborted && source.signal?.aborted === true) throw thrown;
       const { code } = toHeadpondError(thrown);
       if ((code === "unavailable" || code === "timeout") && !(await this.#isAlive(worker))) {
         this.members.suspect(worker);
@@ -510,7 +535,7 @@ export class FleetWorker {
       throw thrown;
     } finally {
       watch?.();
-      question.signal?.removeEventListener("abort", end);
+      source.signal?.removeEventListener("abort", end);
       fill.asking = undefined;
     }
   }
@@ -538,27 +563,16 @@ export class FleetWorker {
     };
   }
 
-  async #fromOutside(reception: FleetResources, signal = this.closing.signal): Promise<void> {
-    const { fill } = reception;
-    const network = this.#network;
-    const sources = await this.#outside.of(fill.file, fill.block);
-    if (sources.length === 1) return this.#fromOrigin(reception, signal);
-    return fetchFromOutside(reception, {
-      clock: this.clock,
-      logger: silentLogger,
-      members: this.members,
-      pace: this.#outsidePace,
-      sources,
-      together: network.domains,
-      signal,
-      fromPeer: (question) => this.#fromPeer(reception, question),
-      fromOrigin: (ending) => this.#fromSilentOrigin(reception, ending),
-    });
+  /** Other regions are then sources, too. */
+  get #paysForOrigin(): boolean {
+    const { origin } = this.#network;
+    const cost = this.#network.pricesOf(this.number).routingCost(origin, this.members.domain, "store");
+    return cost > 0 && !this.members.isAlone;
   }
 
   /** From another region than the origin's: that may be cut off, and a store that is silent is given up. */
-  async #fromSilentOrigin(reception: FleetResources, signal: AbortSignal): Promise<void> {
-    const { fill } = reception;
+  async #fromSilentOrigin(resources: FleetResources, signal: AbortSignal): Promise<void> {
+    const { fill } = resources;
     const silent = new AbortController();
     let bytes = fill.filledBytes;
     const look = (): void => {
@@ -568,12 +582,12 @@ export class FleetWorker {
       timer = this.clock.timer(originSilenceMs, look);
     };
     let timer = this.clock.timer(originSilenceMs, look);
-    await this.#fromOrigin(reception, AbortSignal.any([signal, silent.signal])).finally(() => timer.clear());
+    await this.#fromOrigin(resources, AbortSignal.any([signal, silent.signal])).finally(() => timer.clear());
   }
 
-  async #fromOrigin(reception: FleetResources, signal: AbortSignal | undefined): Promise<void> {
-    const { fill } = reception;
-    await reception.take(this.#originSlots);
+  async #fromOrigin(resources: FleetResources, signal: AbortSignal | undefined): Promise<void> {
+    const { fill } = resources;
+    await resources.take(this.#originSlots);
     const { length } = fill;
     if (fill.filledBytes >= length) fill.filledBytes = length - 1;
     signal?.throwIfAborted();

@@ -95,7 +95,7 @@ export type CacheEvents = {
    */
   readonly withdraw: (files: readonly CachedFile[]) => Promise<void>;
   /** Whether the file is known to have no under store to fetch it from. */
-  readonly isNowhereElse: (file: CachedFile) => boolean;
+  readonly hasNoUnderStore: (file: CachedFile) => boolean;
 };
 
 const noListener: CacheEvents = {
@@ -107,7 +107,7 @@ const noListener: CacheEvents = {
   onDiscarded: () => {},
   onStorable: () => {},
   withdraw: () => Promise.resolve(),
-  isNowhereElse: () => false,
+  hasNoUnderStore: () => false,
 };
 
 /** A file that has left the cache, and whose bytes are still on disk. */
@@ -486,7 +486,7 @@ export class BlockCache {
           });
           this.#events.onTouched(changed);
         },
-        isNowhereElse: (asked) => this.#events.isNowhereElse(asked),
+        hasNoUnderStore: (asked) => this.#events.hasNoUnderStore(asked),
         onUnusable: (lost, error) => {
           const { id, dataPath } = lost;
           this.#logger.warn("a cached file has vanished or is inaccessible: dropped", { id, file: dataPath, error });

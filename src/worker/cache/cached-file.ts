@@ -52,7 +52,7 @@ export type CachedFileDependencies = {
   /** Another process wrote to the data file. */
   readonly onTouched: (file: CachedFile) => void;
   /** Whether the file has no under store to fetch it from. */
-  readonly isNowhereElse: (file: CachedFile) => boolean;
+  readonly hasNoUnderStore: (file: CachedFile) => boolean;
   /** The data file has vanished, or can be neither read nor written, so the version must be removed. */
   readonly onUnusable: (file: CachedFile, error: unknown) => void;
   /** It was acquired, protected or pinned, or the reverse. */
@@ -824,7 +824,7 @@ export class CachedFile {
     if (overload !== undefined) return overload;
     const isRefused = errnoOf(error) === "EACCES" || errnoOf(error) === "EPERM";
     // Never drop an existing file without an under store: take its directory out of service for an operator to inspect.
-    const isLost = isAbsent(error) ? this.#present.count > 0 : isRefused && !this.#deps.isNowhereElse(this);
+    const isLost = isAbsent(error) ? this.#present.count > 0 : isRefused && !this.#deps.hasNoUnderStore(this);
     if (!isLost) return this.directory.writeFailed(error);
     // Only this file is affected; the disk is healthy.
     this.noteLost(error);

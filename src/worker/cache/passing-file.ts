@@ -23,7 +23,7 @@ export class PassingFile extends CachedFile {
         onChange: () => {},
         onDamaged: () => {},
         onTouched: () => {},
-        isNowhereElse: () => false,
+        hasNoUnderStore: () => false,
         onUnusable: () => {},
         onUse: () => {},
         onIdle: () => {},

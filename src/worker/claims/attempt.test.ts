@@ -4,7 +4,7 @@ import { type AttemptVerdict, attemptLimits, judgeAttempt } from "./attempt.ts";
 
 /** When an attempt of which no byte comes ends, and how. */
 function endOf(isClaimant: boolean): { readonly verdict: AttemptVerdict; readonly atMs: number } {
-  for (let atMs = attemptLimits.lookMs; ; atMs += attemptLimits.lookMs) {
+  for (let atMs = attemptLimits.checkMs; ; atMs += attemptLimits.checkMs) {
     const verdict = judgeAttempt(atMs, { isBest: true, isClaimant, isApart: false, areApart: false });
     if (verdict !== "go-on") return { verdict, atMs };
     assert.ok(atMs < 60_000, "it is waited for without end");
@@ -12,7 +12,7 @@ function endOf(isClaimant: boolean): { readonly verdict: AttemptVerdict; readonl
 }
 
 test("a silent neighbour is skipped, and the claimant is asked again after a while", () => {
-  const { lookMs, stallMs, claimantStallMs } = attemptLimits;
-  assert.deepEqual(endOf(false), { verdict: "stalled", atMs: stallMs + lookMs });
-  assert.deepEqual(endOf(true), { verdict: "reroute", atMs: claimantStallMs + lookMs });
+  const { checkMs, stallMs, claimantStallMs } = attemptLimits;
+  assert.deepEqual(endOf(false), { verdict: "stalled", atMs: stallMs + checkMs });
+  assert.deepEqual(endOf(true), { verdict: "reroute", atMs: claimantStallMs + checkMs });
 });

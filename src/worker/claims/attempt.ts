@@ -5,7 +5,7 @@
 
 export const attemptLimits = {
   /** Interval between checks of an attempt. */
-  lookMs: 100,
+  checkMs: 100,
   /** So long without a byte, and the next neighbour is asked. */
   stallMs: 1000,
   /** The same for the claimant, which may be waiting for the origin or may have restarted. It is asked again. */
@@ -27,8 +27,8 @@ export type AttemptPlace = {
 
 /** `idleMs`: the time since the last byte. */
 export function judgeAttempt(idleMs: number, { isBest, isClaimant, isApart, areApart }: AttemptPlace): AttemptVerdict {
-  const { lookMs, stallMs, claimantStallMs } = attemptLimits;
+  const { checkMs, stallMs, claimantStallMs } = attemptLimits;
   if (!isBest && (areApart || (isApart && !isClaimant))) return "reroute";
   if (idleMs > stallMs && !isClaimant) return "stalled";
-  return idleMs > (isBest ? claimantStallMs : lookMs) ? "reroute" : "go-on";
+  return idleMs > (isBest ? claimantStallMs : checkMs) ? "reroute" : "go-on";
 }

@@ -195,7 +195,7 @@ export class ClaimSession {
   }
 
   /** One of this worker's claims has arrived. In the middle of a run, the next regular report suffices. */
-  brought(block: BlockIndex): void {
+  fetched(block: BlockIndex): void {
     if (!this.view.goesOn(block)) this.hurry();
   }
 

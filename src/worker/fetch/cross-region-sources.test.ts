@@ -35,7 +35,7 @@ function sources(
     members,
     prices: { current: new Prices({ version: 1, links }, []) },
     placeOf: () => "store/s" as PriceLocation,
-    loading: { of: () => loading as readonly PriceLocation[], hear: () => {} },
+    loading: { of: () => loading as readonly PriceLocation[] },
     heldElsewhere: async () => {
       questions++;
       return new Map(holders.map((holder) => [holder as WorkerId, blocks]));

@@ -30,7 +30,7 @@ export type OutsideSourcesDependencies = {
   readonly placeOf: (mountId: MountId) => PriceLocation;
   /** Whether there is one. */
   readonly hasStore: (mountId: MountId) => boolean;
-  readonly loading: Pick<LoadingDomains, "of" | "hear">;
+  readonly loading: Pick<LoadingDomains, "of">;
   /** Workers of other domains that hold some of a file, and what. */
   readonly heldElsewhere: (file: OutsideFile) => Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
 };
@@ -48,11 +48,6 @@ export class CrossRegionSources {
   /** Domains that load the file together. */
   together(file: OutsideFile): readonly string[] {
     return this.#deps.loading.of(file.id);
-  }
-
-  /** A worker of another domain says that these load the file. */
-  hearLoad(file: OutsideFile, domains: readonly string[]): void {
-    this.#deps.loading.hear(file.id, domains);
   }
 
   /** Best first. More expensive sources follow `origin`, as fallbacks. */

@@ -1,39 +1,32 @@
 /**
- * Fetches missing blocks, single-flight per block. A block's owner in a region is the first live worker of its
- * rendezvous order. Only the owner reads the under store, after checking for workers that already have the block. Other
- * workers stream it from the owner, and skip a dead owner for the next. While several workers load a file, claims
- * replace owners (claimed-fetch.ts). No block is used before its checksum matches.
+ * Keeps the fills of missing blocks, single-flight per block, and groups them into runs. planner.ts names the sources
+ * of each run, and fetch-loop.ts tries them. No block is used before its checksum matches.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Clock } from "../../io/clock.ts";
-import type { IoThreads } from "../../io/io-threads.ts";
-import type { Logger } from "../../io/logger.ts";
 import type { Ring } from "../../io/ring/ring.ts";
-import { hashOnThread } from "../../io/ring/writer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
-import { type FillBuffers, warmKey } from "../fill/buffers.ts";
+import { warmKey } from "../fill/buffers.ts";
 import { Fill } from "../fill/fill.ts";
-import { type BlockCrcs, FillCapacity, type FillLimits, FillResources } from "../fill/resources.ts";
-import type { OnBlock } from "../fill/run.ts";
-import { changedContent, type OriginDependencies } from "../origin/source.ts";
+import { FillCapacity, type FillDependencies, type FillLimits, FillResources } from "../fill/resources.ts";
+import { OriginReader, type OriginReaderDependencies } from "../origin/reader.ts";
+import { changedContent } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
-import type { Members } from "../peers/members.ts";
-import type { Pace } from "../peers/pace.ts";
+import { SourcePace } from "../peers/source-pace.ts";
 import { type Priority, readerPriority } from "../slots.ts";
-import { BlockSources, type SourceDependencies, type SourceEvents } from "./block-sources.ts";
-import { fetchClaimed, fetchRun } from "./claimed-fetch.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
+import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
-import { fetchOwnRun } from "./own-run.ts";
-import { OwnedFetch } from "./owned-fetch.ts";
-import type { PeerClient } from "./peer-client.ts";
+import { LocalCopies } from "./local-copies.ts";
+import { PeerReader, type PeerReaderDependencies } from "./peer-reader.ts";
+import { PendingRun } from "./pending-run.ts";
+import { Planner, type PlannerDependencies } from "./planner.ts";
 
 export type FetcherLimits = FillLimits & {
   /** Sources tried for one block before it counts as unavailable. */
@@ -80,116 +73,91 @@ const pieceAttemptsMax = 16;
 /** Versions for which peers are distrusted. The oldest is forgotten. */
 const originOnlyFilesMax = 10_000;
 
-export type FetcherEvents = SourceEvents & {
-  /** A small file came together with others. */
-  readonly onGrouped: GroupFetchDependencies["onBlock"];
-  /** The under store no longer has the content. Once a version. */
-  readonly onStale: (file: CachedFile) => void;
-};
-
 /** The longest run that peers serve (docs/formats/blocks.md). */
 const runBlocksLimit = 64;
-const loadLookMs = 50;
-/** How long to wait for a silent owner of a block that has become this worker's claim. */
-const ownerTimeoutMs = 1000;
 
-const claimed = new HeadpondError("cancelled", "the block is ours to bring in for a load");
-
-/** Loads whose workers share out the blocks of a file. */
-export type FileClaims = {
-  /** Whether the blocks of the file come by claims when it is loaded here. */
-  areFor(file: CachedFile): boolean;
-  /** Of a file that is loaded here. */
-  of(file: CachedFile): ClaimSession | undefined;
-  /** Of a file that only others load. */
-  elsewhere(file: CachedFile): Promise<ClaimSession | undefined>;
-};
-
-export type FetcherDependencies = {
-  readonly clock: Clock;
-  readonly logger: Logger;
-  readonly members: Members;
-  readonly buffers: FillBuffers;
-  readonly threads: IoThreads;
-  readonly holders: Holders;
-  readonly claims: FileClaims;
-  readonly peers: PeerClient;
-  readonly origin: OriginDependencies;
-  readonly outside: CrossRegionSources;
-  readonly egress: SourceDependencies["egress"];
-  readonly allowances: Pick<Allowances, "enter" | "concerns">;
-  readonly placeOf: SourceDependencies["placeOf"];
-  readonly isNowhereElse: SourceDependencies["isNowhereElse"];
-  readonly pace: Pace;
-  readonly bandwidth: SourceDependencies["bandwidth"];
-  readonly crcs: BlockCrcs;
-  readonly limits: FetcherLimits;
-  readonly events: FetcherEvents;
-  readonly holdersOf: GroupFetchDependencies["holders"];
-};
+export type FetcherDependencies = FillDependencies &
+  OriginReaderDependencies &
+  PeerReaderDependencies & {
+    readonly holders: Holders;
+    readonly holdersOf: GroupFetchDependencies["holders"];
+    readonly claims: PlannerDependencies["claims"];
+    readonly outside: CrossRegionSources;
+    readonly allowances: Pick<Allowances, "concerns">;
+    readonly hasNoUnderStore: (file: CachedFile) => boolean;
+    readonly limits: FetcherLimits;
+    readonly events: {
+      /** A small file came together with others. */
+      readonly onGrouped: GroupFetchDependencies["onBlock"];
+      /** The under store no longer has the content. Called once per version. */
+      readonly onStale: (file: CachedFile) => void;
+    };
+  };
 
 export type FetchOptions = {
   readonly priority: Priority;
-  /** Workers that the requester found dead. */
-  readonly after?: ReadonlySet<WorkerId>;
   /** Other regions that wait for the block. */
   readonly waiting?: readonly string[];
   /** A peer has asked this worker as the block's owner. */
   readonly isForPeer?: boolean;
 };
 
-/** A block of a run has either arrived with it and is being stored, or is fetched alone, first skipping `passOver`. */
-type Way = { readonly stored?: Promise<void>; readonly passOver?: WorkerId | undefined };
-type Turn = PromiseWithResolvers<Way> & { readonly resources: FillResources };
-
 export class Fetcher {
   readonly chains: BlockChains;
   readonly #deps: FetcherDependencies;
   readonly #fills = new Map<string, Fill>();
-  /** Fills that wait for the first block of their broken run. `isOwn`: this worker was to read that run itself. */
-  readonly #waiting = new Map<Fill, Pick<Turn, "resolve"> & { readonly isOwn: boolean }>();
-  /** Fills that wait for the owners of their blocks. */
-  readonly #askOwners = new Map<Fill, { readonly attempt: AbortController; readonly sinceMs: number }>();
-  readonly #running = new Set<Promise<void>>();
+  /** Resolve when their fills have ended and released everything. */
+  readonly #ends = new Map<Fill, PromiseWithResolvers<void>>();
+  /** Blocks that have left their run and wait for the block before them. `isOwn`: this worker has its claim. */
+  readonly #deferred = new Map<Fill, { readonly resources: FillResources; readonly isOwn: boolean }>();
   readonly #closing = new AbortController();
-  readonly #room: FillCapacity;
-  readonly #sources: BlockSources;
-  readonly #owned: OwnedFetch;
+  readonly #capacity: FillCapacity;
+  readonly #planner: Planner;
+  readonly #loop: FetchLoop<FillResources>;
+  readonly #local: LocalCopies;
   readonly #groups: GroupFetch;
-  /** Fills of pass-through files whose bytes were copied to the cache. */
-  readonly #copied = new WeakSet<Fill>();
   /** By version, because a pass-through file is forgotten between its readers. */
   readonly #originOnly = new BoundedMap<FileVersionId, true>({ entriesMax: originOnlyFilesMax });
-  /** Files that another region says are being loaded here, and the deadline for their order. */
-  readonly #awaitedLoads = new WeakMap<CachedFile, number>();
   /** Until when a content is taken to be gone from its store. */
   readonly #staleUntilMs = new WeakMap<CachedFile, number>();
 
   constructor(dependencies: FetcherDependencies) {
+    const { signal } = this.#closing;
+    const { hasMaster, nameOf, limits } = dependencies.origin;
+    const origin = new OriginReader(dependencies);
+    const isOriginOnly = (file: CachedFile): boolean => this.#originOnly.has(file.id);
     this.#deps = dependencies;
-    this.#room = new FillCapacity(dependencies, this.#closing.signal);
-    this.#sources = new BlockSources({ ...dependencies, room: this.#room });
+    this.#capacity = new FillCapacity(dependencies, signal);
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
-    this.#owned = new OwnedFetch({
+    this.#planner = new Planner({
       ...dependencies,
       chains: this.chains,
-      sources: this.#sources,
-      originOnly: (file) => this.#originOnly.has(file.id),
-      signal: this.#closing.signal,
+      outsidePace: new SourcePace(),
+      cutOff: { hasMaster, nameOf, cutOffMs: limits.cutOffMs, receivedMs: () => origin.receivedMs },
+      silenceMs: (mountId) => origin.silenceMs(mountId),
+      isOriginOnly,
+      signal,
+    });
+    const readers = { origin, peer: new PeerReader(dependencies, this.#capacity) };
+    this.#loop = { plan: (run) => this.#planner.plan(run), readers, signal };
+    this.#local = new LocalCopies((file, block) => {
+      const key = { id: file.id, isPassing: true };
+      if (isOriginOnly(file)) return undefined;
+      return this.#fills.get(warmKey(key, block)) ?? dependencies.buffers.warm(key, block);
     });
     this.#groups = new GroupFetch({
       ...dependencies,
       holders: dependencies.holdersOf,
-      comesAlone: (file) => this.#originOnly.has(file.id) || this.#fills.has(warmKey(file, 0)),
+      comesAlone: (file) => isOriginOnly(file) || this.#fills.has(warmKey(file, 0)),
       onBlock: dependencies.events.onGrouped,
-      signal: this.#closing.signal,
+      signal,
     });
   }
 
   /** Fetches as many small files as possible in groups; the others stay missing. Never rejects. */
   async fetchGroup(files: readonly CachedFile[]): Promise<void> {
     await this.#deps.members.waitForFirst(this.#deps.limits.firstListWaitMs);
-    await this.#groups.bringIn(files);
+    await this.#groups.fetch(files);
   }
 
   /** The same for a peer, limited to files that this worker owns. `isElsewhere`: the peer is in another region. */
@@ -203,7 +171,7 @@ export class Fetcher {
 
   /** Whether the disks hold back transfers: blocks queue for them, or more blocks await a write than are arriving. */
   get waitsForDisk(): boolean {
-    if (this.#room.diskWrites.waiterCount > 0) return true;
+    if (this.#capacity.diskWrites.waiterCount > 0) return true;
     const transfers = new Set<Ring>();
     let unwritten = 0;
     for (const { file, phase, ring, filledBytes, length, awaitsResources } of this.#fills.values()) {
@@ -258,24 +226,23 @@ export class Fetcher {
 
   /** The running or a new fill of a block that is missing or unverified. It runs to its end even without waiters. */
   start(file: CachedFile, block: BlockIndex, options: FetchOptions): Fill {
-    return this.#begin(file, block, options, (fill) =>
-      this.#run(fill, () => this.#receive(new FillResources(fill, this.#room))),
-    );
+    return this.startRun(file, [block], options)[0] as Fill;
   }
 
-  /** The same for ascending blocks of one claimant. Those that are consecutive and not under way form one run. */
+  /** The same for ascending blocks. Those that are consecutive, not under way and from one source form a run. */
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
-    const turns: Turn[] = [];
+    const begun: FillResources[] = [];
     const fills = blocks.map((block) => {
-      const isHere = file.has(block) || this.#passedFill(file, block) !== undefined;
-      if (blocks.length === 1 || file.isPassing || isHere) return this.start(file, block, options);
-      return this.#begin(file, block, options, (fill) => {
-        const turn = { resources: new FillResources(fill, this.#room), ...Promise.withResolvers<Way>() };
-        turns.push(turn);
-        return this.#run(fill, () => this.#receiveInTurn(turn));
-      });
+      const running = this.#fills.get(warmKey(file, block));
+      // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
+      const joins = running?.file === file && (running.phase !== "stored" || running.isReadable);
+      const fill = joins ? running : new Fill({ file, block, priority: options.priority });
+      fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
+      if (joins) this.raisePriority(fill, options.priority);
+      else if (this.#register(fill, options)) begun.push(new FillResources(fill, this.#capacity));
+      return fill;
     });
-    this.#fetchInRuns(turns);
+    for (const run of this.#runsOf(begun)) void this.#fetch(run);
     return fills;
   }
 
@@ -285,49 +252,9 @@ export class Fetcher {
     fill.priority = priority;
     if (priority !== readerPriority) return;
     // Only a reader breaks up the run: a load wants the blocks in sequence anyway.
-    this.#stopWaiting(fill);
+    this.#resumeAlone(fill);
     this.#deps.origin.shares.of(fill.file.descriptor.mountId).slots.admitWaiters();
-    this.#room.admitWaiters();
-  }
-
-  /** `work` is called for a fill that did not run, and never rejects. */
-  #begin(file: CachedFile, block: BlockIndex, options: FetchOptions, bringIn: (fill: Fill) => Promise<void>): Fill {
-    const key = warmKey(file, block);
-    const running = this.#fills.get(key);
-    // A stored block without a buffer has passed through a ring, and a new fill reads it from the disk.
-    if (running?.file === file && (running.phase !== "stored" || running.isReadable)) {
-      running.waits.add(options.waiting ?? [], this.#deps.members.domain);
-      this.raisePriority(running, options.priority);
-      return running;
-    }
-    const fill = new Fill({
-      file,
-      block,
-      priority: options.priority,
-      ...(options.after ? { after: options.after } : {}),
-    });
-    fill.isForPeer = options.isForPeer === true;
-    fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
-    if (this.#closing.signal.aborted) {
-      fill.fail(this.#closing.signal.reason);
-      return fill;
-    }
-    if (file.isStale && !file.has(block)) {
-      if (this.#deps.clock.monotonicMs() < (this.#staleUntilMs.get(file) ?? 0)) {
-        fill.fail(changedContent(fill));
-        return fill;
-      }
-      file.setStale(false);
-    }
-    this.#fills.set(key, fill);
-    file.protect();
-    const work = bringIn(fill).finally(() => {
-      file.unprotect();
-      if (this.#fills.get(key) === fill) this.#fills.delete(key);
-      this.#running.delete(work);
-    });
-    this.#running.add(work);
-    return fill;
+    this.#capacity.admitWaiters();
   }
 
   /**
@@ -371,74 +298,17 @@ export class Fetcher {
     file.drop(block);
   }
 
-  /**
-   * A peer requests a block that `claimant` fetches. False if the file is not being loaded here or the block is
-   * unclaimed.
-   */
-  hearClaim(file: CachedFile, block: BlockIndex, claimant: WorkerId | undefined): boolean {
-    if (!this.isLoading(file)) return false;
-    if (claimant !== undefined) this.#deps.claims.of(file)?.view.hear(block, claimant);
-    return true;
+  /** The session by which the file's blocks come, if they come by claims. */
+  loadOf(file: CachedFile): ClaimSession | undefined {
+    return this.#planner.loadOf(file);
   }
 
-  /**
-   * A worker of another region says that these regions load the file. If this region is among them and its load has not
-   * started, waits for the order: fetching before it would duplicate the claimants' reads.
-   */
-  async hearLoad(file: CachedFile, domains: readonly string[], signal: AbortSignal): Promise<void> {
-    const { claims, members, outside, clock, limits } = this.#deps;
-    if (domains.length < 2) return;
-    outside.hearLoad(file, domains);
-    if (!domains.includes(members.domain) || !claims.areFor(file)) return;
-    if (!this.#awaitedLoads.has(file)) this.#awaitedLoads.set(file, clock.monotonicMs() + limits.loadBeginsMs);
-    while (clock.monotonicMs() < (this.#awaitedLoads.get(file) ?? 0)) {
-      if (this.isLoading(file) || (await claims.elsewhere(file)) !== undefined) return;
-      await clock.sleep(loadLookMs, signal);
-    }
-  }
-
-  /**
-   * The worker of this region that a requester from another region should ask: the block's claimant or a holder.
-   * Undefined if none is known, or the requester could not reach it.
-   */
-  async upstreamElsewhere(
-    file: CachedFile,
-    block: BlockIndex,
-    skipped: ReadonlySet<WorkerId>,
-    signal: AbortSignal,
-  ): Promise<WorkerId | undefined> {
-    const { claims, holders, members } = this.#deps;
-    const load = this.isLoading(file) ? claims.of(file) : await claims.elsewhere(file);
-    if (load !== undefined) {
-      const claimant = await load.claimant(block, signal, true);
-      return skipped.has(claimant) ? undefined : claimant;
-    }
-    const held = await holders.find(file, block, false);
-    return held.find((worker) => !skipped.has(worker) && !members.isSuspected(worker));
-  }
-
-  /** Whether its blocks come by claims. */
-  isLoading(file: CachedFile): boolean {
-    const session = this.#deps.claims.of(file);
-    return session !== undefined && !session.isClosed && !this.#originOnly.has(file.id);
-  }
-
-  /**
-   * Whether this worker's claim is being fetched. Stops waiting for the block's owner, which may be in the load and
-   * waiting for this worker.
-   */
+  /** Whether this worker's claim is being fetched. If so, ends its waits: other workers wait for the block. */
   isClaimUnderWay(file: CachedFile, block: BlockIndex): boolean {
     const fill = this.#fills.get(warmKey(file, block));
     if (fill?.file !== file) return false;
-    // The claim has moved here, and others wait for the block.
-    if (this.#waiting.get(fill)?.isOwn === false) this.#stopWaiting(fill);
-    const waiting = this.#askOwners.get(fill);
-    if (waiting === undefined || fill.readsOrigin || fill.filledBytes > 0) return true;
-    const { clock, claims } = this.#deps;
-    const others: readonly (WorkerId | undefined)[] = claims.of(file)?.view.participants ?? [];
-    // A non-participant may itself be waiting for a participant.
-    const isLate = clock.monotonicMs() - waiting.sinceMs >= ownerTimeoutMs;
-    if (isLate || others.includes(fill.asking)) waiting.attempt.abort(claimed);
+    if (this.#deferred.get(fill)?.isOwn === false) this.#resumeAlone(fill);
+    this.#planner.noteClaim(fill);
     return true;
   }
 
@@ -463,195 +333,102 @@ export class Fetcher {
   }
 
   /** No other worker of the region shares blocks with this one, so consecutive blocks can be fetched together. */
-  get bringsInAll(): boolean {
-    return this.#deps.members.peers().length === 0;
+  get hasNoPeers(): boolean {
+    return this.#planner.hasNoPeers;
   }
 
   /** Ends all fills; nothing new starts. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("unavailable", "the worker is stopping"));
-    await Promise.all(this.#running);
+    await Promise.all(Array.from(this.#ends.values(), ({ promise }) => promise));
   }
 
-  async #run(fill: Fill, receive: () => Promise<void>): Promise<void> {
-    try {
-      await receive();
-    } catch (error) {
-      if (isHeadpondError(error, "version-mismatch") && fill.file.isStale) this.#noteStale(fill.file);
-      fill.fail(toHeadpondError(error));
+  /** False if the new fill has failed at once. Otherwise `#finish` must follow. */
+  #register(fill: Fill, { isForPeer = false }: FetchOptions): boolean {
+    const { file, block } = fill;
+    const isStale = file.isStale && !file.has(block);
+    const isKnownStale = isStale && this.#deps.clock.monotonicMs() < (this.#staleUntilMs.get(file) ?? 0);
+    fill.isForPeer = isForPeer;
+    if (this.#closing.signal.aborted || isKnownStale) {
+      fill.fail(this.#closing.signal.reason ?? changedContent(fill));
+      return false;
     }
+    if (isStale) file.setStale(false);
+    this.#fills.set(warmKey(file, block), fill);
+    this.#ends.set(fill, Promise.withResolvers());
+    file.protect();
+    return true;
   }
 
-  async #receive(resources: FillResources, passOver?: WorkerId): Promise<void> {
-    const { fill } = resources;
-    await this.#groups.underWay(fill.file);
-    try {
-      if (fill.file.has(fill.block) && (await this.#fromDisk(resources))) return;
-      if (await this.#fromPassThrough(resources)) return;
-      await this.#fromSources(resources, passOver);
-    } finally {
-      resources.giveUp();
-    }
-  }
-
-  async #receiveInTurn({ resources, promise }: Turn): Promise<void> {
-    try {
-      const { stored, passOver } = await promise;
-      await (stored ?? this.#receive(resources, passOver));
-    } finally {
-      resources.giveUp();
-    }
-  }
-
-  /** Splits ascending blocks into runs: consecutive blocks of one claimant. */
-  #fetchInRuns(turns: readonly Turn[], passOver?: WorkerId): void {
-    const runs: Turn[][] = [];
-    for (const turn of turns) {
-      const { file, block } = turn.resources.fill;
-      const view = this.#deps.claims.of(file)?.view;
+  #runsOf(blocks: readonly FillResources[]): FillResources[][] {
+    const runs: FillResources[][] = [];
+    for (const resources of blocks) {
       const run = runs.at(-1) ?? [];
-      const follows = run.at(-1)?.resources.fill.block === block - 1 && run.length < runBlocksLimit;
-      if (follows && view?.claimant(block) === view?.claimant(block - 1)) run.push(turn);
-      else runs.push([turn]);
+      const previous = run.length < runBlocksLimit ? run.at(-1)?.fill : undefined;
+      if (previous !== undefined && this.#follows(previous, resources.fill)) run.push(resources);
+      else runs.push([resources]);
     }
-    for (const run of runs) void this.#fetchRun(run, passOver);
+    return runs;
   }
 
-  /**
-   * If the run breaks, its first missing block is fetched alone, with the full search for a source. The others wait for
-   * it and then form a run again: fetching them all alone would add load just when the cluster is overloaded.
-   */
-  async #fetchRun(run: readonly Turn[], stalled: WorkerId | undefined): Promise<void> {
-    const { members, logger, clock, claims, limits } = this.#deps;
-    const { file, block } = (run[0] as Turn).resources.fill;
-    await members.waitForFirst(limits.firstListWaitMs);
-    const session = this.isLoading(file) ? claims.of(file) : undefined;
-    const claimant = session?.view.claimant(block);
-    const isOwn = session === undefined ? this.bringsInAll : claimant === members.self;
-    const missing = new Map(run.map((turn) => [turn.resources, turn]));
-    const onBlock: OnBlock = (resources, stored) => {
-      missing.get(resources)?.resolve({ stored });
-      missing.delete(resources);
-    };
-    const dependencies = { members, clock, logger, sources: this.#sources, signal: this.#closing.signal };
-    let passOver = stalled;
-    const fetchAlone = (): void => {
-      for (const { resolve } of missing.values()) resolve({ passOver });
-    };
-    if (file.directory.state !== "healthy" || (!isOwn && session === undefined)) return fetchAlone();
-    if (session !== undefined && claimant === undefined) {
-      // A neighbour often hears of this worker's claim first.
-      return session.claimant(block, dependencies.signal).then(() => this.#fetchInRuns(run, passOver), fetchAlone);
-    }
-    if (isOwn) {
-      const error = await fetchOwnRun([...missing.keys()], { ...dependencies, session }, onBlock);
-      if (error !== undefined) return [...missing.values()].forEach(({ reject }) => reject(error));
-    } else if (session !== undefined) {
-      passOver = await fetchRun([...missing.keys()], { ...dependencies, session, passOver }, onBlock);
-    }
-    const [first, ...rest] = missing.values();
-    if (first === undefined) return;
-    first.resolve({ passOver });
-    for (const { resources, resolve } of rest) this.#waiting.set(resources.fill, { isOwn, resolve });
-    const hasArrived = await first.resources.fill.verified.then(
-      () => true,
-      () => false,
-    );
-    const waiting = rest.filter(({ resources }) => this.#waiting.delete(resources.fill));
-    if (hasArrived) this.#fetchInRuns(waiting, passOver);
-    else fetchAlone();
+  #follows(previous: Fill, fill: Fill): boolean {
+    const { file, block } = fill;
+    // A run streams into the data file, so it needs a working disk.
+    if (previous.block !== block - 1 || file.isPassing || file.directory.state !== "healthy") return false;
+    return !this.#local.has(previous) && !this.#local.has(fill) && this.#planner.continuesRun(file, block);
   }
 
-  /** Lets a block that waits for the first of its broken run go alone at once. */
-  #stopWaiting(fill: Fill): void {
-    this.#waiting.get(fill)?.resolve({});
-    this.#waiting.delete(fill);
+  /** Never rejects: each block ends in `#finish`, or is deferred and comes here again. */
+  async #fetch(blocks: readonly FillResources[], stalledPeer?: WorkerId): Promise<void> {
+    const run: PendingRun<FillResources> = new PendingRun(blocks, {
+      onBlock: (resources, stored) =>
+        void stored.then(() => undefined, toHeadpondError).then((failure) => this.#finish(resources, failure)),
+      onDeferred: (deferred, previous) => void this.#defer(deferred, previous.fill, run.stalledPeer),
+    });
+    run.stalledPeer = stalledPeer;
+    try {
+      await this.#groups.underWay(run.current.fill.file);
+      const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
+      if (isLocal && (await this.#local.read(run.current))) this.#finish(run.current, undefined);
+      else await fetchRun(run, this.#loop);
+    } catch (error) {
+      for (const resources of run.missing) this.#finish(resources, toHeadpondError(error));
+    }
+  }
+
+  /** When `previous` has arrived, the blocks form a run again. If it fails, each tries by itself. */
+  async #defer(blocks: readonly FillResources[], previous: Fill, stalledPeer: WorkerId | undefined): Promise<void> {
+    const isOwn = this.loadOf(previous.file)?.view.claimant(previous.block) === this.#deps.members.self;
+    for (const resources of blocks) this.#deferred.set(resources.fill, { resources, isOwn });
+    const failure = await previous.verified.then(() => undefined, toHeadpondError);
+    const waiting = blocks.filter(({ fill }) => this.#deferred.delete(fill));
+    const runs = failure === undefined ? this.#runsOf(waiting) : waiting.map((resources) => [resources]);
+    for (const run of runs) void this.#fetch(run, stalledPeer);
+  }
+
+  #resumeAlone(fill: Fill): void {
+    const deferred = this.#deferred.get(fill);
+    this.#deferred.delete(fill);
+    if (deferred !== undefined) void this.#fetch([deferred.resources]);
+  }
+
+  #finish(resources: FillResources, failure: HeadpondError | undefined): void {
+    const { fill } = resources;
+    const { file, block } = fill;
+    resources.giveUp();
+    if (isHeadpondError(failure, "version-mismatch") && file.isStale) this.#noteStale(file);
+    if (failure !== undefined) fill.fail(failure);
+    file.unprotect();
+    if (this.#fills.get(warmKey(file, block)) === fill) this.#fills.delete(warmKey(file, block));
+    this.#ends.get(fill)?.resolve();
+    this.#ends.delete(fill);
   }
 
   /** Many blocks of it may have been on their way. */
   #noteStale(file: CachedFile): void {
     const { clock, limits, events } = this.#deps;
-    const isNews = !this.#staleUntilMs.has(file);
+    const isFirst = !this.#staleUntilMs.has(file);
     this.#staleUntilMs.set(file, clock.monotonicMs() + limits.staleMs);
-    if (isNews) events.onStale(file);
-  }
-
-  /** False: it was damaged, and is no longer present. */
-  async #fromDisk(resources: FillResources): Promise<boolean> {
-    const { file, block } = resources.fill;
-    await resources.takeSlot(this.#room.diskReads);
-    const buffer = await resources.takeBuffer();
-    try {
-      await file.readBlock(block, buffer, (bytes) => hashOnThread(this.#deps.threads, bytes));
-    } catch (error) {
-      if (!isHeadpondError(error, "corrupt")) throw error;
-      resources.giveUp();
-      return false;
-    }
-    resources.keep(Uint8Array.from(file.checksum(block)));
-    return true;
-  }
-
-  /** The fill of a pass-through read of the same version, if the block can be copied from it. */
-  #passedFill(file: CachedFile, block: BlockIndex): Fill | undefined {
-    const key = { id: file.id, isPassing: true };
-    const passed = this.#fills.get(warmKey(key, block)) ?? this.#deps.buffers.warm(key, block);
-    // One that waits for a peer is not awaited: the peer may be waiting for this fill.
-    if (file.isPassing || passed === undefined || !(passed.isReadable || passed.readsOrigin)) return undefined;
-    // A block that is needed a second time may have failed its file's digest.
-    return this.#copied.has(passed) || this.#originOnly.has(file.id) ? undefined : passed;
-  }
-
-  /** False if no pass-through read has the block. */
-  async #fromPassThrough(resources: FillResources): Promise<boolean> {
-    const passed = this.#passedFill(resources.fill.file, resources.fill.block);
-    if (passed === undefined) return false;
-    this.#copied.add(passed);
-    await passed.verified.catch(() => {});
-    if (!passed.isReadable) return false;
-    const isCopied = passed.copyTo(await resources.takeBuffer(), 0) !== undefined;
-    if (!isCopied || passed.checksum === undefined) return false;
-    resources.fill.setFilled(passed.checksum);
-    await resources.store(passed.checksum);
-    return true;
-  }
-
-  /** False: the block has become our claim. */
-  async #fromOwners(resources: FillResources): Promise<boolean> {
-    const { fill } = resources;
-    const attempt = new AbortController();
-    this.#askOwners.set(fill, { attempt, sinceMs: this.#deps.clock.monotonicMs() });
-    try {
-      await this.#owned.fetch(resources, attempt.signal);
-      return true;
-    } catch (error) {
-      if (!attempt.signal.aborted || this.#closing.signal.aborted || fill.phase !== "filling") throw error;
-      resources.giveUp();
-      return false;
-    } finally {
-      this.#askOwners.delete(fill);
-    }
-  }
-
-  async #fromSources(resources: FillResources, passOver?: WorkerId): Promise<void> {
-    const { members, limits, logger, clock, claims } = this.#deps;
-    const { fill } = resources;
-    const { signal } = this.#closing;
-    const sources = this.#sources;
-    // A worker that has just started would take itself for the only one, and fetch what others hold.
-    await members.waitForFirst(limits.firstListWaitMs);
-    for (;;) {
-      const session = this.#originOnly.has(fill.file.id) ? undefined : claims.of(fill.file);
-      if (session === undefined || session.isClosed) {
-        if (await this.#fromOwners(resources)) return;
-        continue;
-      }
-      try {
-        return await fetchClaimed(resources, { session, members, clock, logger, sources, signal, passOver });
-      } catch (error) {
-        // The waiter may be a reader, not the load that has ended.
-        if (!session.isClosed || signal.aborted || fill.phase !== "filling") throw error;
-      }
-    }
+    if (isFirst) events.onStale(file);
   }
 }

@@ -65,7 +65,7 @@ export class GroupFetch {
   }
 
   /** As many of the files as come this way are in the cache, durable, when it resolves. Never rejects. */
-  async bringIn(files: readonly CachedFile[]): Promise<void> {
+  async fetch(files: readonly CachedFile[]): Promise<void> {
     const { members } = this.#deps;
     const own: CachedFile[] = [];
     const others = new Map<WorkerId, CachedFile[]>();
@@ -111,11 +111,11 @@ export class GroupFetch {
     }
   }
 
-  #begin(files: readonly CachedFile[], bringIn: () => Promise<void>): void {
+  #begin(files: readonly CachedFile[], fetchAll: () => Promise<void>): void {
     if (files.length === 0 || this.#deps.signal.aborted) return;
     const { logger } = this.#deps;
     for (const file of files) file.protect();
-    const work = bringIn()
+    const work = fetchAll()
       .catch((error: unknown) => {
         logger.debug("files did not come together: each comes by itself", {
           files: files.length,

@@ -33,6 +33,7 @@ import type { Fill } from "../fill/fill.ts";
 import type { Life } from "../peers/liveness.ts";
 import type { OwnPace } from "../peers/pace.ts";
 import type { PlainBlocks } from "../peers/plain-blocks.ts";
+import type { PeerSource } from "./source.ts";
 
 export type PeerLimits = {
   readonly connectTimeoutMs: number;
@@ -68,23 +69,12 @@ const claimAnswerMs = 1000;
 
 export const paceHeader = "x-headpond-pace";
 
-export type PeerBlockRequest = {
+export type PeerBlockRequest = Omit<PeerSource, "kind"> & {
   readonly address: string;
-  readonly worker: WorkerId;
   readonly by: WorkerId;
-  /** Others get blocks much faster than we do. */
+  /** Other workers receive blocks much faster than this one. */
   readonly isSlow: boolean;
-  /** Better owners that we could not reach. */
-  readonly skipped: readonly WorkerId[];
-  /** Only if the peer holds it or is just receiving it. */
-  readonly heldOnly: boolean;
-  /** The requester follows redirects and forwards the block to others. */
-  readonly passesOn?: boolean;
-  /** The block's owner named the peer: it is getting the block. */
-  readonly isUpstream?: boolean;
   readonly workersVersion: number;
-  /** The block's claimant in a load; the peer trusts this and asks its own neighbour. */
-  readonly claimant?: WorkerId;
   /** Set if the requester is in another region: the regions that wait for the block, its own first. */
   readonly waiting?: readonly string[];
   /** Those that load the file at the same time. */
@@ -424,19 +414,8 @@ function poolOf(file: CachedFile | undefined, isForReader: boolean): string {
 }
 
 function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string {
-  const {
-    address,
-    by,
-    isSlow,
-    skipped,
-    heldOnly,
-    isUpstream,
-    passesOn,
-    workersVersion,
-    claimant,
-    waiting,
-    together = [],
-  } = request;
+  const { address, by, isSlow, workersVersion, waiting, together = [] } = request;
+  const { skipped = [], heldOnly, isUpstream, passesOn, claimant } = request;
   const query = new URLSearchParams({
     workers: String(workersVersion),
     by,

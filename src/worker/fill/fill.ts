@@ -24,8 +24,6 @@ export class Fill {
   readonly block: BlockIndex;
   readonly length: number;
   priority: Priority;
-  /** Workers that a requester found dead; passed on in peer requests. */
-  readonly after: ReadonlySet<WorkerId>;
   /** The peer that the bytes are coming from; it must not be served from this fill. */
   asking: WorkerId | undefined;
   /** Other regions that wait for the block. */
@@ -56,13 +54,11 @@ export class Fill {
     readonly file: CachedFile;
     readonly block: BlockIndex;
     readonly priority: Priority;
-    readonly after?: ReadonlySet<WorkerId>;
   }) {
     this.file = options.file;
     this.block = options.block;
     this.length = options.file.blockLength(options.block);
     this.priority = options.priority;
-    this.after = options.after ?? new Set();
     this.verified = this.#verified.promise;
     this.stored = this.#stored.promise;
     // Waiters see a failure, but there may be none.

@@ -41,7 +41,7 @@ function setUp() {
     limits: { ...claimLimits, ...schedulerLimits, readsPerWorkerMax: 1, directRunsMax: 3, runsMin: 2, runBlocksMax: 4 },
     claims: { areFor: () => false, begin: () => assert.fail(), end: () => assert.fail() },
     fetcher: {
-      bringsInAll: true,
+      hasNoPeers: true,
       underWay: () => [],
       isOriginAhead: () => undefined,
       startRun: (file, blocks) => {

@@ -60,7 +60,7 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
   };
   readonly fetcher: {
     /** No peer owns blocks, so consecutive blocks have one source even without claims. */
-    readonly bringsInAll: boolean;
+    readonly hasNoPeers: boolean;
     startRun(
       file: F,
       blocks: readonly BlockIndex[],
@@ -238,7 +238,7 @@ class MountQueue<F extends ScheduledFile> {
       return;
     }
     const even = Math.floor((position.before + entry.missing + position.after) / limits.runsMin);
-    const runBlocks = fetcher.bringsInAll ? Math.max(1, Math.min(limits.runBlocksMax, even)) : 1;
+    const runBlocks = fetcher.hasNoPeers ? Math.max(1, Math.min(limits.runBlocksMax, even)) : 1;
     for (let first = 0; first < file.blockCount; first += runBlocks) {
       const length = Math.min(runBlocks, file.blockCount - first);
       pending.push(Array.from({ length }, (_, i) => (first + i) as BlockIndex).filter((block) => planned.add(block)));

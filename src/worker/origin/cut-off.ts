@@ -5,58 +5,51 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { MountId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { Fill } from "../fill/fill.ts";
-import { ProgressWatchdog } from "../progress-watchdog.ts";
-import { readerPriority } from "../slots.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { type AttemptWatch, watchAttempt } from "../progress-watchdog.ts";
 
 export type CutOffDependencies = {
-  readonly clock: Clock;
   readonly hasMaster: () => boolean;
   /** When bytes last came from any under store. */
-  readonly heardMs: () => number;
+  readonly receivedMs: () => number;
   /** Time without a master and without bytes after which the region counts as cut off. */
   readonly cutOffMs: number;
+  /** The mount's name, for messages. */
+  readonly nameOf: (mountId: MountId) => string;
 };
 
-/** Aborts the attempt when the region counts as cut off. */
+/** Aborts an attempt that a reader waits for when the region counts as cut off. */
 export function watchCutOff(
-  fill: Pick<Fill, "filledBytes" | "priority">,
-  given: CutOffDependencies,
-  attempt: AbortController,
-): ProgressWatchdog {
-  const { clock, hasMaster, heardMs, cutOffMs } = given;
-  return new ProgressWatchdog({
+  filledBytes: () => number,
+  hasReader: () => boolean,
+  clock: Clock,
+  { hasMaster, receivedMs, cutOffMs }: CutOffDependencies,
+): AttemptWatch {
+  return watchAttempt({
     clock,
     intervalMs: cutOffMs / 4,
     // Bytes from another region count, too.
-    progress: () => fill.filledBytes + heardMs(),
-    isExcused: () => hasMaster() || fill.priority !== readerPriority,
-    check: (idleMs) => {
-      if (idleMs >= cutOffMs) attempt.abort(new HeadpondError("unavailable", "nothing came"));
-    },
+    progress: () => filledBytes() + receivedMs(),
+    isExcused: () => hasMaster() || !hasReader(),
+    abortReason: (idleMs) => (idleMs >= cutOffMs ? new HeadpondError("unavailable", "nothing came") : undefined),
   });
 }
 
-export type Whereabouts = {
-  readonly domain: string;
-  /** Other regions that did not answer. */
-  readonly away: readonly string[];
-  readonly hasMaster: boolean;
-  readonly store: string;
-};
-
-/** Extends the error with everything else that is unreachable. */
+/** Extends the error with everything else that is unreachable. `away`: other regions that did not respond. */
 export function absentBlock(
-  fill: Pick<Fill, "file" | "block">,
+  fill: { readonly file: Pick<CachedFile, "descriptor">; readonly block: number },
   thrown: unknown,
-  { domain, away, hasMaster, store }: Whereabouts,
+  { domain, away }: { readonly domain: string; readonly away: readonly string[] },
+  dependencies: CutOffDependencies,
 ): HeadpondError {
+  const hasMaster = dependencies.hasMaster();
   const cause = toHeadpondError(thrown);
   if (hasMaster && away.length === 0) return cause;
-  const { path } = fill.file.descriptor;
+  const { path, mountId } = fill.file.descriptor;
   const reasons = [
-    `its under store ${store}: ${cause.message}`,
+    `its under store ${dependencies.nameOf(mountId)}: ${cause.message}`,
     ...(hasMaster ? [] : ["no master answers"]),
     ...(away.length === 0 ? [] : [`no answer from ${away.join(", ")}`]),
   ];

@@ -6,14 +6,16 @@
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
 import type { Fill } from "../fill/fill.ts";
-import type { Run } from "../fill/run.ts";
+import type { FillResources } from "../fill/resources.ts";
+import { type OnBlock, Run } from "../fill/run.ts";
 import type { Priority } from "../slots.ts";
 import { AlternatePaths } from "./alternate-paths.ts";
-import { changedContent, type OriginDependencies, readOrigin, silentAttemptsMax } from "./source.ts";
+import { changedContent, type OriginDependencies, type Patience, readOrigin, silentAttemptsMax } from "./source.ts";
 import { StalledFiles, StoodAside } from "./stalled-files.ts";
 import { StragglerReads } from "./straggler-reads.ts";
 
@@ -26,6 +28,7 @@ export type OriginReaderDependencies = EgressDependencies & {
   readonly origin: OriginDependencies;
   /** Where the under store of a mount is. */
   readonly placeOf: (mountId: MountId) => PriceLocation;
+  readonly events: { readonly onOriginBlock: (fill: Fill) => void };
 };
 
 export class OriginReader {
@@ -46,19 +49,35 @@ export class OriginReader {
     this.#paths = new AlternatePaths(origin.places ?? (() => Promise.resolve([])));
   }
 
-  /** Reads the missing bytes of the run. After a failure the received bytes stay. */
-  async read(run: Run, signal: AbortSignal): Promise<void> {
+  /**
+   * Reads the missing bytes of consecutive blocks. After a failure the received bytes stay. If the disk refuses a run, it
+   * resolves early: one by one, the blocks can still be served from memory.
+   */
+  async read(
+    blocks: readonly FillResources[],
+    { signal }: { readonly signal: AbortSignal },
+    onBlock: OnBlock,
+  ): Promise<void> {
+    const run = new Run(blocks, (resources, stored) => {
+      const counted = stored.then(() => this.#deps.events.onOriginBlock(resources.fill));
+      onBlock(resources, counted);
+    });
     const { file } = run;
-    for (;;) {
-      const path = file.descriptor;
-      try {
-        while (!(await this.#attempt(run, signal))) await untilAborted(this.#stalled.end(file), signal);
-        return;
-      } catch (error) {
-        if (signal.aborted || run.isComplete || !(await this.#paths.move(file, path, error))) throw error;
-        // The received bytes are from the previous path.
-        run.giveUp();
+    try {
+      for (;;) {
+        const path = file.descriptor;
+        try {
+          while (!(await this.#attempt(run, signal))) await untilAborted(this.#stalled.end(file), signal);
+          return;
+        } catch (error) {
+          if (run.hasDiskFailed && blocks.length > 1) return;
+          if (signal.aborted || run.isComplete || !(await this.#paths.move(file, path, error))) throw error;
+          // The received bytes are from the previous path.
+          run.giveUp();
+        }
       }
+    } finally {
+      run.end();
     }
   }
 
@@ -72,46 +91,41 @@ export class OriginReader {
 
   /** False if the read received nothing and yielded its slot. */
   async #attempt(run: Run, signal: AbortSignal): Promise<boolean> {
+    const { origin, placeOf } = this.#deps;
     const { mountId } = run.file.descriptor;
     // By mount: an under store that hangs keeps its own slots only.
-    const share = this.#deps.origin.shares.of(mountId);
-    const leave = await enterBudget(this.#deps, run, this.#deps.placeOf(mountId), signal);
+    const share = origin.shares.of(mountId);
+    const leaveBudget = await enterBudget(this.#deps, run, placeOf(mountId), signal);
+    let endEgress: (() => void) | undefined;
     try {
       share.want();
       await run.begin(share.slots);
       if (run.file.isStale) throw changedContent(run);
-      return await this.#transfer(run, signal);
-    } finally {
-      leave?.();
-    }
-  }
-
-  async #transfer(run: Run, signal: AbortSignal): Promise<boolean> {
-    const { origin, placeOf } = this.#deps;
-    const { mountId } = run.file.descriptor;
-    const late = this.#stragglers.get(mountId) ?? new StragglerReads();
-    this.#stragglers.set(mountId, late);
-    const patience = {
-      late,
-      standsAside: (silentMs: number) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isCrowding,
-      onFirstBytes: (afterMs: number) => {
-        this.#stalled.firstBytes(run, afterMs);
-        origin.onFirstBytes?.(run, afterMs);
-      },
-    };
-    const end = await beginEgress(this.#deps, run, placeOf(mountId), true);
-    try {
-      await readOrigin(run, origin, patience, signal);
+      endEgress = await beginEgress(this.#deps, run, placeOf(mountId), true);
+      await readOrigin(run, origin, this.#stallPolicy(run), signal);
       return true;
     } catch (error) {
-      // An aborted attempt says nothing about the store.
-      this.#stalled.failed(run, signal.aborted ? undefined : error);
+      // An attempt that was aborted or never began says nothing about the store.
+      if (endEgress !== undefined) this.#stalled.failed(run, signal.aborted ? undefined : error);
       if (!(error instanceof StoodAside)) throw error;
       run.giveUp();
       return false;
     } finally {
-      end();
+      endEgress?.();
+      leaveBudget?.();
     }
+  }
+
+  #stallPolicy(run: Run): Patience {
+    const { origin } = this.#deps;
+    return {
+      late: getOrCreate(this.#stragglers, run.file.descriptor.mountId, () => new StragglerReads()),
+      standsAside: (silentMs) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isCrowding,
+      onFirstBytes: (afterMs) => {
+        this.#stalled.firstBytes(run, afterMs);
+        origin.onFirstBytes?.(run, afterMs);
+      },
+    };
   }
 }
 

@@ -42,6 +42,7 @@ export type HoldersDependencies = {
   ) => Promise<BlockBitmap | undefined>;
 };
 
+type HeldFile = Pick<CachedFile, "id" | "blockCount">;
 type Answer = {
   readonly listVersion: number;
   readonly askedMs: number;
@@ -63,13 +64,13 @@ export class Holders {
   }
 
   /** Workers of this region that have the block. `urgent`: an owner is dead, so only fresh responses count. */
-  async find(file: CachedFile, block: BlockIndex, urgent: boolean): Promise<readonly WorkerId[]> {
+  async find(file: HeldFile, block: BlockIndex, urgent: boolean): Promise<readonly WorkerId[]> {
     const maps = await this.#answer(file, urgent).maps;
     return [...maps].filter(([, map]) => map.has(block)).map(([worker]) => worker);
   }
 
   /** Whether a holder in this region that the masters named did not respond; it may only be busy. */
-  async areSilent(file: CachedFile): Promise<boolean> {
+  async areSilent(file: HeldFile): Promise<boolean> {
     const { self, members } = this.#deps;
     const { named, maps } = this.#answer(file, true);
     const heard = await maps;
@@ -77,7 +78,7 @@ export class Holders {
   }
 
   /** Fresh holdings in this region: a load asks only once, and readers may have fetched much since the last query. */
-  all(file: CachedFile): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
+  all(file: HeldFile): Promise<ReadonlyMap<WorkerId, BlockBitmap>> {
     return this.#answer(file, true).maps;
   }
 
@@ -117,7 +118,7 @@ export class Holders {
     return this.#ask(chosen.flat(), file);
   }
 
-  #answer(file: CachedFile, urgent: boolean): Answer {
+  #answer(file: HeldFile, urgent: boolean): Answer {
     const { members, clock } = this.#deps;
     const now = clock.monotonicMs();
     const known = this.#answers.get(file.id);
@@ -132,7 +133,7 @@ export class Holders {
     return answer;
   }
 
-  async #askAll(file: CachedFile, named: Answer["named"]): Promise<Held> {
+  async #askAll(file: HeldFile, named: Answer["named"]): Promise<Held> {
     const { self, members } = this.#deps;
     const peers = ((await named) ?? members.peers()).filter((worker) => worker !== self && members.isInDomain(worker));
     return this.#ask(peers, file);

@@ -4,9 +4,9 @@ import { SourcePace } from "./source-pace.ts";
 
 test("a source is slow if another one gives blocks ten times as fast, and not because one block was", () => {
   const pace = new SourcePace();
-  pace.gave("fast", 1000);
+  pace.record("fast", 1000);
   assert.equal(pace.isSlow("slow", 50, ["fast"]), false);
-  pace.gave("fast", 1000);
+  pace.record("fast", 1000);
   assert.equal(pace.isSlow("slow", 50, ["fast"]), true);
   assert.equal(pace.isSlow("slow", 150, ["fast"]), false);
   assert.equal(pace.isSlow("slow", 50, ["unknown"]), false);
@@ -14,7 +14,7 @@ test("a source is slow if another one gives blocks ten times as fast, and not be
 
 test("a skipped source is tried and measured again after a while", () => {
   const pace = new SourcePace();
-  for (let i = 0; i < 3; i++) pace.gave("b", 1000);
+  for (let i = 0; i < 3; i++) pace.record("b", 1000);
   pace.passOver("b", 500);
   assert.equal(pace.isPassedOver("b", 499), true);
   assert.equal(pace.isPassedOver("b", 500), false);

@@ -17,7 +17,7 @@ export class SourcePace {
   readonly #passedUntilMs = new Map<string, number>();
 
   /** Records a block's throughput, measured from its first byte. */
-  gave(source: string, bytesPerMs: number): void {
+  record(source: string, bytesPerMs: number): void {
     const pace = this.#paces.get(source);
     if (pace === undefined) this.#paces.set(source, { bytesPerMs, blocks: 1 });
     else {

@@ -29,7 +29,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import { readOf } from "../cache/cache-reads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
-import { defersToNext } from "../fetch/owned-fetch.ts";
+import { defersToNext } from "../fetch/owner-plan.ts";
 import { groupBytesMax, groupFilesMax, paceHeader } from "../fetch/peer-client.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
@@ -40,11 +40,13 @@ import { takesItselfForOwner } from "../peers/source-choice.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import { answerReadError } from "./file-routes.ts";
+import type { PeerLoads } from "./peer-loads.ts";
 import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
 
 export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly cache: BlockCache;
   readonly fetcher: Fetcher;
+  readonly loads: PeerLoads;
   readonly digests: Pick<FileDigests, "isAwaited">;
   readonly members: Members;
   readonly pace: Pace;
@@ -192,7 +194,7 @@ export class PeerRoutes {
   }
 
   async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): Promise<void> {
-    const { cache, descriptors, fetcher, members, pace, onSentOn } = this.#deps;
+    const { cache, descriptors, fetcher, loads, members, pace, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
     const asked = parseBlockRequest(request, blockText);
     const { block } = asked;
@@ -214,7 +216,12 @@ export class PeerRoutes {
     const takeTurn = (gives: boolean): void => {
       if (asked.by === undefined || !asked.passesOn) return;
       const requester = { worker: asked.by, isSlow: asked.isSlow };
-      turn = fetcher.chains.join(file.id, block, requester, gives || !pace.isSlow || fetcher.isLoading(file));
+      turn = fetcher.chains.join(
+        file.id,
+        block,
+        requester,
+        gives || !pace.isSlow || fetcher.loadOf(file) !== undefined,
+      );
       if (turn.from === undefined) return;
       if (turn.from === asked.by) fetcher.current(file, block)?.handOver?.(turn.from);
       onSentOn();
@@ -250,7 +257,7 @@ export class PeerRoutes {
       }
       if (asked.heldOnly) throw notHeld(idText, block);
       if (asked.waiting !== undefined) await this.#sendElsewhereOn(file, asked, request.signal);
-      if (!fetcher.hearClaim(file, block, asked.claimant)) {
+      if (!loads.receiveClaim(file, block, asked.claimant)) {
         // The requester knows the claimant; a worker outside the load must not fetch the block a second time.
         if (asked.claimant !== undefined) throw notOwner(idText, block);
         await this.#checkOwnership(file, asked);
@@ -281,9 +288,9 @@ export class PeerRoutes {
     { block, skipped, together }: BlockRequest,
     signal: AbortSignal,
   ): Promise<void> {
-    const { fetcher, members, onSentOn } = this.#deps;
-    await fetcher.hearLoad(file, together, signal);
-    const upstream = await fetcher.upstreamElsewhere(file, block, skipped, signal);
+    const { loads, members, onSentOn } = this.#deps;
+    await loads.receiveLoadingRegions(file, together, signal);
+    const upstream = await loads.redirectTarget(file, block, skipped, signal);
     if (upstream === undefined || upstream === members.self) return;
     onSentOn();
     throw sentOn(file.id, block, upstream);
@@ -296,7 +303,7 @@ export class PeerRoutes {
     file: CachedFile,
     asked: BlockRequest,
   ): Promise<boolean> {
-    const { fetcher } = this.#deps;
+    const { fetcher, loads } = this.#deps;
     const { block: first, from, by, claimant, priority } = asked;
     const missing: BlockIndex[] = [];
     let end = first;
@@ -305,7 +312,7 @@ export class PeerRoutes {
       const running = fetcher.current(file, end);
       if (running !== undefined && running.phase !== "failed") {
         if (running.asking !== undefined && running.asking === by) break;
-      } else if (claimant === undefined || !fetcher.hearClaim(file, end, claimant)) break;
+      } else if (claimant === undefined || !loads.receiveClaim(file, end, claimant)) break;
       else missing.push(end);
     }
     const blocks = Array.from({ length: end - first }, (_, i) => (first + i) as BlockIndex);

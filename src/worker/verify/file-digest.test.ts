@@ -29,7 +29,7 @@ async function addNodes(cluster: TestCluster, options: readonly TestWorkerOption
   const nodes: Node[] = [];
   for (const [i, each] of options.entries()) {
     const metrics = new Metrics();
-    const given = { limits: { digests: patient }, ...each, worker: { ...each.worker, metrics } };
+    const given = { ...each, limits: { digests: patient, ...each.limits }, worker: { ...each.worker, metrics } };
     const count = async (series: string): Promise<number> => {
       const line = (await metrics.text()).split("\n").find((text) => text.startsWith(`headpond_worker_${series} `));
       return Number(line?.split(" ")[1] ?? 0);
@@ -106,8 +106,13 @@ test("CRCs are computed as blocks arrive, and nothing is read back", async () =>
 });
 
 test("three workers compute the SHA-256 of a third of the shards each", async () => {
+  // The workers join all tables at once, and the store may be silent until they have.
+  const limits = {
+    scheduler: { ...testLimits.scheduler, stallMs: 0 },
+    origin: { ...testLimits.origin, stallTimeoutMs: 600_000 },
+  };
   await withCluster(async (cluster) => {
-    const nodes = await addNodes(cluster, [{}, {}, {}]);
+    const nodes = await addNodes(cluster, [{ limits }, { limits }, { limits }]);
     const files = [1, 2, 3].map(() => addFile(cluster, "sha256").file);
     // No worker may finish before all have joined.
     const joined = (): boolean =>

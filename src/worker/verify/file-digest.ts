@@ -48,7 +48,7 @@ export type FileDigestDependencies = {
   readonly onReadBack: (bytes: number) => void;
   readonly onMismatch: (file: CachedFile) => void;
   /** Whether the file has no under store, so that only peers can supply it. */
-  readonly isNowhereElse: (file: CachedFile) => boolean;
+  readonly hasNoUnderStore: (file: CachedFile) => boolean;
 };
 
 type Task = {
@@ -125,7 +125,7 @@ export class FileDigests {
   notePeerMismatch(file: CachedFile): void {
     if (!this.isPending(file)) return;
     if (!this.#mismatches.has(file.id)) this.#mismatches.set(file.id, { count: 0, atMs: 0 });
-    if (file.isFull || file.wasComplete || file.isOpen || file.isProtected || this.#deps.isNowhereElse(file)) return;
+    if (file.isFull || file.wasComplete || file.isOpen || file.isProtected || this.#deps.hasNoUnderStore(file)) return;
     for (let block = 0 as BlockIndex; block < file.blockCount; block++) this.#deps.fetcher.discard(file, block);
   }
 
@@ -348,8 +348,8 @@ export class FileDigests {
 
   /** A peer may have cached the same wrong bytes, so the next transfer comes from the under store. */
   #discard(file: CachedFile, first: BlockIndex, end: number): void {
-    const { fetcher, isNowhereElse } = this.#deps;
-    if (!isNowhereElse(file)) fetcher.distrustPeers(file);
+    const { fetcher, hasNoUnderStore } = this.#deps;
+    if (!hasNoUnderStore(file)) fetcher.distrustPeers(file);
     for (let block = first; block < end; block++) fetcher.discard(file, block);
   }
 

@@ -1,0 +1,67 @@
+/** Fills a block without a request: from the disk, where it only needs verifying, or from a pass-through read. */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import type { BlockIndex } from "../../base/ids.ts";
+import { hashOnThread } from "../../io/ring/writer.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { Fill } from "../fill/fill.ts";
+import type { FillResources } from "../fill/resources.ts";
+
+export class LocalCopies {
+  readonly #passThroughOf: (file: CachedFile, block: BlockIndex) => Fill | undefined;
+  /** Fills of pass-through files whose bytes were copied to the cache. */
+  readonly #copied = new WeakSet<Fill>();
+
+  /** `passThroughOf`: the fill of a pass-through read of the same version, if its bytes may be trusted. */
+  constructor(passThroughOf: (file: CachedFile, block: BlockIndex) => Fill | undefined) {
+    this.#passThroughOf = passThroughOf;
+  }
+
+  has(fill: Fill): boolean {
+    return fill.file.has(fill.block) || this.#passThrough(fill) !== undefined;
+  }
+
+  /** False if the block must be fetched after all. */
+  async read(resources: FillResources): Promise<boolean> {
+    const { file, block } = resources.fill;
+    return (file.has(block) && (await this.#fromDisk(resources))) || this.#fromPassThrough(resources);
+  }
+
+  /** False if it was damaged, and is no longer present. */
+  async #fromDisk(resources: FillResources): Promise<boolean> {
+    const { file, block } = resources.fill;
+    const { diskReads, threads } = resources.capacity;
+    await resources.takeSlot(diskReads);
+    const buffer = await resources.takeBuffer();
+    try {
+      await file.readBlock(block, buffer, (bytes) => hashOnThread(threads, bytes));
+    } catch (error) {
+      if (!isHeadpondError(error, "corrupt")) throw error;
+      resources.giveUp();
+      return false;
+    }
+    resources.keep(Uint8Array.from(file.checksum(block)));
+    return true;
+  }
+
+  #passThrough({ file, block }: Fill): Fill | undefined {
+    const passed = file.isPassing ? undefined : this.#passThroughOf(file, block);
+    // One that waits for a peer is not awaited: the peer may be waiting for this fill.
+    if (passed === undefined || !(passed.isReadable || passed.readsOrigin)) return undefined;
+    // A block that is needed a second time may have failed its file's digest.
+    return this.#copied.has(passed) ? undefined : passed;
+  }
+
+  async #fromPassThrough(resources: FillResources): Promise<boolean> {
+    const passed = this.#passThrough(resources.fill);
+    if (passed === undefined) return false;
+    this.#copied.add(passed);
+    await passed.verified.catch(() => {});
+    if (!passed.isReadable) return false;
+    const isCopied = passed.copyTo(await resources.takeBuffer(), 0) !== undefined;
+    if (!isCopied || passed.checksum === undefined) return false;
+    resources.fill.setFilled(passed.checksum);
+    await resources.store(passed.checksum);
+    return true;
+  }
+}

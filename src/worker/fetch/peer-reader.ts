@@ -1,0 +1,164 @@
+/** Makes one request to another worker for consecutive blocks, and records what its outcome says about that worker. */
+
+import type { PriceLocation } from "../../base/egress/prices.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Fill } from "../fill/fill.ts";
+import type { FillCapacity, FillResources } from "../fill/resources.ts";
+import { type OnBlock, Run } from "../fill/run.ts";
+import { beginEgress, type EgressDependencies, enterBudget } from "../origin/reader.ts";
+import type { PeerBandwidth } from "../peers/bandwidth.ts";
+import type { Members } from "../peers/members.ts";
+import type { Pace } from "../peers/pace.ts";
+import type { BlockResponse, PeerClient } from "./peer-client.ts";
+import type { PeerSource } from "./source.ts";
+
+/** How long a holder that failed to deliver a cached block is not asked for it again. */
+const stuckMs = 60_000;
+
+const faults = {
+  short: "is incomplete",
+  long: "is followed by more bytes than were requested",
+  mismatch: "is damaged",
+  "no-checksum": "came without its checksum",
+} as const;
+
+export type PeerReaderDependencies = EgressDependencies & {
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly members: Members;
+  readonly peers: PeerClient;
+  readonly pace: Pace;
+  readonly bandwidth: PeerBandwidth;
+  readonly events: {
+    /** `domain`: the other region that it came from. */
+    readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: PriceLocation) => void;
+    readonly onChecksumMismatch: (fill: Fill, worker: WorkerId) => void;
+  };
+};
+
+export class PeerReader {
+  readonly #deps: PeerReaderDependencies;
+  readonly #capacity: FillCapacity;
+  readonly #stuckUntilMs = new Map<WorkerId, number>();
+
+  constructor(dependencies: PeerReaderDependencies, capacity: FillCapacity) {
+    this.#deps = dependencies;
+    this.#capacity = capacity;
+  }
+
+  /** The peer may send fewer blocks than were requested, but at least one. */
+  async read(blocks: readonly FillResources[], source: PeerSource, onBlock: OnBlock): Promise<void> {
+    const { members, events, clock } = this.#deps;
+    const { worker, elsewhere } = source;
+    const fills = blocks.map(({ fill }) => fill);
+    const [first] = fills as [Fill];
+    const address = members.blockAddress(worker, first.block);
+    if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
+    if (source.heldOnly === true && (this.#stuckUntilMs.get(worker) ?? 0) > clock.monotonicMs()) {
+      throw new HeadpondError("unavailable", `worker ${worker} did not give what it holds`);
+    }
+    const begin = async (run: Run): Promise<void> => {
+      run.awaitsResources = true;
+      await run.begin(source.isOwn === true ? this.#capacity.ownReads : this.#capacity.peerReads).finally(() => {
+        run.awaitsResources = false;
+      });
+    };
+    const onVerified: OnBlock = (resources, stored) => {
+      resources.fill.asking = undefined;
+      const counted = stored.then(() => events.onPeerBlock(resources.fill, worker, elsewhere?.domain));
+      onBlock(resources, counted);
+    };
+    const leaveBudget = elsewhere && (await enterBudget(this.#deps, first, elsewhere.domain, elsewhere.budgetSignal));
+    // A peer that may itself be waiting for the blocks is given no resources until its head arrives.
+    const mayWait = source.claimant !== undefined || elsewhere !== undefined || blocks.length > 1;
+    if (!mayWait) await begin(new Run(blocks, onVerified));
+    first.keepLastByteMissing();
+    await this.#request(fills, address, source, async (response) => {
+      const run = new Run(blocks.slice(0, response.blockCount), onVerified);
+      const endEgress = elsewhere && (await beginEgress(this.#deps, first, elsewhere.domain, false));
+      try {
+        await begin(run);
+        await this.#receive(run, response, worker);
+      } finally {
+        run.end();
+        endEgress?.();
+      }
+    }).finally(leaveBudget);
+  }
+
+  async #receive(run: Run, { response, checksums, signal, onBytes }: BlockResponse, worker: WorkerId): Promise<void> {
+    const { events, logger, bandwidth, members, peers } = this.#deps;
+    const outcome = await run.receive(response, {
+      checksums,
+      endsBody: true,
+      stepBytes: bandwidth.receiving.stepBytes,
+      signal,
+      onBytes: (bytes) => {
+        onBytes(bytes);
+        const paced = bandwidth.receiving.take(bytes, () => run.priority, signal);
+        if (paced !== undefined) run.awaitsResources = true;
+        return paced?.finally(() => (run.awaitsResources = false));
+      },
+    });
+    if (outcome === "complete") return;
+    const { block, file } = run.current;
+    if (outcome === "mismatch") {
+      const what = { id: file.id, block, worker };
+      logger.error("a peer sent a block that does not match its checksum: fetching it from another source", what);
+      events.onChecksumMismatch(run.current, worker);
+      const address = members.address(worker);
+      // Before the next attempt, which may go to the same peer.
+      if (address !== undefined) await peers.reportDamage(address, run.current);
+    }
+    throw new HeadpondError("corrupt", `block ${block} of ${file.id} from ${worker} ${faults[outcome]}`);
+  }
+
+  async #request(
+    fills: readonly Fill[],
+    address: string,
+    source: PeerSource,
+    receive: (response: BlockResponse) => Promise<void>,
+  ): Promise<void> {
+    const { members, peers, pace, egress, clock } = this.#deps;
+    const { worker, elsewhere } = source;
+    const [first] = fills as readonly [Fill];
+    const { signal: closing } = this.#capacity;
+    const signal = source.signal === undefined ? closing : AbortSignal.any([closing, source.signal]);
+    const onBytes = (bytes: number): void => {
+      if (elsewhere === undefined) return;
+      egress.moved({ file: first.file.descriptor, from: elsewhere.domain, store: false, bytes, read: first });
+    };
+    for (const fill of fills) fill.asking = worker;
+    const endWait = pace.wait(first.file.id);
+    try {
+      const request = {
+        ...source,
+        address,
+        workersVersion: members.version,
+        by: members.self,
+        isSlow: pace.isSlow,
+        isWatched: source.claimant !== undefined && source.claimant !== worker,
+        ...(elsewhere === undefined ? {} : { waiting: elsewhere.waiting, together: elsewhere.together, onBytes }),
+      };
+      await peers.readBlocks(request, fills, signal, receive);
+      members.trust(worker);
+    } catch (error) {
+      const isStuck = source.heldOnly === true && isHeadpondError(error, "timeout");
+      if (isStuck) this.#stuckUntilMs.set(worker, clock.monotonicMs() + stuckMs);
+      const broken = fills.find(({ phase }) => phase === "filling");
+      // Discard all bytes: it is unknown where corruption starts, and a hanging disk may have sent bad ones.
+      if (isStuck || isHeadpondError(error, "corrupt")) broken?.rewind(0);
+      // A broken stream may concern one block only: skip the peer for all blocks only if it fails a liveness probe.
+      const isBroken = broken !== undefined && isHeadpondError(error, "unavailable", "timeout");
+      if (isBroken && !(await peers.isAlive(address)) && !members.skipInterface(worker, address))
+        members.suspect(worker);
+      throw error;
+    } finally {
+      endWait();
+      for (const fill of fills) if (fill.asking === worker) fill.asking = undefined;
+    }
+  }
+}

@@ -1,0 +1,216 @@
+/** The planner and the loop without sockets or disks: which sources are tried, for which blocks, in which order. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { PriceLocation } from "../../base/egress/prices.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
+import { withOriginFailures } from "../../base/origin-failures.ts";
+import type { Place } from "../../base/place.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { ManualClock } from "../../io/memory/manual-clock.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { ClaimSession } from "../claims/session.ts";
+import { ClaimView } from "../claims/view.ts";
+import { Fill } from "../fill/fill.ts";
+import { sentOn } from "../peers/block-chains.ts";
+import { Members } from "../peers/members.ts";
+import { SourcePace } from "../peers/source-pace.ts";
+import { loadPriority } from "../slots.ts";
+import { type OutsideSource, origin } from "./cross-region-sources.ts";
+import { fetchRun } from "./fetch-loop.ts";
+import { fetcherLimits } from "./fetcher.ts";
+import { PendingRun, type RunBlock } from "./pending-run.ts";
+import { Planner } from "./planner.ts";
+import type { Source } from "./source.ts";
+
+const place = "gcp/north/a/h" as Place;
+const east = "aws/east" as PriceLocation;
+const ids = (...names: string[]) => names as WorkerId[];
+const file = {
+  id: "1-1" as FileVersionId,
+  descriptor: { mountId: 1, path: "/m/f" },
+  blockLength: () => 10,
+  has: () => false,
+} as unknown as CachedFile;
+const refused = new HeadpondError("unavailable", "connection refused");
+const notHeld = new HeadpondError("not-found", "the block is not held here");
+
+type Case = {
+  /** The workers of the region, best owner first. This worker is `self`. */
+  readonly owners: readonly string[];
+  readonly blocks?: number;
+  readonly holders?: readonly string[];
+  readonly isOriginOnly?: boolean;
+  readonly outside?: readonly OutsideSource[];
+  /** The claimant of each block, in a load whose ring is `owners`. */
+  readonly claimants?: readonly string[];
+  /** Undefined delivers all blocks, a number so many, and `silent` nothing until the attempt is aborted. */
+  readonly respond?: (source: string, attempt: number) => HeadpondError | number | "silent" | undefined;
+};
+
+function sessionOf({ owners, claimants = [] }: Case, returned: number[]): ClaimSession {
+  const view = new ClaimView("self" as WorkerId);
+  const claims = ids(...claimants).map((claimant, block) => [block, 1, claimant] as const);
+  const plan = { ring: ids(...owners), rings: 1 };
+  view.learn("table", { version: 1, claimsVersion: 1, claims, waits: [], outside: [], runBlocks: 4, plan });
+  const session: Partial<ClaimSession> = {
+    view,
+    isClosed: false,
+    claimant: async (block) => view.claimant(block) ?? assert.fail(),
+    outsideHolders: async () => [],
+    fetched: () => {},
+    failed: async (block) => void returned.push(block),
+  };
+  return session as ClaimSession;
+}
+
+/** Fetches a run in virtual time. Each attempt is listed as its source and its blocks. */
+async function fetched(given: Case) {
+  const clock = new ManualClock();
+  const { signal } = new AbortController();
+  const members = new Members({ self: "self" as WorkerId, place, clock });
+  const workers = ids(...given.owners).map((id) => ({ id, place, data: "", http: "", gateways: {} }));
+  members.setList({ version: 1, workers });
+  members.order = () => ids(...given.owners);
+  const attempts: string[] = [];
+  const deferred: number[] = [];
+  const returned: number[] = [];
+  const session = given.claimants && sessionOf(given, returned);
+  const outsidePace = new SourcePace();
+  const planner = new Planner({
+    ...{ clock, members, outsidePace, signal, logger: silentLogger, limits: fetcherLimits, pace: { isSlow: false } },
+    claims: { of: () => session, elsewhere: async () => undefined },
+    holders: { find: async () => ids(...(given.holders ?? [])), areSilent: async () => false },
+    outside: { of: async () => given.outside ?? [origin], together: () => [] },
+    chains: { fetchedBy: () => undefined },
+    cutOff: { hasMaster: () => true, receivedMs: () => 0, cutOffMs: 5000, nameOf: () => "/m" },
+    isOriginOnly: () => given.isOriginOnly === true,
+    hasNoUnderStore: () => false,
+    silenceMs: async () => 0,
+  });
+  type Block = RunBlock<Fill>;
+  const read = async (blocks: readonly Block[], source: Source, onBlock: (b: Block, stored: Promise<void>) => void) => {
+    const name = source.kind === "peer" ? source.worker : source.kind;
+    const response = given.respond?.(name, attempts.length);
+    attempts.push(`${name} ${blocks.map(({ fill }) => fill.block).join(",")}`);
+    if (response instanceof HeadpondError) throw response;
+    if (response === "silent") return untilAborted(new Promise<void>(() => {}), source.signal);
+    for (const block of blocks.slice(0, response)) onBlock(block, Promise.resolve());
+  };
+  const blocks = Array.from({ length: given.blocks ?? 1 }, (_, block): Block => {
+    const fill = new Fill({ file, block: block as BlockIndex, priority: loadPriority(5) });
+    return { fill, isCrowding: false, giveUp: () => {} };
+  });
+  const run = new PendingRun(blocks, {
+    onBlock: () => {},
+    onDeferred: (rest) => deferred.push(...rest.map(({ fill }) => fill.block)),
+  });
+  const fetching = fetchRun(run, {
+    plan: (one) => planner.plan(one),
+    readers: { origin: { read }, peer: { read } },
+    signal,
+  });
+  const ended = fetching.catch((error: unknown) => error);
+  await clock.advance(3000);
+  const isEastAway = outsidePace.isPassedOver(east, clock.monotonicMs());
+  return { attempts, deferred, returned, isEastAway, error: await ended };
+}
+
+test("a block comes from its owner, and from the next owner if that one fails", async () => {
+  const owners = ["a", "b", "self"];
+  assert.deepEqual((await fetched({ owners })).attempts, ["a 0"]);
+  const { attempts } = await fetched({ owners, respond: (source) => (source === "origin" ? undefined : refused) });
+  assert.deepEqual(attempts, ["a 0", "b 0", "origin 0"]);
+});
+
+test("an owner's redirect is followed, and the owner is asked again if it leads nowhere", async () => {
+  const responses = [sentOn(file.id, 0 as BlockIndex, "b" as WorkerId), notHeld];
+  const { attempts } = await fetched({ owners: ["a", "b", "self"], respond: (_, attempt) => responses[attempt] });
+  assert.deepEqual(attempts, ["a 0", "b 0", "a 0"]);
+});
+
+test("an owner tries the holders before the under store", async () => {
+  const respond = (source: string) => (source === "origin" ? undefined : notHeld);
+  const { attempts } = await fetched({ owners: ["self", "a", "b"], holders: ["b", "a"], respond });
+  assert.deepEqual(attempts, ["b 0", "a 0", "origin 0"]);
+});
+
+test("after a digest mismatch no owner, holder or neighbour is asked", async () => {
+  const { attempts } = await fetched({ owners: ["a", "self"], holders: ["a"], claimants: ["a"], isOriginOnly: true });
+  assert.deepEqual(attempts, ["origin 0"]);
+});
+
+test("no third worker tries an under store at which two have failed", async () => {
+  const failure = withOriginFailures(new HeadpondError("under-store", "status 500"), 1);
+  const { attempts, error } = await fetched({ owners: ["a", "b", "self"], respond: () => failure });
+  assert.deepEqual(attempts, ["a 0", "b 0"]);
+  assert.match(String(error), /status 500/);
+});
+
+test("a run takes one request: to the neighbour, or to the under store for a claimant or a worker alone", async () => {
+  const owners = ["a", "b", "self"];
+  const cases: readonly (readonly [Case, string])[] = [
+    [{ owners, claimants: ["a", "a", "a"] }, "b 0,1,2"],
+    [{ owners, claimants: ["self", "self", "self"] }, "origin 0,1,2"],
+    [{ owners: ["self"] }, "origin 0,1,2"],
+  ];
+  for (const [given, attempt] of cases) assert.deepEqual((await fetched({ ...given, blocks: 3 })).attempts, [attempt]);
+});
+
+test("a run ends where the claimant changes, and owners get one block each", async () => {
+  const claimed = await fetched({ owners: ["a", "b", "self"], claimants: ["a", "a", "self", "self"], blocks: 4 });
+  assert.deepEqual([claimed.attempts, claimed.deferred], [["b 0,1"], [2, 3]]);
+  const owned = await fetched({ owners: ["a", "self"], blocks: 3 });
+  assert.deepEqual([owned.attempts, owned.deferred], [["a 0"], [1, 2]]);
+});
+
+test("when a run breaks, its first missing block goes on alone, and skips only a neighbour that stalled", async () => {
+  const load = { owners: ["a", "b", "self"], claimants: ["a", "a", "a", "a"], blocks: 4 };
+  const short = await fetched({ ...load, respond: (_, attempt) => (attempt === 0 ? 1 : undefined) });
+  assert.deepEqual(
+    [short.attempts, short.deferred],
+    [
+      ["b 0,1,2,3", "b 1"],
+      [2, 3],
+    ],
+  );
+  const stalled = await fetched({ ...load, respond: (source) => (source === "b" ? "silent" : undefined) });
+  assert.deepEqual(
+    [stalled.attempts, stalled.deferred],
+    [
+      ["b 0,1,2,3", "a 0"],
+      [1, 2, 3],
+    ],
+  );
+});
+
+test("a failed under store fails the whole run at once, and the claims are returned", async () => {
+  const failure = new HeadpondError("under-store", "status 500");
+  const claimants = ["self", "self", "self"];
+  const { attempts, returned, error } = await fetched({
+    owners: ["a", "self"],
+    claimants,
+    blocks: 3,
+    respond: () => failure,
+  });
+  assert.deepEqual([attempts, returned, error], [["origin 0,1,2"], [0, 1, 2], failure]);
+});
+
+const outside = [{ from: east, holders: ids("h1", "h2") }, origin];
+
+test("a holder in another region that has dropped a block does not rule out the others there", async () => {
+  const respond = (source: string) => (source === "h1" ? notHeld : undefined);
+  const { attempts, isEastAway } = await fetched({ owners: ["self"], outside, respond });
+  assert.deepEqual([attempts, isEastAway], [["h1 0", "h2 0"], false]);
+});
+
+test("a load tries all sources again while its under store is briefly unavailable", async () => {
+  const respond = (source: string, attempt: number) => {
+    if (source !== "origin") return notHeld;
+    return attempt > 2 ? undefined : refused;
+  };
+  const { attempts, isEastAway } = await fetched({ owners: ["self"], outside, respond });
+  assert.deepEqual([attempts, isEastAway], [["h1 0", "h2 0", "origin 0", "h1 0", "h2 0", "origin 0"], false]);
+});

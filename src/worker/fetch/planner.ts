@@ -1,0 +1,107 @@
+/**
+ * Chooses the sources of a run. It does no I/O of its own: time and all knowledge of the cluster are injected.
+ *
+ * A file that several workers load comes by claims (claim-plan.ts), and any other from the owners of its blocks
+ * (owner-plan.ts). Both end at one worker of the region, which gets the block from outside (entry-plan.ts).
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { BlockIndex, WorkerId } from "../../base/ids.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { ClaimSession } from "../claims/session.ts";
+import { type ClaimPlanDependencies, claimPlan } from "./claim-plan.ts";
+import { entryPlan } from "./entry-plan.ts";
+import { type OwnedFill, type OwnerPlanDependencies, ownerPlan } from "./owner-plan.ts";
+import type { PendingRun, RunBlock } from "./pending-run.ts";
+import type { Plan } from "./source.ts";
+
+/** How long to wait for a silent owner of a block that has become this worker's claim. */
+const ownerTimeoutMs = 1000;
+const claimed = new HeadpondError("cancelled", "the block has become this worker's claim");
+
+export type PlannerDependencies = ClaimPlanDependencies &
+  OwnerPlanDependencies & {
+    /** The session of a file that is loaded here. */
+    readonly claims: { of(file: CachedFile): ClaimSession | undefined };
+    readonly limits: { readonly firstListWaitMs: number };
+  };
+
+export class Planner {
+  readonly #deps: PlannerDependencies;
+  /** Fills that wait for the owners of their blocks. */
+  readonly #ownerWaits = new Map<OwnedFill, { readonly attempt: AbortController; readonly sinceMs: number }>();
+
+  constructor(dependencies: PlannerDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** No other worker of the region shares blocks with this one. */
+  get hasNoPeers(): boolean {
+    return this.#deps.members.peers().length === 0;
+  }
+
+  /** The session by which the file's blocks come, if they come by claims. */
+  loadOf(file: CachedFile): ClaimSession | undefined {
+    const session = this.#deps.claims.of(file);
+    return session?.isClosed === false && !this.#deps.isOriginOnly(file) ? session : undefined;
+  }
+
+  /** Whether the block has the same source as the one before it, so that they can be in one run. */
+  continuesRun(file: CachedFile, block: BlockIndex): boolean {
+    const view = this.loadOf(file)?.view;
+    return view === undefined ? this.hasNoPeers : view.claimant(block) === view.claimant(block - 1);
+  }
+
+  async *plan(run: PendingRun<RunBlock<OwnedFill>>): Plan {
+    const { members, limits, signal } = this.#deps;
+    // A worker that has just started would take itself for the only one, and fetch what others hold.
+    await members.waitForFirst(limits.firstListWaitMs);
+    for (;;) {
+      const session = this.loadOf(run.current.fill.file);
+      if (session === undefined) {
+        if (yield* this.#withoutClaims(run)) return;
+        continue;
+      }
+      try {
+        return yield* claimPlan(run, session, this.#deps);
+      } catch (error) {
+        // The waiter may be a reader, not the load that has ended.
+        if (!session.isClosed || signal.aborted || run.isComplete) throw error;
+        run.keepCurrent();
+      }
+    }
+  }
+
+  /** The block is this worker's claim: stops waiting for its owner, which may be in the load and wait for this worker. */
+  noteClaim(fill: OwnedFill): void {
+    const waiting = this.#ownerWaits.get(fill);
+    if (waiting === undefined || fill.readsOrigin || fill.filledBytes > 0) return;
+    const { clock, claims } = this.#deps;
+    const participants: readonly (WorkerId | undefined)[] = claims.of(fill.file)?.view.participants ?? [];
+    // A non-participant may itself be waiting for a participant.
+    const isLate = clock.monotonicMs() - waiting.sinceMs >= ownerTimeoutMs;
+    if (isLate || participants.includes(fill.asking)) waiting.attempt.abort(claimed);
+  }
+
+  /** False if the block has become this worker's claim. */
+  async *#withoutClaims(run: PendingRun<RunBlock<OwnedFill>>): Plan<boolean> {
+    const { clock, signal } = this.#deps;
+    const { fill } = run.current;
+    const attempt = new AbortController();
+    this.#ownerWaits.set(fill, { attempt, sinceMs: clock.monotonicMs() });
+    try {
+      if (run.missing.length > 1 && this.hasNoPeers) {
+        run.setReadsOrigin(true);
+        yield* entryPlan(run, this.#deps);
+      } else yield* ownerPlan(run, this.#deps, attempt.signal);
+      return true;
+    } catch (error) {
+      if (!attempt.signal.aborted || signal.aborted || run.isComplete) throw error;
+      run.current.giveUp();
+      return false;
+    } finally {
+      run.setReadsOrigin(false);
+      this.#ownerWaits.delete(fill);
+    }
+  }
+}
