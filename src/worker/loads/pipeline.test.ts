@@ -76,6 +76,47 @@ test("a short read starts no load, and the load of a reader that leaves ends", a
   });
 });
 
+test("a reader of a quarter of the tensors fetches at most 0.32 of the file, although its worker has peers", async () => {
+  // Four layers of 32 experts, each with three tensors of three quarters of a block.
+  const tensorBytes = (3 * testBlockBytes) / 4;
+  const tensors = Array.from({ length: 4 * 32 * 3 }, (_, at) => at);
+  const readers = {
+    "a quarter of each layer": tensors.filter((at) => Math.floor(at / 3) % 32 < 8),
+    "the first quarter": tensors.slice(0, tensors.length / 4),
+    "the same tensors for each of eight ranks": Array.from({ length: 8 }, () => tensors.slice(5, 101)).flat(),
+  };
+  await withCluster(async (cluster) => {
+    const limits = { readerLoads: { ...readerLoads, lingerMs: 600_000 } };
+    const [worker = assert.fail()] = await cluster.addWorkers(3, { limits });
+    for (const [name, read] of Object.entries(readers)) {
+      const { file, bytes } = cluster.addFile(tensors.length * tensorBytes, { digest: true });
+      const before = cluster.origin.originBytes();
+      for (const at of read) {
+        const [from, to] = [at * tensorBytes, (at + 1) * tensorBytes];
+        const body = await cluster.getBytes(worker, file.id, { range: `bytes=${from}-${to - 1}` });
+        assert.ok(body.equals(bytes.subarray(from, to)));
+      }
+      const cached = worker.cache.get(file.id) ?? assert.fail();
+      assert.equal(worker.claims.of(cached), undefined, name);
+      const fetched = Math.max(cluster.origin.originBytes() - before, cached.heldBytes) / file.sizeBytes;
+      assert.ok(fetched <= 0.32, `${name}: ${fetched} of the file`);
+    }
+  });
+});
+
+test("ranges that cover more than half of a file load the rest", async () => {
+  await withCluster(async (cluster) => {
+    const limits = { readerLoads: { ...readerLoads, lingerMs: 600_000 } };
+    const [worker = assert.fail()] = await cluster.addWorkers(2, { limits });
+    const { file } = cluster.addFile(80 * testBlockBytes);
+    for (let block = 0; block < 44; block += 4) {
+      const range = `bytes=${block * testBlockBytes}-${(block + 4) * testBlockBytes - 1}`;
+      await cluster.getBytes(worker, file.id, { range });
+    }
+    await cluster.until("the file is loaded", () => worker.cache.get(file.id)?.isFull === true);
+  });
+});
+
 test("a load from a silent store does not hold up a load from another mount", async () => {
   await withCluster(async (cluster) => {
     const loads = { ...testLimits.loads, filesMax: 2, groupFilesMax: 1, groupsMax: 2 };

@@ -2,12 +2,18 @@
  * Loads files that readers are reading in bulk. Nodes that start an engine at the same time then share the file by
  * claims, like a load, instead of asking each block's owner. Such a load is best effort: it ends soon after the last
  * read, and if it fails, readers fetch their own blocks and get their own errors.
+ *
+ * Until its reads cover most of a file, a reader may be a sparse one, such as a rank that needs a quarter of the experts.
+ * No pattern in its first reads tells the two apart, so until then only the requested blocks are fetched.
  */
 
+import { BlockBitmap } from "../../base/blocks.ts";
+import type { BlockIndex } from "../../base/ids.ts";
 import { Slots } from "../../base/slots.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { ByteRange } from "../cache/read-demand.ts";
 import { loadPriority } from "../slots.ts";
 import type { Claims } from "./claims.ts";
 import type { Scheduler } from "./scheduler.ts";
@@ -15,7 +21,7 @@ import type { Scheduler } from "./scheduler.ts";
 export type ReaderLoadsLimits = {
   /** A file is loaded when reads have asked for this much of it, and at least as much is missing. */
   readonly bulkBytes: number;
-  /** Reads must also have asked for this fraction of the file, which bounds the bytes that are fetched in vain. */
+  /** Reads must also have asked for more than this fraction of its blocks, which bounds the bytes that are fetched in vain. */
   readonly bulkShare: number;
   /** How long the load continues after the last read, to bridge the gaps between range requests. */
   readonly lingerMs: number;
@@ -23,13 +29,13 @@ export type ReaderLoadsLimits = {
   readonly filesMax: number;
   /** Files that each mount may have loaded for readers, even if those of other mounts have reached `filesMax`. */
   readonly filesPerMount: number;
-  /** Files for which requested bytes are counted at once. */
+  /** Files for which requested blocks are counted at once. */
   readonly countedFilesMax: number;
 };
 
 export const readerLoadsLimits: ReaderLoadsLimits = {
   bulkBytes: 64 * MiB,
-  bulkShare: 1 / 8,
+  bulkShare: 1 / 2,
   lingerMs: 1000,
   filesMax: 32,
   filesPerMount: 4,
@@ -51,7 +57,7 @@ export type BulkRead = {
   end(): void;
 };
 
-type Demand = { readers: number; bytes: number; linger?: Timer; load?: AbortController };
+type Demand = { readers: number; readonly requested: BlockBitmap; linger?: Timer; load?: AbortController };
 
 const unscheduled: BulkRead = { isScheduled: () => false, end: () => {} };
 /** Ahead of all load jobs, but behind the block that a reader waits for. */
@@ -70,22 +76,26 @@ export class ReaderLoads {
     this.#slots = new Slots({ name: "loads for readers", limit, reserve: { perStore } });
   }
 
-  /** Call when a read of `lengthBytes` begins. */
-  begin(file: CachedFile, lengthBytes: number): BulkRead {
+  /** Call when a read begins. */
+  begin(file: CachedFile, { position, length }: ByteRange): BulkRead {
     if (file.isFull || file.isPassing || this.#isClosed) return unscheduled;
     const { clock, limits, claims } = this.#deps;
-    const { sizeBytes } = file.descriptor;
+    const { sizeBytes, blockSizeBytes } = file.descriptor;
     const isLarge = sizeBytes - file.heldBytes >= limits.bulkBytes && this.#demands.size < limits.countedFilesMax;
     if (!this.#demands.has(file) && !(isLarge && claims.areFor(file))) return unscheduled;
-    const demand = this.#demands.get(file) ?? { readers: 0, bytes: 0 };
+    const demand = this.#demands.get(file) ?? { readers: 0, requested: new BlockBitmap(file.blockCount) };
     this.#demands.set(file, demand);
     demand.linger?.clear();
     demand.readers++;
-    demand.bytes += lengthBytes;
-    const isBulk = demand.bytes >= Math.max(limits.bulkBytes, limits.bulkShare * sizeBytes);
+    const { requested } = demand;
+    for (let block = Math.floor(position / blockSizeBytes); block * blockSizeBytes < position + length; block++) {
+      requested.add(block as BlockIndex);
+    }
+    const isBulk =
+      requested.count * blockSizeBytes >= limits.bulkBytes && requested.count > limits.bulkShare * file.blockCount;
     if (isBulk && demand.load === undefined) this.#load(file, demand);
     return {
-      isScheduled: () => lengthBytes >= limits.bulkBytes && this.#loads.has(demand),
+      isScheduled: () => length >= limits.bulkBytes && this.#loads.has(demand),
       end: () => {
         if (--demand.readers > 0 || this.#isClosed) return;
         demand.linger = clock.timer(limits.lingerMs, () => this.#end(file, demand));

@@ -152,7 +152,7 @@ export class Reader {
     const ahead = this.#ahead(file);
     let prefetched = first;
     const missed = new Set<number>();
-    const bulk = this.#deps.readerLoads.begin(file, end - from);
+    const bulk = this.#deps.readerLoads.begin(file, { position: from, length: end - from });
     for (let block = first as BlockIndex; block < last && bulk.isScheduled(); block++) {
       if (!file.has(block)) missed.add(block);
     }
