@@ -30,8 +30,13 @@ const fast = {
   linkBytesPerSecond: 12.5 * gigabytesPerSecond,
   originBytesPerSecond: 12.5 * gigabytesPerSecond,
   fileBytes: 5e9,
-  peerReadsMax: scaledLimits({ threads: cores / 2, disks: 1, originConcurrency: "auto", peerConcurrency: "auto" })
-    .fetcher.peerReadsMax,
+  peerReadsMax: scaledLimits({
+    memoryBytes: 65_536 * MiB,
+    threads: cores / 2,
+    disks: 1,
+    originConcurrency: "auto",
+    peerConcurrency: "auto",
+  }).fetcher.peerReadsMax,
   cpu: {
     runMs: (1000 * cost.main * runBytes) / 1e9,
     reportMs,

@@ -196,7 +196,7 @@ export const settings = {
   "worker.threads": integerOrAuto(
     0,
     256,
-    "Maximum number of I/O threads, which receive, hash, write, encrypt and send blocks. They start on demand and take about 25 MB each. `auto`: three quarters of the CPUs, from 1 to 32. With 0, the main thread does this work.",
+    "Maximum number of I/O threads, which receive, hash, write, encrypt and send blocks. They start on demand, end when idle, and take about 25 MB each. `auto`: three quarters of the CPUs, from 1 to 32, and at most one per 150 MiB of the memory limit. With 0, the main thread does this work.",
   ),
   "worker.peerRate": optionalSize(
     "Limit on block traffic between this worker and other workers, in bytes per second and for each direction, such as `2GB`. Default: no limit.",
@@ -206,7 +206,7 @@ export const settings = {
     "Memory for blocks that are arriving or have just arrived. Needs at least 4 MiB for each read with a reserved buffer: 23 reads, or fewer at lower concurrency limits.",
   ),
   "worker.writeBehind": optionalSize(
-    "Additional memory for blocks that have been served but not yet written to a slow disk. Allocated on demand and released afterwards. Default: 1/16 of the machine's memory, at most 1 GiB.",
+    "Additional memory for blocks that have been served but not yet written to a slow disk. Allocated on demand and released afterwards. Default: 1/16 of the container's or machine's memory, at most 1 GiB.",
   ),
   "gateways.s3": optionalAddress("Listen address of the S3 gateway (docs/reference/s3-api.md)."),
   "gateways.s3Keys": secrets(

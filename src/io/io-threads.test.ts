@@ -55,3 +55,33 @@ test("closing waits for a thread that is still starting, and its calls are refus
   assert.equal(threads.pick(), undefined);
   await assert.rejects(thread.run(hashBlock, new Uint8Array(3)), (error) => isHeadpondError(error, "cancelled"));
 });
+
+test("threads beyond the demand end, but not the last one or one that is retained, and they start again", async (context) => {
+  const errors: string[] = [];
+  const logger = { ...silentLogger, error: (message: string) => void errors.push(message) };
+  const threads = await IoThreads.open({ countMax: 3, logger });
+  context.after(() => threads.close());
+  const growTo = async (count: number): Promise<void> => {
+    while (threads.count < count) {
+      threads.pick(() => 1);
+      await sleep(5);
+    }
+  };
+  const trickle = async (): Promise<void> => {
+    for (let call = 0; call < 9; call++) await threads.run(hashBlock, new Uint8Array(3));
+  };
+  await growTo(3);
+  const retained = threads.pick() ?? assert.fail();
+  const release = retained.retain();
+  await trickle();
+  threads.endSurplus();
+  assert.deepEqual([threads.count, retained.isReady], [2, true]);
+  release();
+  while (threads.count > 1) {
+    await trickle();
+    threads.endSurplus();
+  }
+  await trickle();
+  await growTo(3);
+  assert.deepEqual(errors, []);
+});

@@ -3,8 +3,8 @@
  * writes and sends. All threads are alike and run any `Operation` that `io-thread.ts` lists. Without a thread the same
  * operation runs on the calling thread.
  *
- * The first thread starts with the pool, and others when all are busy. If a thread dies, its calls fail with
- * `unavailable` and a new one replaces it.
+ * The first thread starts with the pool, and others when all are busy. Threads beyond the recent demand end, which
+ * returns their memory. If a thread dies, its calls fail with `unavailable` and a new one replaces it.
  */
 
 import { Worker } from "node:worker_threads";
@@ -58,6 +58,8 @@ export type ThreadReport =
 const stopTimeoutMs = 5000;
 /** A thread's garbage is small and short-lived. By default V8 would let it take several times this. */
 const youngGenerationMb = 6;
+/** The period over which the demand for threads is measured. An idle thread ends after one or two. */
+const demandPeriodMs = 30_000;
 
 export class IoThreads {
   /** Runs every operation on the calling thread. */
@@ -66,6 +68,9 @@ export class IoThreads {
   readonly #threads: IoThread[] = [];
   /** Lowered if a thread fails to start. */
   #countMax: number;
+  /** The most threads that were needed at once in this period. */
+  #demand = 0;
+  #periods: NodeJS.Timeout | undefined;
 
   private constructor(countMax: number, logger: Logger) {
     this.#countMax = countMax;
@@ -87,11 +92,17 @@ export class IoThreads {
     // Native code is loaded by one thread at a time.
     if (options.countMax > 0) await systemCalls();
     await threads.#grow()?.started;
+    if (options.countMax > 1) threads.#periods = setInterval(() => threads.endSurplus(), demandPeriodMs).unref();
     return threads;
   }
 
   get countMax(): number {
     return this.#countMax;
+  }
+
+  /** Threads that are ready. */
+  get count(): number {
+    return this.#threads.filter(({ isReady }) => isReady).length;
   }
 
   /** Running calls, without connections. */
@@ -106,10 +117,13 @@ export class IoThreads {
   /** The thread with the lowest `cost`; among equals, the one that has worked least. Undefined if none is ready. */
   pick(cost: (thread: IoThread) => number = ({ activeCalls }) => activeCalls): IoThread | undefined {
     let best: IoThread | undefined;
+    let needed = 1;
     for (const thread of this.#threads) {
       if (!thread.isReady) continue;
+      if (!thread.isIdle) needed++;
       if (best === undefined || (cost(thread) - cost(best) || thread.busyMs - best.busyMs) < 0) best = thread;
     }
+    this.#demand = Math.max(this.#demand, needed);
     if (best === undefined || cost(best) > 0) this.#grow();
     return best;
   }
@@ -123,19 +137,32 @@ export class IoThreads {
     return this.pick()?.run(operation, input, options) ?? runInline(operation, input, options);
   }
 
+  /**
+   * Ends the idle threads beyond the demand since the last call. It goes by the pool's demand and not by each thread's
+   * idle time, because `pick` spreads even a trickle of calls over all threads.
+   */
+  endSurplus(): void {
+    const surplus = this.#threads.length - Math.max(1, this.#demand);
+    this.#demand = 0;
+    // A thread must not exit while another loads native code.
+    if (surplus <= 0 || this.count < this.#threads.length) return;
+    for (const thread of this.#threads.filter(({ isIdle }) => isIdle).slice(-surplus)) void thread.stop();
+  }
+
   /** Aborts all calls. */
   async close(): Promise<void> {
+    clearInterval(this.#periods);
     this.#countMax = 0;
     await Promise.all(this.#threads.map((thread) => thread.stop()));
   }
 
   #grow(): IoThread | undefined {
-    // One at a time: a thread that is starting will take the next call.
+    // One at a time: a thread that is starting will take the next call, and one that is ending must be gone first.
     if (this.#threads.length >= this.#countMax || this.#threads.some(({ isReady }) => !isReady)) return undefined;
     try {
       const thread: IoThread = new IoThread((error, wasReady) => {
         this.#threads.splice(this.#threads.indexOf(thread), 1);
-        this.#noteFailure(error, wasReady);
+        if (!thread.isStopped) this.#noteFailure(error, wasReady);
       });
       this.#threads.push(thread);
       return thread;
@@ -163,11 +190,13 @@ type Pending = {
 export class IoThread {
   /** Resolves when the thread is ready or has failed. */
   readonly started: Promise<void>;
-  isReady = false;
+  isStopped = false;
   connectionCount = 0;
   readonly #worker: Worker;
   readonly #calls = new Map<number, Pending>();
   readonly #exited = Promise.withResolvers<void>();
+  #hasStarted = false;
+  #retainCount = 0;
   #lastId = 0;
   #memoriesSent = 0;
   #failure: HeadpondError | undefined;
@@ -182,7 +211,7 @@ export class IoThread {
     let cause: unknown;
     this.#worker.on("message", (report: ThreadReport) => {
       if (report.kind !== "ready") return this.#handle(report);
-      this.isReady = true;
+      this.#hasStarted = true;
       this.#updateRef();
       return started.resolve();
     });
@@ -191,11 +220,26 @@ export class IoThread {
     this.#worker.on("exit", () => {
       const error = new HeadpondError("unavailable", "the I/O thread has ended", { cause });
       this.#failure ??= error;
-      onExit(cause, this.isReady);
+      onExit(cause, this.#hasStarted);
       for (const { settle } of [...this.#calls.values()]) settle({ error });
       started.resolve();
       this.#exited.resolve();
     });
+  }
+
+  get isReady(): boolean {
+    return this.#hasStarted && this.#failure === undefined;
+  }
+
+  /** It has no calls, no accepted connections and no state that a caller needs. */
+  get isIdle(): boolean {
+    return this.#calls.size + this.#retainCount === 0;
+  }
+
+  /** Keeps the thread from ending between calls, until the returned function is called. */
+  retain(): () => void {
+    this.#retainCount++;
+    return () => void this.#retainCount--;
   }
 
   get activeCalls(): number {
@@ -245,7 +289,8 @@ export class IoThread {
 
   /** Lets the thread exit by itself: terminating it while native code loads or runs can crash the process. */
   async stop(): Promise<void> {
-    this.#failure ??= new HeadpondError("cancelled", "the process is stopping");
+    this.isStopped = true;
+    this.#failure ??= new HeadpondError("cancelled", "the I/O thread is stopping");
     for (const { abort } of this.#calls.values()) abort(this.#failure);
     this.#post({ kind: "stop" });
     await this.started;

@@ -1,7 +1,6 @@
 /** Starts a worker and its gateways. */
 
 import { randomBytes } from "node:crypto";
-import { totalmem } from "node:os";
 import { type Address, formatAddress, isLoopback, parseAddressSetting } from "../base/address.ts";
 import { exposureWarning } from "../base/auth/exposure.ts";
 import type { Config } from "../base/config.ts";
@@ -9,7 +8,7 @@ import { HeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
 import { Random } from "../base/random.ts";
-import { formatBytes, MiB } from "../base/units.ts";
+import { formatBytes } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
 import { audited } from "../gateway/audited.ts";
@@ -32,7 +31,7 @@ import { readsKept } from "../worker/fill/resources.ts";
 import { type WorkerLimits, workerLimits } from "../worker/limits.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { addWorkerInfo } from "../worker/metrics.ts";
-import { scaledLimits } from "../worker/scaled-limits.ts";
+import { automaticWriteBehindBytes, scaledLimits } from "../worker/scaled-limits.ts";
 import type { WorkerOptions } from "../worker/wiring.ts";
 import { Worker } from "../worker/worker.ts";
 import { closeCacheToOthers } from "./cache-permissions.ts";
@@ -44,7 +43,7 @@ import { serveFuse } from "./serve-fuse.ts";
 import { openS3 } from "./serve-s3.ts";
 import { rememberTls } from "./stored-tls.ts";
 import { version } from "./version.ts";
-import { openThreads, type WorkerThreads } from "./worker-threads.ts";
+import { memoryLimitBytes, openThreads, type WorkerThreads } from "./worker-threads.ts";
 
 const closeGraceMs = 5000;
 
@@ -284,8 +283,8 @@ async function* openGateways(
 
 /** Warns of an exposed worker, once a master has reported whether access control is on. */
 function warnIfOpen(config: Config, { network, logger }: Runtime, callers: GatewayCallers): void {
-  const runtime = ["worker.data", "worker.http", "gateways.s3", "gateways.hf", "gateways.files"] as const;
-  const isReachable = runtime.some((key) => config[key] !== undefined && !isLoopback(config[key]));
+  const listeners = ["worker.data", "worker.http", "gateways.s3", "gateways.hf", "gateways.files"] as const;
+  const isReachable = listeners.some((key) => config[key] !== undefined && !isLoopback(config[key]));
   const isTlsRequired = network.tls?.mode === "require";
   if (!isReachable || isTlsRequired) return;
   Promise.resolve(callers.find({})).then(
@@ -295,15 +294,11 @@ function warnIfOpen(config: Config, { network, logger }: Runtime, callers: Gatew
   );
 }
 
-function writeBehindBytes(): number {
-  // A container may have less memory than the machine.
-  const memoryBytes = Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
-  return Math.min(memoryBytes / 16, 1024 * MiB);
-}
-
 /** Converts the concurrency and buffer settings to worker limits. */
 function limitsOf(config: Config, { threads }: WorkerThreads): Partial<WorkerLimits> {
+  const memoryBytes = memoryLimitBytes();
   const scaled = scaledLimits({
+    memoryBytes,
     threads: threads.countMax,
     disks: config["worker.dirs"].length,
     originConcurrency: config["worker.originConcurrency"],
@@ -313,7 +308,9 @@ function limitsOf(config: Config, { threads }: WorkerThreads): Partial<WorkerLim
   const blockBytes = workerLimits.cache.blockSizeBytesMax;
   const warmBlocksMax = Math.floor(config["worker.fillBuffers"] / blockBytes) - readsKept(fetcher);
   const claims = { ...scaled.claims, isOn: config["worker.loads"] === "claims" };
-  const surgeBlocksMax = Math.floor((config["worker.writeBehind"] ?? writeBehindBytes()) / blockBytes);
+  const surgeBlocksMax = Math.floor(
+    (config["worker.writeBehind"] ?? automaticWriteBehindBytes(memoryBytes)) / blockBytes,
+  );
   if (warmBlocksMax >= 0) return { ...scaled, claims, warmBlocksMax, surgeBlocksMax };
   throw new HeadpondError(
     "invalid",

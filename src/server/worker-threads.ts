@@ -1,9 +1,10 @@
 /** Sizes and starts a worker's I/O threads. */
 
-import { availableParallelism } from "node:os";
+import { availableParallelism, totalmem } from "node:os";
 import { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import { FileSender } from "../io/sendfile/file-sender.ts";
+import { automaticThreads } from "../worker/scaled-limits.ts";
 
 export type WorkerThreads = {
   readonly threads: IoThreads;
@@ -11,13 +12,14 @@ export type WorkerThreads = {
   readonly sender: FileSender | undefined;
 };
 
-/** Enough for 100 Gbit/s with TLS. */
-const automaticThreadsMax = 32;
+/** The memory that this process may use. A container may have less than its machine. */
+export function memoryLimitBytes(): number {
+  return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
+}
 
 /** `setting` is the value of `worker.threads`. The caller closes `threads`. */
 export async function openThreads(setting: number | "auto", logger: Logger): Promise<WorkerThreads> {
-  // The other CPUs are for the main thread, the thread pool and the kernel's network stack.
-  const automatic = Math.max(1, Math.min(automaticThreadsMax, Math.floor((3 * availableParallelism()) / 4)));
+  const automatic = automaticThreads(availableParallelism(), memoryLimitBytes());
   const threads = await IoThreads.open({ countMax: setting === "auto" ? automatic : setting, logger });
   return { threads, sender: await FileSender.open(threads) };
 }

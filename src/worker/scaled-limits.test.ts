@@ -1,9 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { MiB } from "../base/units.ts";
 import { workerLimits } from "./limits.ts";
-import { type Machine, scaledLimits } from "./scaled-limits.ts";
+import { automaticThreads, automaticWriteBehindBytes, type Machine, scaledLimits } from "./scaled-limits.ts";
 
-const small: Machine = { threads: 1, disks: 1, originConcurrency: "auto", peerConcurrency: "auto" };
+const small: Machine = {
+  memoryBytes: 8192 * MiB,
+  threads: 1,
+  disks: 1,
+  originConcurrency: "auto",
+  peerConcurrency: "auto",
+};
 
 test("a small machine gets the default limits", () => {
   const limits = scaledLimits(small);
@@ -18,4 +25,24 @@ test("limits grow with threads and disks up to a bound, and settings take preced
   const set = scaledLimits({ ...small, threads: 64, originConcurrency: 2, peerConcurrency: 5 });
   assert.deepEqual([set.fetcher.originReadsMax, set.fetcher.peerReadsMax], [2, 5]);
   assert.equal(set.claims.service.table.readsPerWorkerMax, 2);
+});
+
+test("threads and buffers together stay within the memory limit, however many CPUs there are", () => {
+  const [processBytes, fillBuffersBytes] = [110 * MiB, 96 * MiB];
+  for (const memoryBytes of [512, 600, 1024, 2048, 4096].map((size) => size * MiB)) {
+    const threads = automaticThreads(192, memoryBytes);
+    const { cache, fetcher, piecesMax } = scaledLimits({ ...small, memoryBytes, threads });
+    const writes = cache.writtenAtOnceMax + cache.copiedAtOnceMax + cache.keptAtOnceMax;
+    const blocks = cache.passingBlocksMax + fetcher.reservedBuffers + 2 * writes;
+    const onDemandBytes =
+      threads * 25 * MiB +
+      blocks * cache.blockSizeBytesMax +
+      piecesMax * workerLimits.pieceBytes +
+      automaticWriteBehindBytes(memoryBytes);
+    assert.ok(processBytes + fillBuffersBytes + onDemandBytes <= memoryBytes, `${memoryBytes / MiB} MiB`);
+  }
+  assert.deepEqual(
+    [1, 4, 192].map((cpus) => automaticThreads(cpus, 65_536 * MiB)),
+    [1, 3, 32],
+  );
 });

@@ -1,5 +1,9 @@
-/** Scales a worker's concurrency limits with its threads and disks. The defaults are the minimum. */
+/**
+ * Fits a worker's limits to its machine. Concurrency grows from the defaults with its threads and disks. Threads and
+ * memory that is allocated on demand shrink with its memory limit, so that they fit into 512 MiB even when all are in use.
+ */
 
+import { MiB } from "../base/units.ts";
 import { requestLimitsDefault } from "../under-store/requests/gate.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
 
@@ -11,7 +15,36 @@ const peerReadsAutoMax = 192;
 /** One read-back per I/O thread, up to this limit, since the thread pool has other users. */
 const diskReadsAutoMax = 8;
 
+/** Enough for 100 Gbit/s with TLS. */
+const threadsAutoMax = 32;
+const threadBytes = 25 * MiB;
+const writeBehindAutoBytesMax = 1024 * MiB;
+
+/** The fraction of the memory limit that each use may take. The process itself and `worker.fillBuffers` need the rest. */
+const memoryShares = {
+  threads: 1 / 6,
+  passThrough: 1 / 8,
+  writeBehind: 1 / 16,
+  reserve: 1 / 16,
+  responses: 1 / 32,
+  /** Each of the three kinds of write. */
+  writes: 1 / 32,
+} as const;
+
+/** The value of `worker.threads: auto`. The other CPUs are for the main thread, the thread pool and the kernel. */
+export function automaticThreads(cpus: number, memoryBytes: number): number {
+  const affordable = (memoryBytes * memoryShares.threads) / threadBytes;
+  return Math.max(1, Math.floor(Math.min(threadsAutoMax, (3 * cpus) / 4, affordable)));
+}
+
+/** The default of `worker.writeBehind`. */
+export function automaticWriteBehindBytes(memoryBytes: number): number {
+  return Math.min(memoryBytes * memoryShares.writeBehind, writeBehindAutoBytesMax);
+}
+
 export type Machine = {
+  /** The container's limit, or else the machine's memory. */
+  readonly memoryBytes: number;
   readonly threads: number;
   readonly disks: number;
   readonly originConcurrency: number | "auto";
@@ -19,12 +52,20 @@ export type Machine = {
 };
 
 export function scaledLimits({
+  memoryBytes,
   threads,
   disks,
   originConcurrency,
   peerConcurrency,
-}: Machine): Pick<WorkerLimits, "fetcher" | "claims" | "peerConnectionsMax" | "peerStreamsMax"> {
-  const { fetcher, claims, peerConnectionsMax, peerStreamsMax } = workerLimits;
+}: Machine): Pick<
+  WorkerLimits,
+  "cache" | "piecesMax" | "fetcher" | "claims" | "peerConnectionsMax" | "peerStreamsMax"
+> {
+  const { cache, fetcher, claims, peerConnectionsMax, peerStreamsMax, piecesMax, pieceBytes } = workerLimits;
+  const blockBytes = cache.blockSizeBytesMax;
+  const fitting = (share: number, eachBytes: number, least: number, most: number): number =>
+    Math.max(least, Math.min(most, Math.floor((memoryBytes * share) / eachBytes)));
+  const writes = (most: number): number => fitting(memoryShares.writes, 2 * blockBytes, 2, most);
   const scaled = (least: number, perThread: number, most: number): number =>
     Math.max(least, Math.min(most, threads * perThread));
   const originReadsMax =
@@ -36,8 +77,22 @@ export function scaledLimits({
   // A load sends all its requests to one neighbour, including those that still wait for their first byte.
   const growth = Math.max(1, peerReadsMax / fetcher.peerReadsMax);
   return {
+    cache: {
+      ...cache,
+      passingBlocksMax: fitting(
+        memoryShares.passThrough,
+        blockBytes,
+        2 * cache.passingAheadBlocks,
+        cache.passingBlocksMax,
+      ),
+      writtenAtOnceMax: writes(cache.writtenAtOnceMax),
+      copiedAtOnceMax: writes(cache.copiedAtOnceMax),
+      keptAtOnceMax: writes(cache.keptAtOnceMax),
+    },
+    piecesMax: fitting(memoryShares.responses, pieceBytes, 8, piecesMax),
     fetcher: {
       ...fetcher,
+      reservedBuffers: fitting(memoryShares.reserve, blockBytes, 2 * fetcher.reservedPerMount, fetcher.reservedBuffers),
       originReadsMax,
       peerReadsMax,
       diskReadsMax: scaled(fetcher.diskReadsMax, 1, diskReadsAutoMax),

@@ -219,13 +219,17 @@ export class HttpClient {
     if (this.#closed) throw closedError();
     const { signal: _, goesOn, ...rest } = request;
     request.signal?.throwIfAborted();
+    const isKnown = this.#usedThreads.has(thread);
     const order: ThreadRequest = {
       client: this.#id,
-      options: this.#usedThreads.has(thread) ? undefined : this.#postableOptions(),
+      options: isKnown ? undefined : this.#postableOptions(),
       request: Object.assign(rest, { url: url.href }),
       asks: goesOn !== undefined,
     };
-    this.#usedThreads.add(thread);
+    if (!isKnown) {
+      for (const used of this.#usedThreads) if (!used.isReady) this.#usedThreads.delete(used);
+      this.#usedThreads.add(thread);
+    }
     const exchange = new ThreadExchange((options) => thread.run(httpRequest, order, options), request);
     const forget = (): boolean => this.#exchanges.delete(exchange);
     this.#exchanges.add(exchange);

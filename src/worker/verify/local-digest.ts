@@ -36,7 +36,9 @@ export class LocalDigest {
   readonly #deps: LocalDigestDependencies;
   readonly #crc: CombinedCrc | undefined;
   /** The SHA-256 in progress on a thread. */
-  #remote: { readonly name: string; readonly thread: Pick<IoThreads, "run"> } | undefined;
+  #remote:
+    | { readonly name: string; readonly thread: Pick<IoThreads, "run">; readonly release: (() => void) | undefined }
+    | undefined;
   /** The SHA-256 in progress on this thread. */
   #inline: StreamingDigest | undefined;
 
@@ -103,7 +105,11 @@ export class LocalDigest {
     const { threads } = this.#deps;
     const { algorithm } = this.#digest;
     if (algorithm !== "sha256") return checkRange(this.#file, this.nextBlock, end, threads, { crc: algorithm });
-    this.#remote ??= { name: String(++lastId), thread: threads.pick() ?? IoThreads.none };
+    if (this.#remote === undefined) {
+      const thread = threads.pick();
+      // The hash's state is on that thread, also while the next block is awaited.
+      this.#remote = { name: String(++lastId), thread: thread ?? IoThreads.none, release: thread?.retain() };
+    }
     return checkRange(this.#file, this.nextBlock, end, this.#remote.thread, { sha256: this.#remote.name });
   }
 
@@ -119,6 +125,9 @@ export class LocalDigest {
   async #endRemote(): Promise<string | undefined> {
     const remote = this.#remote;
     this.#remote = undefined;
-    return remote?.thread.run(endSha256, remote.name).catch(() => undefined);
+    return remote?.thread
+      .run(endSha256, remote.name)
+      .catch(() => undefined)
+      .finally(remote.release);
   }
 }
