@@ -28,7 +28,7 @@ import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
 import { WorkersUnderStore } from "../under-store/workers.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
 import type { DescribeReply, Keepers, LoadReport, MasterConnection } from "./masters/master-link.ts";
-import type { WorkerOptions } from "./wiring.ts";
+import type { WorkerOptions } from "./options.ts";
 import { Worker } from "./worker.ts";
 
 /** For caches that hold no files of another cluster: their masters are not asked what they know. */

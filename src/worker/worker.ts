@@ -22,6 +22,7 @@ import type { Claims } from "./loads/claims.ts";
 import type { LoadRunner } from "./loads/load-runner.ts";
 import type { MasterConnection } from "./masters/master-link.ts";
 import type { Order } from "./masters/master-links.ts";
+import type { WorkerOptions } from "./options.ts";
 import type { Members } from "./peers/members.ts";
 import type { Pace } from "./peers/pace.ts";
 import { AccessState } from "./serve/access-state.ts";
@@ -29,7 +30,7 @@ import type { HeldFiles } from "./serve/held-files.ts";
 import type { ObjectRoutes } from "./serve/object-routes.ts";
 import type { Reader } from "./serve/reader.ts";
 import type { WorkerReport } from "./status.ts";
-import { makeWorker, type WorkerOptions, type WorkerParts } from "./wiring.ts";
+import { makeWorker, type WorkerParts } from "./wiring.ts";
 
 export class Worker {
   readonly id: WorkerId;
@@ -79,8 +80,8 @@ export class Worker {
     this.waits = this.#parts.waiting.waits;
     this.heldFiles = this.#parts.serving.heldFiles;
     this.pace = this.#parts.peering.pace;
-    this.loads = this.#parts.fetching.loads;
-    this.claims = this.#parts.fetching.claims;
+    this.loads = this.#parts.loading.loads;
+    this.claims = this.#parts.loading.claims;
     this.prices = this.#parts.masters.prices;
     this.egress = this.#parts.origin.egress;
   }
@@ -168,26 +169,27 @@ export class Worker {
 
   /** Lets readers finish for up to `closeGraceMs`, then stops and makes the cache durable. */
   async close(): Promise<void> {
-    const { masters, peering, origin, fetching, serving, http } = this.#parts;
-    const { scrub, loads, claims, fetcher, digests, reports } = fetching;
+    const { masters, peering, origin, fetching, verification, loading, writing, serving, http } = this.#parts;
+    const { scrub, digests } = verification;
+    const { loads, claims, reports } = loading;
     const { origins, stores, egress, egressReports } = origin;
-    const { server, written, copies } = serving;
+    const { written, copies } = writing;
     await this.files?.close();
     await egressReports.close();
     await masters.links.close();
     await this.access.close();
-    await this.#parts.diskWatch.close();
-    await this.#parts.repairs.close();
+    await verification.diskWatch.close();
+    await verification.repairs.close();
     await scrub.close();
     await loads.close();
-    await fetching.readerLoads.close();
-    await fetching.readAhead.close();
+    await loading.readerLoads.close();
+    await verification.readAhead.close();
     await claims.close();
     await copies.close();
-    await server.close(this.#limits.closeGraceMs);
+    await serving.server.close(this.#limits.closeGraceMs);
     await http.close(0);
     await written.close();
-    await fetcher.close();
+    await fetching.fetcher.close();
     await origins.close();
     await digests.close();
     await reports.settle();
@@ -200,7 +202,7 @@ export class Worker {
   }
 
   async #open(): Promise<void> {
-    const { masters, fetching, serving, http, status } = this.#parts;
+    const { masters, verification, serving, http, status } = this.#parts;
     this.#dataAddress = await serving.server.listen(this.#options.data);
     this.#httpAddress = await http.listen(this.#options.http);
     this.#logger.info("the worker is listening", {
@@ -208,13 +210,13 @@ export class Worker {
       http: formatAddress(this.#httpAddress),
     });
     masters.links.start(status, (order, from) => this.#obey(order, from));
-    void fetching.digests.catchUp([...this.cache.list()]);
+    void verification.digests.catchUp([...this.cache.list()]);
   }
 
   async #obey(order: Order, from: MasterConnection): Promise<void> {
     const { binding, links, descriptors } = this.#parts.masters;
     const { stores, origins, allowances } = this.#parts.origin;
-    const { reports, loads } = this.#parts.fetching;
+    const { reports, loads } = this.#parts.loading;
     switch (order.kind) {
       case "welcome":
         await binding.bind(order.clusterId, {

@@ -25,7 +25,7 @@ import type { ObjectInfo } from "../../under-store/under-store.ts";
 import type { WorkerLimits } from "../../worker/limits.ts";
 import type { MasterConnection } from "../../worker/masters/master-link.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
-import type { WorkerOptions } from "../../worker/wiring.ts";
+import type { WorkerOptions } from "../../worker/options.ts";
 import { Worker } from "../../worker/worker.ts";
 import { FaultyUnderStore } from "../under-stores/faulty.ts";
 import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-stores/memory.ts";

@@ -4,9 +4,11 @@ import { internet, type PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Logger } from "../../io/logger.ts";
 import { locationOfStore } from "../../under-store/location.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
 
 /** `options` with their secrets. */
 export type OpenUnderStore = (mount: MountInfo) => Promise<UnderStore>;
@@ -63,6 +65,12 @@ export class UnderStores {
   /** Undefined if the mount is unknown or removed. */
   mount(id: MountId): Pick<MountInfo, "path" | "uri"> | undefined {
     return this.#mounts.get(id);
+  }
+
+  /** Until a master has sent the mounts, any pinned file may be one without an under store. */
+  hasNoUnderStore({ isPinned, descriptor }: Pick<CachedFile, "isPinned" | "descriptor">): boolean {
+    const mount = this.mount(descriptor.mountId);
+    return mount === undefined ? isPinned : isWorkerStorage(mount);
   }
 
   /** Whether the mount has `verify=before-read`. Until a master has sent the mounts, any mount may have it. */

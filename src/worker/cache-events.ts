@@ -1,0 +1,72 @@
+/** Passes the cache's events on to the components that act on them. */
+
+import type { BlockCache } from "./cache/block-cache.ts";
+import type { Fetcher } from "./fetch/fetcher.ts";
+import type { ModelFiles } from "./files/model-files.ts";
+import type { WorkerHistory } from "./history.ts";
+import type { MasterLinks } from "./masters/master-links.ts";
+import type { WorkerMetrics } from "./metrics.ts";
+import type { UnderStores } from "./origin/under-stores.ts";
+import type { HeldFiles } from "./serve/held-files.ts";
+import { readerPriority } from "./slots.ts";
+import type { DamageLog } from "./verify/damage-log.ts";
+import type { FileDigests } from "./verify/file-digest.ts";
+import type { FileRepairs } from "./verify/file-repairs.ts";
+
+type Listeners = {
+  readonly links: MasterLinks;
+  readonly stores: UnderStores;
+  readonly fetcher: Fetcher;
+  readonly digests: FileDigests;
+  readonly repairs: FileRepairs;
+  readonly damage: DamageLog;
+  readonly history: WorkerHistory;
+  readonly metrics: WorkerMetrics;
+  readonly files: ModelFiles | undefined;
+  readonly held: HeldFiles;
+};
+
+export function listenToCache(
+  cache: BlockCache,
+  { links, stores, fetcher, digests, repairs, files, held, damage, metrics, history }: Listeners,
+): void {
+  cache.listen({
+    onChange: (file, change) => {
+      const isGone = "gone" in change;
+      if (isGone) {
+        fetcher.forgetFile(file);
+        metrics.forgetFile(file.id);
+      }
+      digests.noteChange(file, isGone || change.removed !== undefined);
+      links.noteChange(file.id, change);
+      if (!isGone) held.noteCached(file.id);
+      if (isGone || change.complete === true) files?.noteChange();
+      if (isGone || change.complete !== undefined || change.removed !== undefined) files?.noteFile(file.id);
+      if (!isGone && change.complete === true) repairs.noteSuspect(file);
+    },
+    onDamaged: (file, block) => {
+      metrics.damaged("disk");
+      damage.note(file, block);
+      repairs.noteSuspect(file);
+      links.hurry();
+    },
+    onTouched: (file) => {
+      metrics.changedOnDisk("modified");
+      repairs.noteSuspect(file);
+      links.hurry();
+    },
+    onLost: (file) => {
+      metrics.changedOnDisk("lost");
+      damage.noteLost(file);
+      repairs.noteLost(file);
+    },
+    onEvicted: (file, bytes) => {
+      metrics.evicted();
+      history.evicted(file, bytes);
+    },
+    onDiscarded: (id) => links.noteChange(id, { gone: true }),
+    onStorable: (file, block) => void fetcher.start(file, block, { priority: readerPriority }),
+    withdraw: () => links.reported(),
+    hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
+  });
+}

@@ -1,0 +1,142 @@
+/** Builds the fetcher with its buffers, and connects it to the under stores, the metrics and the egress meter. */
+
+import type { HeadpondError } from "../../base/errors.ts";
+import type { FileVersionId } from "../../base/ids.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
+import { FillBuffers } from "../fill/buffers.ts";
+import { readsKept } from "../fill/resources.ts";
+import type { WorkerContext } from "../options.ts";
+import type { OriginParts } from "../origin/make-origin.ts";
+import { LoadingDomains } from "../peers/loading-domains.ts";
+import { CrossRegionSources } from "./cross-region-sources.ts";
+import { Fetcher, type FetcherDependencies } from "./fetcher.ts";
+import type { PeeringParts } from "./make-peering.ts";
+
+export type FetchingParts = ReturnType<typeof makeFetching>;
+
+/** What the fetcher needs of the folders above it. */
+type Users = Pick<FetcherDependencies, "claims" | "crcs"> & {
+  /** An attempt at the under store has failed. */
+  readonly onFailure: (id: FileVersionId, error: HeadpondError) => void;
+};
+
+export function makeFetching(
+  context: WorkerContext,
+  peering: PeeringParts,
+  origin: OriginParts,
+  { claims, crcs, onFailure }: Users,
+) {
+  const { clock, logger, limits, threads, links, prices } = context;
+  const { members, peers, pace, holders } = peering;
+  const { stores, egress, allowances } = origin;
+  const buffers = makeBuffers(context);
+  const domains = new LoadingDomains(() => clock.monotonicMs());
+  const outside = new CrossRegionSources({
+    members,
+    prices,
+    placeOf: (mountId) => stores.spot(mountId),
+    hasStore: (mountId) => !isWorkerStorage(stores.mount(mountId)),
+    loading: domains,
+    heldElsewhere: (file) => holders.elsewhere(file),
+  });
+  const fetcher = new Fetcher({
+    hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
+    outside,
+    egress,
+    allowances,
+    placeOf: (mountId) => stores.spot(mountId),
+    clock,
+    logger,
+    members,
+    buffers,
+    threads,
+    bandwidth: peering.bandwidth,
+    crcs,
+    peers,
+    limits: limits.fetcher,
+    holders,
+    claims,
+    pace,
+    origin: originDependencies(context, origin, onFailure),
+    holdersOf: (ids) => links.holders(ids),
+    events: fetchEvents(context, origin),
+  });
+  return { buffers, domains, fetcher };
+}
+
+function makeBuffers({ cache, clock, limits, threads }: WorkerContext): FillBuffers {
+  const countMax = readsKept(limits.fetcher) + limits.warmBlocksMax;
+  return new FillBuffers({
+    bufferBytes: cache.limits.blockSizeBytesMax,
+    countMax,
+    // At least half of the buffers stay available for fills.
+    lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
+    surge: { countMax: limits.surgeBlocksMax + limits.fetcher.reservedBuffers, clock },
+    retainedMax: cache.limits.passingBlocksMax,
+    isShared: threads.countMax > 0,
+  });
+}
+
+function originDependencies(
+  { clock, limits, links, metrics, history }: WorkerContext,
+  { stores, origins, egress }: OriginParts,
+  onFailure: Users["onFailure"],
+): FetcherDependencies["origin"] {
+  return {
+    clock,
+    limits: limits.origin,
+    underStore: (mountId) => stores.get(mountId),
+    places: async (id) => {
+      const { file, places = [] } = await links.describe(id);
+      return [file, ...places];
+    },
+    shares: origins,
+    signpost: ({ mountId, key, etag }) => links.signpost({ mountId, key, etag }),
+    relay: ({ mountId, key, etag }, position, length) =>
+      links.relay({ mountId, key, etag, range: { position, length } }),
+    onBytes: (read, bytes) => {
+      const { id, descriptor } = read.file;
+      const { mountId } = descriptor;
+      metrics.originBytes(id, bytes, stores.path(mountId));
+      egress.moved({ file: descriptor, from: stores.spot(mountId), store: true, bytes, read });
+    },
+    onUnused: ({ file: { descriptor } }, bytes) => {
+      egress.moved({ file: descriptor, from: stores.spot(descriptor.mountId), store: true, bytes });
+    },
+    onFirstBytes: ({ file: { descriptor } }, afterMs) =>
+      history.firstByte({ id: descriptor.mountId, path: stores.path(descriptor.mountId) }, afterMs),
+    onFailure: ({ file }, error) => {
+      onFailure(file.id, error);
+      history.originRequests.failed(file.descriptor.mountId, error);
+    },
+    hasMaster: () => links.attached().length > 0,
+    nameOf: (mountId) => stores.path(mountId),
+    onRestarted: ({ file }) => metrics.readRestarted(stores.path(file.descriptor.mountId)),
+  };
+}
+
+function fetchEvents({ metrics, logger }: WorkerContext, { egress }: OriginParts): FetcherDependencies["events"] {
+  return {
+    onGrouped: (source, { descriptor }) => {
+      metrics.filled(source);
+      egress.copied(descriptor, descriptor.sizeBytes);
+    },
+    onOriginBlock: ({ file, length }) => {
+      metrics.filled("origin");
+      egress.copied(file.descriptor, length);
+    },
+    onPeerBlock: ({ file, length }, _worker, domain) => {
+      metrics.filled(domain === undefined ? "peer" : "region");
+      egress.copied(file.descriptor, length);
+    },
+    onChecksumMismatch: () => metrics.damaged("peer"),
+    onStale: ({ id, descriptor, heldBytes }) => {
+      metrics.stale();
+      logger.warn("the content changed in the under store: only its cached blocks can still be served", {
+        id,
+        path: descriptor.path,
+        heldBytes,
+      });
+    },
+  };
+}

@@ -1,0 +1,99 @@
+/** Builds the claims, the scheduler, and its two users: load jobs and bulk readers. */
+
+import { inSpan } from "../../io/tracing/span.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { FetchingParts } from "../fetch/make-fetching.ts";
+import type { PeeringParts } from "../fetch/make-peering.ts";
+import { FileSpans } from "../file-spans.ts";
+import type { MasterConnection } from "../masters/master-link.ts";
+import type { WorkerContext } from "../options.ts";
+import type { OriginParts } from "../origin/make-origin.ts";
+import type { VerificationParts } from "../verify/make-verification.ts";
+import { Claims } from "./claims.ts";
+import { LoadReports } from "./load-reports.ts";
+import { LoadRunner } from "./load-runner.ts";
+import { ReaderLoads } from "./reader-loads.ts";
+import { Scheduler } from "./scheduler.ts";
+
+export type LoadParts = ReturnType<typeof makeLoads>;
+
+/** Built first, because the fetcher follows the claims. */
+export function makeClaims(
+  { clock, logger, descriptors, incarnation, limits }: WorkerContext,
+  { members, peers, holders }: PeeringParts,
+): Claims {
+  return new Claims({
+    clock,
+    logger,
+    members,
+    peers,
+    descriptors,
+    incarnation,
+    limits: limits.claims,
+    holders: (file) => holders.all(file),
+  });
+}
+
+export function makeLoads(
+  context: WorkerContext,
+  { members }: PeeringParts,
+  { egressReports }: OriginParts,
+  { fetcher, domains }: FetchingParts,
+  { digests, guard, readAhead }: VerificationParts,
+  claims: Claims,
+) {
+  const { cache, clock, logger, limits, incarnation, links } = context;
+  const identity = { workerId: context.id, incarnation };
+  const leader = (): MasterConnection | undefined => links.inCharge()?.master;
+  const reports = new LoadReports({
+    leader,
+    identity,
+    clock,
+    logger,
+    onTell: () => {
+      links.hurry();
+      // The client that waited for the load may query its cost next.
+      egressReports.hurry();
+    },
+  });
+  const spans = context.tracer && new FileSpans(context.tracer, clock);
+  const scheduler = new Scheduler<CachedFile>({
+    clock,
+    limits: { ...limits.claims.service.table, ...limits.scheduler },
+    claims: {
+      areFor: (file) => claims.areFor(file),
+      begin: (file, user) => claims.begin(file, user, fetcher),
+      end: (file) => claims.end(file),
+    },
+    fetcher: {
+      get hasNoPeers() {
+        return fetcher.hasNoPeers;
+      },
+      // The scheduler starts runs on behalf of other callers than its own.
+      startRun: (file, blocks, options) =>
+        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, options)),
+      underWay: (file) => fetcher.underWay(file),
+      isOriginAhead: (file) => fetcher.isOriginAhead(file),
+    },
+  });
+  const reserve = (file: CachedFile): Promise<boolean> => cache.reads.reserveAhead(file.descriptor);
+  const readerLoads = new ReaderLoads({ clock, limits: limits.readerLoads, claims, scheduler, reserve });
+  const loads = new LoadRunner({
+    cache,
+    fetcher,
+    scheduler,
+    untilListed: () => members.waitForFirst(limits.fetcher.firstListWaitMs),
+    digests,
+    guard,
+    domains,
+    clock,
+    logger,
+    spans,
+    limits: limits.loads,
+    onOutcome: (jobId, outcome) => {
+      reports.add(jobId, outcome);
+      if (outcome.ok) readAhead.add(cache.get(outcome.id));
+    },
+  });
+  return { claims, scheduler, loads, readerLoads, reports, spans };
+}

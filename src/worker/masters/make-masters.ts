@@ -1,0 +1,31 @@
+/** Builds the links to the masters, and the state that they push. */
+
+import { KnownPrices } from "../egress/known-prices.ts";
+import type { OpenedWorker, WorkerContext } from "../options.ts";
+import { ClusterBinding } from "./cluster-binding.ts";
+import { Descriptors } from "./descriptors.ts";
+import { MasterLinks } from "./master-links.ts";
+
+export function makeMasters(opened: OpenedWorker, admission: WorkerContext["admission"]) {
+  const { masters, connectMaster: connect, cache, clock, random, logger, limits } = opened;
+  const prices = new KnownPrices();
+  const links = new MasterLinks({
+    masters,
+    connect,
+    clock,
+    random,
+    logger,
+    limits: limits.masterLink,
+    onAccess: (update) => admission.learn(update),
+    onFailure: (master, isRefusal) => opened.access.noteFailure(master, isRefusal),
+    onPrices: (table) => prices.learn(table),
+    onAliases: (tag) => opened.files?.noteAliases(tag),
+  });
+  const descriptors = new Descriptors({ cache, describe: async (file) => (await links.describe(file)).file });
+  const binding = new ClusterBinding({
+    cache,
+    descriptors,
+    onRestored: (error) => opened.onRestored?.(error),
+  });
+  return { prices, links, descriptors, binding };
+}

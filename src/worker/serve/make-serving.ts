@@ -1,0 +1,135 @@
+/** Builds the data port, for readers, writers and peers. */
+
+import { BufferPool } from "../../io/system/aligned-buffer.ts";
+import { partHeader } from "../../rpc/access-updates.ts";
+import { WorkerBench } from "../bench/worker-bench.ts";
+import type { FetchingParts } from "../fetch/make-fetching.ts";
+import type { PeeringParts } from "../fetch/make-peering.ts";
+import type { LoadParts } from "../loads/make-loads.ts";
+import type { WorkerContext } from "../options.ts";
+import type { OriginParts } from "../origin/make-origin.ts";
+import type { VerificationParts } from "../verify/make-verification.ts";
+import type { WaitParts } from "../waits/make-waits.ts";
+import type { WriteParts } from "../writes/make-writes.ts";
+import { archiveHandlers } from "./archive-handlers.ts";
+import { benchHandlers } from "./bench-handlers.ts";
+import { CopyRoutes } from "./copy-routes.ts";
+import { DataServer } from "./data-server.ts";
+import { DataSpans } from "./data-spans.ts";
+import { diagnosticsHandlers } from "./diagnostics-handlers.ts";
+import { FileRoutes } from "./file-routes.ts";
+import { workerHandlers } from "./handlers.ts";
+import { HeldFiles } from "./held-files.ts";
+import { leaseHandlers } from "./lease-handlers.ts";
+import { ObjectRoutes } from "./object-routes.ts";
+import { PeerLoads } from "./peer-loads.ts";
+import { PeerRoutes } from "./peer-routes.ts";
+import { Reader } from "./reader.ts";
+
+type Parts = {
+  readonly peering: PeeringParts;
+  readonly origin: OriginParts;
+  readonly fetching: FetchingParts;
+  readonly verification: VerificationParts;
+  readonly loading: LoadParts;
+  readonly writing: WriteParts;
+  readonly waiting: WaitParts;
+};
+
+export function makeServing(context: WorkerContext, parts: Parts) {
+  const { id, software, cache, sender, threads, tracer, clock, logger, limits, metrics } = context;
+  const { admission, descriptors, links, prices } = context;
+  const { peering, origin } = parts;
+  const { members, pace, holders } = peering;
+  const { stores, egress } = origin;
+  const { buffers, fetcher, domains } = parts.fetching;
+  const { digests, guard } = parts.verification;
+  const { claims, scheduler, readerLoads, spans } = parts.loading;
+  const { written, kept, copies } = parts.writing;
+  const { waits, causes, failures } = parts.waiting;
+  const pool = new BufferPool({ bufferBytes: limits.pieceBytes, countMax: limits.piecesMax });
+  const reader = new Reader({
+    readerLoads,
+    clock,
+    cache,
+    fetcher,
+    guard,
+    buffers,
+    pool,
+    limits: limits.reader,
+    onRead: (_file, bytes, hit) => metrics.readBytes(bytes, hit),
+    onFailure: ({ id }, error) => failures.note(id, error),
+  });
+  const bench = new WorkerBench({
+    ...origin,
+    bandwidth: peering.bandwidth,
+    clock,
+    cache,
+    members,
+    descriptors,
+    sender,
+    threads,
+    tls: context.tls?.options,
+    headers: context.partToken === undefined ? {} : { [partHeader]: context.partToken },
+    prices,
+    readsMax: limits.fetcher.originReadsMax,
+    keepsModelsTogether: context.files !== undefined,
+  });
+  const objects = new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax });
+  const server = new DataServer({
+    bench,
+    workerId: id,
+    software,
+    clock,
+    logger,
+    tracer,
+    spans: tracer && spans && new DataSpans(tracer, spans, clock),
+    files: new FileRoutes({ descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
+    peers: new PeerRoutes({
+      loads: new PeerLoads({
+        members,
+        holders,
+        claims,
+        fetcher,
+        domains,
+        clock,
+        loadBeginsMs: limits.fetcher.loadBeginsMs,
+      }),
+      digests,
+      cache,
+      fetcher,
+      members,
+      pace,
+      descriptors,
+      bandwidth: peering.bandwidth,
+      clock,
+      sender,
+      streamsMax: limits.peerStreamsMax,
+      listWaitMs: limits.fetcher.listWaitMs,
+      onSent: (bytes) => metrics.peerBytesOut(bytes),
+      onSentOn: () => metrics.sentOn(),
+    }),
+    claims,
+    digests,
+    guard,
+    causes,
+    copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
+    objects,
+    admission,
+    rpc: {
+      ...workerHandlers({ admission, cache, fetcher, buffers, reader, waits, descriptors }),
+      ...archiveHandlers({ admission, descriptors, reader, objects, clock }),
+      ...benchHandlers(id, admission, bench),
+      ...diagnosticsHandlers(id, admission, context.diagnostics),
+      ...leaseHandlers({ id, admission, files: context.files, report: () => links.beaten() }),
+    },
+    connectionsMax: limits.connectionsMax,
+    tls: context.tls,
+    plainBlocks: peering.plainBlocks,
+    threads,
+    httpLimits: limits.http,
+  });
+  const onHit = (bytes: number): void => metrics.readBytes(bytes, true);
+  const heldFiles = new HeldFiles({ fetcher, scheduler, guard, cache, clock, threads, onHit });
+  return { reader, objects, heldFiles, server };
+}

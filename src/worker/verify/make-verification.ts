@@ -1,0 +1,96 @@
+/** Builds the checks of cached files: digests, the read guard, the scrub, and repairs of what the disk has lost. */
+
+import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { FetchingParts } from "../fetch/make-fetching.ts";
+import type { PeeringParts } from "../fetch/make-peering.ts";
+import type { WorkerContext } from "../options.ts";
+import type { OriginParts } from "../origin/make-origin.ts";
+import { BackgroundScrub } from "./background-scrub.ts";
+import { DiskWatch } from "./disk-watch.ts";
+import { FileDigests } from "./file-digest.ts";
+import { FileRepairs } from "./file-repairs.ts";
+import { sendMismatchNotice } from "./mismatch-notices.ts";
+import { PeerDigests } from "./peer-digests.ts";
+import { ReadAhead } from "./read-ahead.ts";
+import { ReadGuard } from "./read-guard.ts";
+
+export type VerificationParts = ReturnType<typeof makeVerification>;
+
+/** What verification needs of the loads. */
+type Loads = {
+  /** The workers that fetch the file together with this one. */
+  readonly participants: (file: CachedFile) => readonly WorkerId[];
+  readonly fetchAll: (file: CachedFile, signal: AbortSignal) => Promise<void>;
+};
+
+export function makeVerification(
+  context: WorkerContext,
+  { members, bulk }: PeeringParts,
+  { stores }: OriginParts,
+  { fetcher, buffers }: FetchingParts,
+  { participants, fetchAll }: Loads,
+) {
+  const { cache, clock, logger, limits, threads, metrics } = context;
+  const digests: FileDigests = new FileDigests({
+    clock,
+    logger,
+    fetcher,
+    cache,
+    threads,
+    peers: new PeerDigests({
+      clock,
+      members,
+      http: bulk,
+      limits: limits.digests,
+      participants: (file) => (context.digests === "local" ? [] : participants(file)),
+    }),
+    onVerified: (file, method) => {
+      metrics.digestChecked(method);
+      guard.noteVerified(file);
+    },
+    onReadBack: (bytes) => metrics.digestReadBack(bytes),
+    onMismatch: (file) => {
+      metrics.damaged("file");
+      guard.noteMismatch(file);
+    },
+    hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
+  });
+  const guard: ReadGuard = new ReadGuard({
+    clock,
+    cache,
+    digests,
+    fetcher,
+    threads,
+    fetchAll,
+    verifiesBeforeRead: (mountId) => stores.verifiesBeforeRead(mountId),
+    notifyPeers: (id, notice) => void sendMismatchNotice({ members, http: bulk }, id, notice),
+    onRefused: () => metrics.readRefused(),
+  });
+  const readAhead = new ReadAhead({
+    clock,
+    logger,
+    threads,
+    limits: limits.readAhead,
+    spareMemoryBytes: context.spareMemoryBytes,
+    onBytes: (bytes, result) => metrics.readAhead(bytes, result),
+  });
+  const scrub = new BackgroundScrub({ cache, buffers, fetcher, clock, logger, limits: limits.scrub });
+  return { digests, guard, readAhead, scrub, ...makeDiskChecks(context, guard) };
+}
+
+/** Notices and repairs what other programs or a failing disk do to cached files. */
+function makeDiskChecks(
+  { cache, files, threads, clock, logger, limits, access, onDirectoryEmptied, metrics }: WorkerContext,
+  guard: ReadGuard,
+) {
+  const shared = { cache, clock, logger, isExported: (id: FileVersionId) => files?.isExported(id) === true };
+  const isHeld = (id: FileVersionId): boolean => files?.isHeld(id) === true;
+  const repairs = new FileRepairs({ ...shared, guard, isHeld, limits: limits.repairs, onEnded: metrics.repairEnded });
+  const onRestored = async ({ path }: { readonly path: string }): Promise<void> => {
+    access.saveAgain();
+    await files?.leases.restore(path);
+    onDirectoryEmptied?.();
+  };
+  return { repairs, diskWatch: new DiskWatch({ ...shared, threads, limits: limits.diskWatch, onRestored }) };
+}
