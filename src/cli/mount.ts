@@ -3,12 +3,14 @@
 import { createInterface } from "node:readline";
 import { Readable, Writable } from "node:stream";
 import { buffer } from "node:stream/consumers";
+import { Option } from "commander";
 import { ownNetwork } from "../base/egress/prices.ts";
-import { HeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
+import type { Context } from "./core/context.ts";
 import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { parsePairs } from "./fs/change.ts";
 
@@ -55,6 +57,28 @@ async function readSecrets(names: readonly string[]): Promise<Readonly<Record<st
   }
 }
 
+/** How the masters show a secret that is not a reference. */
+const hidden = "***";
+
+async function findMount(context: Context, path: string, uri: string): Promise<MountInfo | undefined> {
+  const wanted = (await import("../under-store/open.ts")).normaliseUnderStoreUri(uri);
+  const mounts = await context.client().mounts({ signal: context.signal });
+  return mounts.find((each) => each.path === parsePath(path) && each.uri === wanted);
+}
+
+/** Names the options that differ, without their values. Empty if none is known to. */
+function describeChanges(present: MountInfo, wanted: Pick<MountInfo, "options" | "readOnly">): string {
+  const changes = Object.keys({ ...present.options, ...wanted.options }).flatMap((name) => {
+    const [before, after] = [present.options[name], wanted.options[name]];
+    if (after === undefined) return `${name} removed`;
+    if (before === undefined) return `${name} added`;
+    return before === after || before === hidden ? [] : `${name} changed`;
+  });
+  // A mount of one Hub repository is read-only in any case.
+  const isSameMode = present.readOnly === wanted.readOnly || present.root !== undefined;
+  return [...changes, ...(isSameMode ? [] : [wanted.readOnly ? "writes refused" : "writes allowed"])].join(", ");
+}
+
 export function addMount({ program, signal }: Commands): void {
   leaf(
     program,
@@ -69,24 +93,43 @@ export function addMount({ program, signal }: Commands): void {
     .option("--secret <key...>", "Secret options, read from standard input, one value per line in this order")
     .option("--read-only", "Reject all changes below the path")
     .option("--if-absent", "Succeed without a change if this URI is already mounted at the path")
+    .addOption(
+      new Option(
+        "--update",
+        "If this URI is already mounted at the path, replace all of its options, and keep its cached files",
+      ).conflicts("ifAbsent"),
+    )
     .addHelpText("after", storesHelp)
     .run(signal, async (context, flags, path: string, uri: string) => {
-      if (flags["ifAbsent"] === true) {
-        const wanted = (await import("../under-store/open.ts")).normaliseUnderStoreUri(uri);
-        const mounts = await context.client().mounts({ signal });
-        const present = mounts.find((each) => each.path === parsePath(path) && each.uri === wanted);
-        if (present !== undefined)
-          return context.output.message(present, `${present.path} already shows ${present.uri}`);
-      }
-      const mount = await context.client().mount(parsePath(path), uri, {
+      const present = flags["ifAbsent"] || flags["update"] ? await findMount(context, path, uri) : undefined;
+      const unchanged = (mount: MountInfo): void =>
+        context.output.message(mount, `${mount.path} already shows ${mount.uri}`);
+      if (present !== undefined && flags["update"] !== true) return unchanged(present);
+      const wanted = {
         readOnly: flags["readOnly"] === true,
         options: {
           ...parsePairs((flags["option"] as readonly string[] | undefined) ?? []),
           ...(await readSecrets((flags["secret"] as readonly string[] | undefined) ?? [])),
         },
-        signal,
-      });
-      context.output.message(mount, `${mount.path} shows ${mount.uri}`);
+      };
+      const changes = present && describeChanges(present, wanted);
+      const hasHiddenOptions = Object.values(present?.options ?? {}).includes(hidden);
+      // Without a request, so that an upgrade which changes nothing does not depend on the store.
+      if (present !== undefined && changes === "" && !hasHiddenOptions) return unchanged(present);
+      let mount: MountInfo;
+      try {
+        mount = await context
+          .client()
+          .mount(parsePath(path), uri, { ...wanted, update: flags["update"] === true, signal });
+      } catch (error) {
+        if (present === undefined || !isHeadpondError(error, "already-exists")) throw error;
+        const reason = "masters before 0.7.0 cannot change a mount's options";
+        if (changes !== "") throw new HeadpondError("unsupported", `${present.path} was not changed: ${reason}`);
+        context.output.note(`warning: ${present.path} keeps its secret options: ${reason}`);
+        return unchanged(present);
+      }
+      const summary = changes === undefined ? "" : `, with ${changes || "its secret options set again"}`;
+      context.output.message(mount, `${mount.path} shows ${mount.uri}${summary}`);
       if (mount.warning !== undefined) context.output.note(`warning: ${mount.warning}`);
       const prices = await context
         .client()

@@ -28,7 +28,15 @@ import type { ObjectProtocol } from "./object/object-store.ts";
 import { ObjectRequests, type ObjectRequestsDependencies } from "./object/requests.ts";
 import { type Environment, OptionReader, type OptionTable, redactOptions } from "./options.ts";
 import { RequestGate, requestLimitsDefault } from "./requests/gate.ts";
-import { partSizeBytesDefault, partSizeBytesMax, partSizeBytesMin, type S3Settings, s3Uri } from "./s3/settings.ts";
+import { rereading } from "./rereading.ts";
+import {
+  partSizeBytesDefault,
+  partSizeBytesMax,
+  partSizeBytesMin,
+  type S3Credentials,
+  type S3Settings,
+  s3Uri,
+} from "./s3/settings.ts";
 import { checkKey, type UnderStore } from "./under-store.ts";
 import { HttpUnderStore } from "./web/http.ts";
 import { WorkersUnderStore } from "./workers.ts";
@@ -214,7 +222,7 @@ async function openS3(opening: Opening): Promise<UnderStore> {
   const { clock, logger, guard } = dependencies;
   // Loaded on demand, because importing the SDK takes 0.2 s.
   const { S3UnderStore } = await import("./s3/s3.ts");
-  const settings = await readS3Settings(uri, options, environment);
+  const settings = await readS3Settings(uri, options, { environment, clock });
   const metrics = underStoreMetrics(dependencies.metrics);
   // Amazon throttles per bucket, and a bucket has the same name at all its endpoints.
   const gate = requestGate(opening, s3Uri(settings), `s3 ${settings.endpoint ?? ""} ${settings.bucket}`);
@@ -227,19 +235,25 @@ async function openS3(opening: Opening): Promise<UnderStore> {
 export async function readS3Settings(
   uri: string,
   options: OptionReader,
-  environment: Environment,
+  { environment, clock }: { readonly environment: Environment; readonly clock: Clock },
   requestTimeoutMs: number = requestTimeoutMsDefault,
 ): Promise<S3Settings> {
   const { bucket, prefix } = parseS3Uri(uri);
   const endpoint = endpointOf(
     options.text("endpoint") ?? environment["AWS_ENDPOINT_URL_S3"] ?? environment["AWS_ENDPOINT_URL"],
   );
-  const accessKeyId = options.text("accessKeyId") ?? environment["AWS_ACCESS_KEY_ID"];
-  const secretAccessKey = (await options.secret("secretAccessKey")) ?? environment["AWS_SECRET_ACCESS_KEY"];
-  const sessionToken = (await options.secret("sessionToken")) ?? environment["AWS_SESSION_TOKEN"];
-  if ((accessKeyId === undefined) !== (secretAccessKey === undefined)) {
-    throw new HeadpondError("invalid", "accessKeyId and secretAccessKey go together: give both, or neither");
-  }
+  const readCredentials = async (): Promise<S3Credentials | undefined> => {
+    const accessKeyId = (await options.secret("accessKeyId")) ?? environment["AWS_ACCESS_KEY_ID"];
+    const secretAccessKey = (await options.secret("secretAccessKey")) ?? environment["AWS_SECRET_ACCESS_KEY"];
+    const sessionToken = (await options.secret("sessionToken")) ?? environment["AWS_SESSION_TOKEN"];
+    if ((accessKeyId === undefined) !== (secretAccessKey === undefined)) {
+      throw new HeadpondError("invalid", "accessKeyId and secretAccessKey go together: give both, or neither");
+    }
+    if (accessKeyId === undefined || secretAccessKey === undefined) return undefined;
+    return { accessKeyId, secretAccessKey, ...(sessionToken === undefined ? {} : { sessionToken }) };
+  };
+  const current = await rereading(clock, readCredentials);
+  const first = await current();
   const region = options.text("region") ?? environment["AWS_REGION"] ?? environment["AWS_DEFAULT_REGION"];
   return {
     bucket,
@@ -247,9 +261,7 @@ export async function readS3Settings(
     ...(region === undefined ? {} : { region }),
     ...(endpoint === undefined ? {} : { endpoint }),
     ...(options.text("pathStyle") === undefined ? {} : { pathStyle: options.boolean("pathStyle", true) }),
-    ...(accessKeyId === undefined || secretAccessKey === undefined
-      ? {}
-      : { credentials: { accessKeyId, secretAccessKey, ...(sessionToken === undefined ? {} : { sessionToken }) } }),
+    ...(first === undefined ? {} : { credentials: async () => (await current()) ?? first }),
     anonymous: options.boolean("anonymous", false),
     checksums: options.boolean("checksums", true),
     requestTimeoutMs: options.durationMs("requestTimeout", requestTimeoutMs),
@@ -335,10 +347,9 @@ async function openHttp(opening: Opening): Promise<UnderStore> {
   const { uri, options, dependencies } = opening;
   const { clock, logger } = dependencies;
   const base = parseHttpUri(uri);
-  const authorization = await options.secret("authorization");
   return new HttpUnderStore({
     base,
-    ...(authorization === undefined ? {} : { authorization }),
+    authorization: await rereading(clock, () => options.secret("authorization")),
     gate: requestGate(opening, base.href, base.origin),
     http: httpClient(dependencies, requestsMaxOf(options), { outbound: await options.outbound() }),
     clock,
@@ -365,7 +376,8 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
   ]);
   const metrics = underStoreMetrics(dependencies.metrics);
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
-  const token = await options.secret("token");
+  const token = await rereading(clock, () => options.secret("token"));
+  const hasToken = (await token()) !== undefined;
   return new HeadpondUnderStore({
     place,
     client: connect({
@@ -376,7 +388,7 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
       logger,
       ...(network === undefined ? {} : { network }),
       ...(near === undefined ? {} : { place: near }),
-      ...(token === undefined ? {} : { token }),
+      ...(hasToken ? { token: async () => (await token()) ?? "" } : {}),
     }),
     // Extra connections keep liveness probes from queueing behind the block reads that they check on.
     http: httpClient(dependencies, 2 * requestsMax, { parts: network?.tls }),

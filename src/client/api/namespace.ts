@@ -28,6 +28,11 @@ export type MountOptions = ChangeOptions & {
   /** Under store options, e.g. `{ region: "eu-west-1" }` (docs/reference/mount-options.md). */
   readonly options?: Readonly<Record<string, string>>;
   /**
+   * If `uri` is already mounted at the path, replace all of its options and `readOnly`. Its metadata and cached data
+   * stay. Default false.
+   */
+  readonly update?: boolean;
+  /**
    * Replace the options of the automatic Hub mount.
    * @internal
    */
@@ -95,16 +100,16 @@ export abstract class NamespaceApi {
 
   /**
    * Mounts the under store `uri` at `path`, creating the directory if needed. Returns the mount without its secrets.
-   * Throws `already-exists` if a mount is there, and `not-empty` if the directory has children.
+   * Throws `already-exists` if a mount is there (see `update`), and `not-empty` if the directory has children.
    *
    * @example
    * await client.mount("/models", "s3://weights/prod", { readOnly: true });
    */
   mount(path: string, uri: string, options: MountOptions = {}): Promise<MountInfo> {
-    const { readOnly, options: storeOptions, replaces } = options;
+    const { readOnly, options: storeOptions, replaces, update } = options;
     return this.#core.session.change(
       methods.mount,
-      { path, uri, ...defined({ readOnly, options: storeOptions, replaces }), ...requested(options) },
+      { path, uri, ...defined({ readOnly, options: storeOptions, replaces, update }), ...requested(options) },
       options,
     );
   }

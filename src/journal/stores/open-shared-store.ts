@@ -82,7 +82,7 @@ async function openDirectory({ uri, options, dependencies }: Opening): Promise<S
 async function openBucket({ uri, options, dependencies }: Opening): Promise<SharedStore> {
   const { disk, clock, logger, metrics, environment } = dependencies;
   const { SharedS3Bucket } = await import("./s3-bucket.ts");
-  const settings = await readS3Settings(uri, options, environment, requestTimeoutMsDefault);
+  const settings = await readS3Settings(uri, options, { environment, clock }, requestTimeoutMsDefault);
   return new SharedS3Bucket({ settings, disk, clock, logger, metrics, random: randomOf(dependencies) });
 }
 

@@ -8,7 +8,7 @@ import { type Path, parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
-import { keyOf } from "../../namespace/registry.ts";
+import { keyOf, type MountRow } from "../../namespace/registry.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
@@ -92,6 +92,7 @@ export class MountService {
     verifiesBeforeRead(given);
     originBudget(given);
     const uri = this.#names.normalise(request.uri);
+    const updated = request.update === true ? this.#updated(path, uri) : undefined;
     const options = await checkArchiveOptions(
       { leadership, stores: this.#stores },
       { path, uri, options: given },
@@ -111,9 +112,9 @@ export class MountService {
       // Encrypt again: the check may have been slow, and the earlier key may have been deleted since.
       options: this.#secrets.seal({ path, options, secretOptions }),
       secretOptions,
-      readOnly: request.readOnly ?? false,
+      readOnly: request.readOnly === true || updated?.root !== undefined,
       ...facts,
-      ...(request.replaces === true ? { replaces: true } : {}),
+      ...(request.replaces === true || updated !== undefined ? { replaces: true } : {}),
       ...stampOf(request, leadership.proposer.nowMs()),
     };
     const done = await leadership.proposer.propose(command);
@@ -123,6 +124,16 @@ export class MountService {
       `mount ${done.mountId} is in the table`,
     );
     return warning === undefined ? mount : { ...mount, warning };
+  }
+
+  /** The mount that an update changes. Undefined if the path has none yet. */
+  #updated(path: Path, uri: string): MountRow | undefined {
+    const mount = this.#leadership.mounts().find((each) => each.path === path);
+    if (mount === undefined || mount.uri === uri) return mount;
+    throw new HeadpondError(
+      "already-exists",
+      `${path} shows ${mount.uri}, and only a mount's options can change: to show ${uri} there, run \`headpond unmount ${path}\` first, which drops its cached files`,
+    );
   }
 
   #requireReplaceable(request: Request<"mount">): void {

@@ -223,6 +223,8 @@ export const namespaceChangeMethods = {
       ...mutation,
       /** Replace the options of the automatic Hub mount, unless the masters' settings define them. Since 0.3.0. */
       replaces: Type.Optional(Type.Boolean()),
+      /** If this URI is mounted at the path, replace its options and `readOnly`. Since 0.7.0. */
+      update: Type.Optional(Type.Boolean()),
     }),
     MountInfo,
   ),

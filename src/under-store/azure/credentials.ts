@@ -35,8 +35,6 @@ const apiVersion = "2021-12-02";
 const scope = "https://storage.azure.com/.default";
 /** A token is refreshed this long before it expires. */
 const tokenMarginMs = 5 * 60_000;
-/** Keys and signatures are reloaded at this interval, to pick up rotation. */
-const secretAgeMaxMs = 60_000;
 /** Lower case, in signing order. */
 const signedHeaders = [
   ...["content-encoding", "content-language", "content-length", "content-md5", "content-type", "date"],
@@ -73,18 +71,6 @@ export function parseConnectionString(text: string): AzureConnection {
     ...(accountName && { accountName }),
     ...(accountKey && { accountKey }),
     ...(sas && { sasToken: sas }),
-  };
-}
-
-/** Caches the credentials from `read`. Throws if the first read fails; later failures keep the previous value. */
-export async function azureAccess(clock: Clock, read: () => Promise<AzureCredentials>): Promise<AzureAccess> {
-  let latest = await read();
-  let readMs = clock.monotonicMs();
-  return async () => {
-    if (clock.monotonicMs() - readMs < secretAgeMaxMs) return latest;
-    readMs = clock.monotonicMs();
-    latest = await read().catch(() => latest);
-    return latest;
   };
 }
 

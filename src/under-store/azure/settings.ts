@@ -4,14 +4,9 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { AccessTokens } from "../object/access-tokens.ts";
 import type { Environment, OptionReader } from "../options.ts";
+import { rereading } from "../rereading.ts";
 import type { AzureSettings } from "./blobs.ts";
-import {
-  type AzureConnection,
-  type AzureCredentials,
-  azureAccess,
-  azureTokens,
-  parseConnectionString,
-} from "./credentials.ts";
+import { type AzureConnection, type AzureCredentials, azureTokens, parseConnectionString } from "./credentials.ts";
 import type { AzurePlace } from "./uri.ts";
 
 /** `endpoint` is the mount option. Throws `invalid` for conflicting settings. */
@@ -43,7 +38,7 @@ export async function readAzureSettings(
   const others = usual.accountName === undefined || usual.accountName === name ? usual : {};
   const tokens = azureTokens(clock, options.text("clientId"), await options.outbound());
   const isAnonymous = options.boolean("anonymous", false);
-  const access = await azureAccess(clock, async () => {
+  const access = await rereading(clock, async (): Promise<AzureCredentials> => {
     if (isAnonymous) return { kind: "anonymous" };
     return credentialsOf((await givenConnection(options)) ?? others, name, tokens);
   });

@@ -15,7 +15,7 @@ import { OutboundAgents } from "../../io/outbound/agents.ts";
 import { readOutboundSettings } from "../../io/outbound/settings.ts";
 import { acceptedCoding, httpDateMs } from "../requests/http-headers.ts";
 import { failureOfSdk, type S3Failure, type S3Place, s3Error } from "./errors.ts";
-import type { S3Settings } from "./settings.ts";
+import type { S3Credentials, S3Settings } from "./settings.ts";
 
 /** Send `target` exactly as signed; a URL object might normalize it. */
 export type SignedRequest = {
@@ -96,7 +96,7 @@ export class S3Connection {
         ? { credentials: { accessKeyId: "", secretAccessKey: "" }, signer: { sign: async (request) => request } }
         : credentials === undefined
           ? {}
-          : { credentials }),
+          : { credentials: typeof credentials === "function" ? uncached(credentials) : credentials }),
     };
     this.client = new S3Client(config);
     this.client.middlewareStack.add(
@@ -296,6 +296,11 @@ function makeDateReadable(headers: Record<string, string>): void {
 }
 
 /** Options of the SDK's credential chain, which receives the client's configuration. */
+/** The SDK keeps credentials until they expire. */
+function uncached(current: () => Promise<S3Credentials>): () => Promise<S3Credentials & { expiration: Date }> {
+  return async () => ({ ...(await current()), expiration: new Date(0) });
+}
+
 type ConfigOfCredentials = { readonly ignoreCache: boolean; readonly clientConfig: object };
 /** The endpoint from a profile or the environment; missing from the SDK's types. */
 type ConfigOfSdk = { readonly serviceConfiguredEndpoint?: () => Promise<string | undefined> };

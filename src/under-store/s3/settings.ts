@@ -19,8 +19,8 @@ export type S3Settings = {
   readonly endpoint?: string;
   /** Put the bucket in the path instead of the host name. Default: for custom endpoints, and where AWS requires it. */
   readonly pathStyle?: boolean;
-  /** Default: the SDK's credential chain (environment, profile, machine). */
-  readonly credentials?: S3Credentials;
+  /** Default: the SDK's credential chain (environment, profile, machine). A function is called for each request. */
+  readonly credentials?: S3Credentials | (() => Promise<S3Credentials>);
   /** Send unsigned requests, for public buckets. */
   readonly anonymous: boolean;
   /** Send body checksums, which some S3-compatible stores do not support. */

@@ -42,8 +42,8 @@ import { advice, type IndexEntry, parseIndex } from "./http-index.ts";
 export type HttpUnderStoreDependencies = {
   /** Without query, fragment and credentials; ends with a slash. */
   readonly base: URL;
-  /** Value of the Authorization header. */
-  readonly authorization?: string;
+  /** Returns the current value of the Authorization header, if there is one. */
+  readonly authorization?: () => Promise<string | undefined>;
   readonly gate: RequestGate;
   /** Closed with the store. */
   readonly http: HttpClient;
@@ -260,8 +260,8 @@ export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
     let target = url;
     for (let redirects = 0; ; redirects++) {
       const isOwn = target.origin === base.origin;
-      const authorization: HttpHeaders =
-        isOwn && this.#deps.authorization !== undefined ? { authorization: this.#deps.authorization } : {};
+      const secret = isOwn ? await this.#deps.authorization?.() : undefined;
+      const authorization: HttpHeaders = secret === undefined ? {} : { authorization: secret };
       const response = await requested(() =>
         http.request({
           method,

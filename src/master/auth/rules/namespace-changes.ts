@@ -84,12 +84,12 @@ export const namespaceChangeRules: RulesOf<typeof namespaceChangeMethods> = {
  * the endpoint, so with a token both must be the master's own settings.
  */
 function isMirrorMount(
-  { path, uri, readOnly, replaces, options = {} }: RequestOf<MasterMethods["mount"]>,
+  { path, uri, readOnly, replaces, update, options = {} }: RequestOf<MasterMethods["mount"]>,
   { hub }: WorkerScope,
 ): boolean {
   if (hub === undefined) return false;
   const { sync: _sync, endpoint, token, ...others } = options;
   const isOwnToken = hub.tokenFile !== undefined && token === `file:${hub.tokenFile}` && endpoint === hub.endpoint;
-  const isHub = uri === wholeHubUri && readOnly === true && replaces !== true && path === hub.path;
+  const isHub = uri === wholeHubUri && readOnly === true && replaces !== true && update !== true && path === hub.path;
   return isHub && Object.keys(others).length === 0 && (token === undefined || isOwnToken);
 }

@@ -1,0 +1,30 @@
+/** Changing a mount's options in place, with a real master, workers and client in one process. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect } from "../client/connect.ts";
+import { silentLogger } from "../io/logger.ts";
+import { MemoryCluster } from "./memory/cluster.ts";
+
+test("an update replaces a mount's options and keeps its cache, and a refused one changes nothing", async (context) => {
+  const cluster = await MemoryCluster.start({ workers: [{}], mounts: ["/models"] });
+  context.after(() => cluster.close());
+  await using client = connect({ masters: cluster.masters, logger: silentLogger });
+  cluster.put("/models/acme/chat/model.safetensors", "weights");
+  await (await client.load("/models/acme/chat", { to: "all" })).done();
+  const [{ uri, id } = assert.fail("no mount")] = await client.mounts();
+  cluster.store("/models").resetCounts();
+
+  const options = { originRate: "70MB/s" };
+  await assert.rejects(client.mount("/models", uri, { options }), { code: "already-exists" });
+  const updated = await client.mount("/models", uri, { options, readOnly: true, update: true });
+  assert.deepEqual([updated.id, updated.options, updated.readOnly], [id, options, true]);
+  await assert.rejects(client.write("/models/new", Buffer.from("x")), { code: "read-only" });
+  await assert.rejects(client.mount("/models", uri, { options: { sync: "soon" }, update: true }), { code: "invalid" });
+  await assert.rejects(client.mount("/models", "workers://", { update: true }), /only a mount's options can change/);
+  assert.deepEqual((await client.mounts())[0]?.options, options);
+
+  await using file = await client.open("/models/acme/chat/model.safetensors");
+  assert.equal(Buffer.from(await file.read({ position: 0, length: 7 })).toString(), "weights");
+  assert.equal(cluster.store("/models").requests("read"), 0);
+});
