@@ -1,12 +1,12 @@
 /**
  * Parses Hub URIs. `hf://` is the whole Hub, and
- * `hf://[datasets/|spaces/]org/name[@revision]` one repository ("HF URIs" in the huggingface_hub documentation). Paths
+ * `hf://[datasets/|spaces/|kernels/]org/name[@revision]` one repository ("HF URIs" in the huggingface_hub documentation). Paths
  * inside a repository and names without an organisation are valid there, but cannot be mounted.
  */
 
 import { HeadpondError } from "../errors.ts";
 
-export type RepositoryKind = "model" | "dataset" | "space";
+export type RepositoryKind = "model" | "dataset" | "space" | "kernel";
 /** `name` is `org/name`, or a legacy name such as `gpt2`. */
 export type HubRepository = { readonly kind: RepositoryKind; readonly name: string };
 
@@ -17,7 +17,7 @@ export type HubUri = {
   readonly revision: string | undefined;
 };
 
-export const repositoryKinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
+export const repositoryKinds: readonly RepositoryKind[] = ["model", "dataset", "space", "kernel"];
 /** The Hub forbids `--` and `..` in names, which makes the directory names unambiguous. */
 const namePart = /^(?!.*(?:--|\.\.))[A-Za-z0-9_](?:[A-Za-z0-9._-]{0,94}[A-Za-z0-9_])?$/;
 const specialRevision = /^refs\/(?:pr\/\d+|convert\/[A-Za-z0-9_-]+)(?=\/|$)/;
@@ -90,6 +90,15 @@ function notARepository(): HeadpondError {
 /** Whether the Hub accepts this name for an organisation or a repository. */
 export function isRepositoryNamePart(text: string): boolean {
   return namePart.test(text);
+}
+
+/** Kernels always have an organisation. Without one, the name stands for the organisation as their publisher. */
+export function publisherOf(organisation: string): HubRepository {
+  return { kind: "kernel", name: organisation };
+}
+
+export function isPublisher({ kind, name }: HubRepository): boolean {
+  return kind === "kernel" && !name.includes("/");
 }
 
 /** The advice for a name such as `gpt2`. */

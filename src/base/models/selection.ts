@@ -56,6 +56,11 @@ export function selectFiles(paths: readonly string[], { include, exclude, weight
   return allowed.filter((path) => chosen.has(path) || matchesAny(include ?? [], path));
 }
 
+/** The pattern for a file, or for all parts of a split one. Patterns have no escapes, so `?` stands for special characters. */
+export function patternOfFile(path: string): string {
+  return path.replace(/[[\]{}\\*]/g, "?").replace(/\d+(?=-of-\d+\.)/, (digits) => "?".repeat(digits.length));
+}
+
 function normalizePatterns(patterns: readonly string[], option: string): string[] {
   const normal = patterns.map((text) => {
     const refuse = (why: string): HeadpondError =>

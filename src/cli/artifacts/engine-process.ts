@@ -5,6 +5,7 @@
 
 import { type StdioOptions, spawn } from "node:child_process";
 import { accessSync, constants, statSync } from "node:fs";
+import type { Server } from "node:net";
 import { delimiter, join, resolve } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Context } from "../core/context.ts";
@@ -28,8 +29,15 @@ export function findProgram(name: string): string {
   throw new HeadpondError("not-found", `${name}: there is no such program`);
 }
 
-/** Runs a `headpond` command against the same cluster, in a session of its own so that Ctrl-C does not reach it. */
-export function startHelper({ flags }: Context, command: readonly string[], environment: Environment = {}): void {
+/**
+ * Runs a `headpond` command against the same cluster, in a session of its own so that Ctrl-C does not reach it. It gets
+ * `descriptors` as its descriptors 3 and up.
+ */
+export function startHelper(
+  { flags }: Context,
+  command: readonly string[],
+  descriptors: readonly (number | Server)[] = [],
+): void {
   const words = [...command];
   for (const name of ["masters", "clusters", "cluster", "config"] as const) {
     const value = flags[name];
@@ -39,8 +47,7 @@ export function startHelper({ flags }: Context, command: readonly string[], envi
   const program = process.argv[1] as string;
   // Send its output to the engine's log.
   const output = openErrorOutput();
-  const stdio = ["ignore", output, output] satisfies StdioOptions;
-  const options = { detached: true, stdio, env: { ...process.env, ...environment } };
+  const options = { detached: true, stdio: ["ignore", output, output, ...descriptors] as StdioOptions };
   spawn(process.execPath, [...process.execArgv, program, ...words], options).unref();
 }
 

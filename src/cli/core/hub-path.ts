@@ -22,7 +22,7 @@ const settingKeys = {
 } as const;
 
 /** The Hub settings that are set on this machine. The masters' apply otherwise. */
-function localHubSettings(context: Context): Partial<HubSettings> {
+export function localHubSettings(context: Context): Partial<HubSettings> {
   const { config, sources } = context.loadConfig();
   const entries = Object.entries(hubSettingsOf(config));
   return Object.fromEntries(entries.filter(([name]) => sources[settingKeys[name as keyof HubSettings]] !== "default"));

@@ -9,20 +9,27 @@ import { dirname, join } from "node:path";
 import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatBytes, GiB } from "../../base/units.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import type { Context } from "../core/context.ts";
 import { publishDirectory } from "./hub-cache.ts";
 
 /** Code and tokenizers are far smaller. More is probably a directory that was named by mistake. */
-const copiedBytesMax = GiB;
+export const copiedBytesMax = GiB;
 
-/** Returns the copy's directory below `root`. A commit is copied once. */
+/** Returns the copy's directory below `root`. The same files of a commit are copied once. */
 export async function copyRepository(context: Context, { path, commit, files }: Revision, root: string) {
-  const directory = join(root, commit);
+  const directory = join(
+    root,
+    `${commit}-${digestHex("sha256", JSON.stringify(files.map((each) => each.path))).slice(0, 16)}`,
+  );
   if (existsSync(directory)) return directory;
-  const bytes = files.reduce((sum, { file }) => sum + file.sizeBytes, 0);
+  const bytes = sizeOf(files);
   if (bytes > copiedBytesMax) {
-    const sizes = `${formatBytes(bytes)}, and at most ${formatBytes(copiedBytesMax)} are copied for an engine`;
-    throw new HeadpondError("invalid", `${path} has no weights but ${sizes}: read it through headpond fuse mount`);
+    const sizes = `${formatBytes(bytes)}, and at most ${formatBytes(copiedBytesMax)} are copied for an offline engine`;
+    throw new HeadpondError(
+      "invalid",
+      `${path} has no weights but ${sizes}: unset HF_HUB_OFFLINE, or select fewer files`,
+    );
   }
   await mkdir(root, { recursive: true });
   const staged = await mkdtemp(join(root, ".new-"));
@@ -39,4 +46,8 @@ export async function copyRepository(context: Context, { path, commit, files }: 
   } finally {
     await rm(staged, { recursive: true, force: true });
   }
+}
+
+export function sizeOf(files: Revision["files"]): number {
+  return files.reduce((sum, { file }) => sum + file.sizeBytes, 0);
 }

@@ -1,11 +1,18 @@
 /** Reads from an engine's command line what `run` must prepare, and fills in the model. Pure. */
 
 import { basename } from "node:path";
+import { splitQuantization } from "../../base/models/name.ts";
+import { patternOfFile } from "../../base/models/selection.ts";
 
 /** Stands for the model's directory in an engine's arguments. */
 export const directoryPlaceholder = "{model_dir}";
 
-type NamedModel = { readonly word: string; readonly name: string; readonly commit: string; readonly directory: string };
+type NamedModel = {
+  readonly word: string;
+  readonly name: string;
+  readonly commit: string;
+  readonly directory?: string | undefined;
+};
 
 const parallelOptions = [
   ["tp", ["-tp", "--tensor-parallel-size", "--tp", "--tp-size"]],
@@ -19,11 +26,16 @@ const llamaOptions = {
   LLAMA_ARG_HF_FILE: ["--hf-file", "-hff"],
 } as const;
 
-/** Splits off the quantization of `org/name:Q4_K_M`, which is how llama.cpp and vLLM name a GGUF file. */
-export function splitQuantization(word: string): { readonly model: string; readonly quantization?: string } {
-  const [, model, quantization] = /^([^/].*\/.*):([\w.-]+)$/.exec(word) ?? [];
-  return model === undefined || quantization === undefined ? { model: word } : { model, quantization };
-}
+/** Options whose repository is read only for its tokenizer or configuration. */
+const tokenizerOptions = ["--tokenizer", "--tokenizer-path", "--tokenizer-name", "--hf-config-path"];
+const llamaDraftOptions = ["-hfd", "-hfrd", "--hf-repo-draft"];
+/** The options of vLLM, SGLang and llama.cpp that take repositories beside the model. */
+const companionOptions = [
+  ...["--lora-modules", "--lora-paths", "--default-mm-loras", "--speculative-draft-model-path"],
+  ...["--speculative-config", "--speculative-config.model", "-sc", ...tokenizerOptions, ...llamaDraftOptions],
+];
+/** In JSON, as for vLLM's `--speculative-config`. A `name` is what clients request. */
+const jsonString = /("(?!(?:base_model_|lora_)?name")\w+"\s*:\s*)"([^"\\]*)"/g;
 
 /** The value of the last of these options. Like vLLM, it treats `_` and `-` in their names alike. */
 export function optionValue(argv: readonly string[], names: readonly string[]): string | undefined {
@@ -55,8 +67,7 @@ export function selectionOf(
 ): { readonly weights: string; readonly include: string[] } {
   const model = mainGgufFile(argv);
   const files = [...new Set([model ?? [], ...argv.map(ggufInModel)].flat())];
-  // A pattern for all parts of a split file. Patterns have no escapes, so `?` stands for special characters.
-  const include = files.map((file) => file.replace(/[[\]{}\\*]/g, "?").replace(/-\d{5}(?=-of-\d{5}\.)/, "-?????"));
+  const include = files.map(patternOfFile);
   // A file's name selects it as a quantization does, unless only its folder tells them apart: `Q8_0/model.gguf`.
   const [stem, folder] = model?.slice(0, -".gguf".length).split("/").toReversed() ?? [];
   const tag = /\d/.test(stem ?? "") ? stem : (folder ?? stem);
@@ -81,13 +92,40 @@ function ggufInModel(arg: string): string[] {
 /** The weights of a model other than the main one. Of the engine's arguments, only those that name it apply. */
 export function companionWeights(argv: readonly string[], word: string, name: string | undefined): string {
   const tag = quantizationOf(argv, word, name);
-  return tag === undefined ? "auto" : `gguf:${tag}`;
+  if (tag !== undefined) return `gguf:${tag}`;
+  const uses = valuesOf(argv).filter(({ value }) => value === word || value === name);
+  if (uses.length > 0 && uses.every(({ option }) => tokenizerOptions.includes(option))) return "none";
+  return uses.some(({ option }) => llamaDraftOptions.includes(option)) ? "gguf" : "auto";
+}
+
+/**
+ * The repositories in the engine's options that it could not fetch by itself: those with an alias or `hf://`, and the
+ * draft model of llama.cpp, which stays offline.
+ */
+export function impliedCompanions(argv: readonly string[]): string[] {
+  const named = valuesOf(argv).filter(({ option, value }) => {
+    if (!companionOptions.includes(option)) return false;
+    return /^(?:hf:\/\/|\w[\w.-]*\/[\w.-]+@)/i.test(value) || llamaDraftOptions.includes(option);
+  });
+  return [...new Set(named.map(({ value }) => value))];
+}
+
+/** Every value in the arguments, with the last option before it. */
+function valuesOf(argv: readonly string[]): { readonly option: string; readonly value: string }[] {
+  let option = "";
+  return argv.slice(1).flatMap((arg) => {
+    if (arg.startsWith("-")) option = (arg.split("=")[0] ?? "").replaceAll("_", "-");
+    const { value } = splitAssignment(arg);
+    if (value.startsWith("-")) return [];
+    const values = value.startsWith("{") ? Array.from(value.matchAll(jsonString), (match) => match[2] ?? "") : [value];
+    return values.map((each) => ({ option, value: each }));
+  });
 }
 
 function quantizationOf(argv: readonly string[], word: string, name: string | undefined): string | undefined {
   const given = splitQuantization(word);
-  const named = argv
-    .map((each) => splitQuantization(splitAssignment(each).value))
+  const named = valuesOf(argv)
+    .map(({ value }) => splitQuantization(value))
     .filter(({ model }) => model === name || model === given.model);
   return [given, ...named].find((each) => each.quantization !== undefined)?.quantization;
 }
@@ -131,16 +169,15 @@ export function withModels([program = "", ...args]: readonly string[], models: r
     const found = models.find(({ word }) => splitQuantization(word).model === model);
     if (found === undefined) return undefined;
     const hasName = models.find(({ name }) => name === found.name)?.commit === found.commit;
-    return `${hasName ? found.name : found.directory}${quantization === undefined ? "" : `:${quantization}`}`;
+    return `${hasName ? found.name : (found.directory ?? found.name)}${quantization === undefined ? "" : `:${quantization}`}`;
   };
   const fill = (arg: string): string => {
     const { prefix, value } = splitAssignment(arg);
-    // JSON, as for vLLM's `--speculative-config`. A `name` is what clients request.
     const inJson = (all: string, key: string, text: string): string => {
       const replaced = replace(text);
-      return replaced === undefined || /^"(?:base_model_)?name"/.test(key) ? all : key + JSON.stringify(replaced);
+      return replaced === undefined ? all : key + JSON.stringify(replaced);
     };
-    const filled = value.startsWith("{") ? value.replaceAll(/("\w+"\s*:\s*)"([^"\\]*)"/g, inJson) : replace(value);
+    const filled = value.startsWith("{") ? value.replaceAll(jsonString, inJson) : replace(value);
     return (prefix + (filled ?? value)).split(directoryPlaceholder).join(models[0]?.directory);
   };
   return [program, ...args.map((arg, i) => (isServedName(arg, args[i - 1]) ? arg : fill(arg)))];

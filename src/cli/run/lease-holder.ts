@@ -1,9 +1,12 @@
 /**
- * The helper process that renews an engine's leases and releases them when the engine's last process has exited. `run`
- * acquires the leases, starts the helper as its child and then becomes the engine. If the helper is killed too, the
- * leases expire.
+ * The helper process that serves an engine's mirror and renews its leases, until the engine's last process has exited.
+ * `run` acquires the first leases, starts the helper as its child and then becomes the engine. If the helper is killed
+ * too, the leases expire.
  */
 
+import { randomUUID } from "node:crypto";
+import { closeSync, fstatSync, mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { AcquireLeaseOptions, Lease } from "../../client/leases.ts";
 import { startHelper } from "../artifacts/engine-process.ts";
@@ -11,22 +14,45 @@ import { leavePipes, makePipesBlocking } from "../artifacts/shared-pipes.ts";
 import { type Commands, Leaf } from "../core/command.ts";
 import { type Context, withCommonFlags } from "../core/context.ts";
 import { EngineProcesses } from "./engine-processes.ts";
+import { type MirrorPlan, type OpenedMirror, serveRunMirror } from "./run-mirror.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
 export type HandedLease = Required<Pick<AcquireLeaseOptions, "worker" | "path" | "directory" | "holder" | "key">>;
-type Handover = { readonly enginePid: number; readonly runVariable: string; readonly leases: readonly HandedLease[] };
+type Handover = {
+  readonly enginePid: number;
+  /** It is in the environment of the engine's processes. */
+  readonly runVariable: string;
+  readonly leases: readonly HandedLease[];
+  readonly mirror: MirrorPlan | undefined;
+};
 
 const commandName = "hold-leases";
-/** The keys are secrets, and arguments are visible to all users. */
-const handoverVariable = "HEADPOND_RUN_LEASES";
+/** The handover has secrets, and can be too long for a variable. So it is a file without a name. */
+const handoverDescriptor = 3;
+const listenerDescriptor = 4;
 const pollMs = 200;
 const retryMs = 5000;
 const requestTimeoutMs = 10_000;
 
-/** `runVariable` is in the environment of the engine's processes. */
-export function startLeaseHolder(context: Context, leases: readonly HandedLease[], runVariable: string): void {
-  const handover: Handover = { enginePid: process.pid, runVariable, leases };
-  startHelper(context, [commandName], { [handoverVariable]: JSON.stringify(handover) });
+/** `directory` is writable. The helper takes over the mirror's port. */
+export function startLeaseHolder(
+  context: Context,
+  directory: string,
+  {
+    runVariable,
+    leases,
+    mirror,
+  }: Pick<Handover, "runVariable" | "leases"> & { readonly mirror: OpenedMirror | undefined },
+): void {
+  const handover: Handover = { enginePid: process.pid, runVariable, leases, mirror: mirror?.plan };
+  const path = join(directory, `.new-${randomUUID()}`);
+  mkdirSync(directory, { recursive: true });
+  writeFileSync(path, JSON.stringify(handover), { mode: 0o600, flag: "wx" });
+  const file = openSync(path, "r");
+  rmSync(path);
+  startHelper(context, [commandName], mirror === undefined ? [file] : [file, mirror.listener]);
+  closeSync(file);
+  mirror?.listener.close();
 }
 
 export function addLeaseHolder({ program }: Commands): void {
@@ -35,18 +61,31 @@ export function addLeaseHolder({ program }: Commands): void {
   withCommonFlags(command, { asksMasters: true });
   // A service manager signals all processes of a unit at once, and the engine may take a while to finish.
   command.serve(new AbortController().signal, async (context) => {
-    const text = process.env[handoverVariable];
-    delete process.env[handoverVariable];
-    if (text === undefined) throw new HeadpondError("invalid", `${commandName} is started by headpond run`);
+    const { enginePid, runVariable, leases, mirror } = readHandover();
     // The engine is logging to the same pipes.
     makePipesBlocking();
-    const { enginePid, runVariable, leases } = JSON.parse(text) as Handover;
-    let isRunning = true;
-    const held = Promise.all(leases.map((lease) => hold(context, lease, () => isRunning)));
+    const exit = new AbortController();
+    const held = leases.map((lease) => hold(context, lease, () => !exit.signal.aborted));
+    const served =
+      mirror &&
+      serveRunMirror(context, mirror, listenerDescriptor, exit.signal).catch((error: unknown) => {
+        closeSync(listenerDescriptor);
+        context.output.note(`headpond: the engine can download nothing: ${toHeadpondError(error).message}`);
+      });
     await untilExited(context, new EngineProcesses(runVariable, enginePid));
-    isRunning = false;
-    await held;
+    exit.abort();
+    await Promise.all([...held, served]);
   });
+}
+
+function readHandover(): Handover {
+  try {
+    const stats = fstatSync(handoverDescriptor);
+    if (stats.isFile()) return JSON.parse(readFileSync(handoverDescriptor, "utf8")) as Handover;
+  } catch {
+    // There is no such descriptor.
+  }
+  throw new HeadpondError("invalid", `${commandName} is started by headpond run`);
 }
 
 async function untilExited({ clock }: Context, engine: EngineProcesses): Promise<void> {

@@ -7,7 +7,6 @@
  * the file.
  */
 
-import type { Revision } from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
@@ -16,10 +15,20 @@ import { digestHex } from "../../io/hash/hash.ts";
 /** Only the Hub, and web servers that name content the same way, have such ETags. */
 const gitId = /^[0-9a-f]{40}$/;
 
-export type HubFile = {
+/** What a listing needs to know of a file. */
+export type ListedFile = Pick<FileDescriptor, "sizeBytes" | "modifiedMs" | "etag" | "digest"> &
+  Partial<Pick<FileDescriptor, "mountId" | "key">>;
+
+type Listing<File> = {
+  readonly path: Path;
+  readonly commit: string;
+  readonly files: readonly { readonly path: string; readonly file: File }[];
+};
+
+export type HubFile<File = FileDescriptor> = {
   readonly kind: "file";
   readonly path: string;
-  readonly file: FileDescriptor;
+  readonly file: File;
   /** The content id that clients use: 64 digits (SHA-256) or 40. */
   readonly oid: string;
   /** Set if the file's digest is known. */
@@ -27,23 +36,23 @@ export type HubFile = {
 };
 
 export type HubDirectory = { readonly kind: "directory"; readonly path: string; readonly oid: string };
-export type HubEntry = HubFile | HubDirectory;
+export type HubEntry<File = FileDescriptor> = HubFile<File> | HubDirectory;
 
-export class HubCommit {
+export class HubCommit<File extends ListedFile = FileDescriptor> {
   readonly commit: string;
   readonly isOfHub: boolean;
   /** The namespace directory that contains its files. */
   readonly directory: Path;
   readonly modifiedMs: number;
   /** Sorted by path. */
-  readonly files: readonly HubFile[];
+  readonly files: readonly HubFile<File>[];
   readonly sizeBytes: number;
-  readonly #entries = new Map<string, HubEntry>();
+  readonly #entries = new Map<string, HubEntry<File>>();
   /** Entries directly below a directory; `""` is the root. */
-  readonly #children = new Map<string, HubEntry[]>();
+  readonly #children = new Map<string, HubEntry<File>[]>();
 
   /** `isOfHub`: the commit comes from the Hub, which also decides access to it. */
-  constructor(revision: Revision, isOfHub = false) {
+  constructor(revision: Listing<File>, isOfHub = false) {
     this.isOfHub = isOfHub;
     this.commit = revision.commit;
     this.directory = revision.path;
@@ -61,16 +70,16 @@ export class HubCommit {
     return this.#entries.size + 1;
   }
 
-  entry(path: string): HubEntry | undefined {
+  entry(path: string): HubEntry<File> | undefined {
     return this.#entries.get(path);
   }
 
   /** Lists a directory, sorted by path. Returns `undefined` if it does not exist. */
-  list(directory: string, recursive: boolean): readonly HubEntry[] | undefined {
+  list(directory: string, recursive: boolean): readonly HubEntry<File>[] | undefined {
     const children = this.#children.get(directory);
     if (children === undefined || !recursive) return children;
-    const result: HubEntry[] = [];
-    const collect = (entries: readonly HubEntry[]): void => {
+    const result: HubEntry<File>[] = [];
+    const collect = (entries: readonly HubEntry<File>[]): void => {
       for (const entry of entries) {
         result.push(entry);
         if (entry.kind === "directory") collect(this.#children.get(entry.path) ?? []);
@@ -80,7 +89,7 @@ export class HubCommit {
     return result;
   }
 
-  #add(entry: HubEntry): void {
+  #add(entry: HubEntry<File>): void {
     this.#entries.set(entry.path, entry);
     const slash = entry.path.lastIndexOf("/");
     const parent = slash < 0 ? "" : entry.path.slice(0, slash);
@@ -94,14 +103,14 @@ export class HubCommit {
   }
 }
 
-function hubFile(path: string, file: FileDescriptor): HubFile {
+function hubFile<File extends ListedFile>(path: string, file: File): HubFile<File> {
   const { digest } = file;
   const sha256 = digest?.algorithm === "sha256" && digest.value.length === 64 ? digest.value : undefined;
   return { kind: "file", path, file, oid: sha256 ?? derivedOid(file), sha256 };
 }
 
 /** Depends only on the source object, so that renames and attribute changes do not affect it. */
-function derivedOid(file: FileDescriptor): string {
+function derivedOid(file: ListedFile): string {
   const { mountId, key, etag, sizeBytes } = file;
   if (gitId.test(etag)) return etag;
   return digestHex("sha256", JSON.stringify(["headpond version", mountId, key, etag, sizeBytes])).slice(0, 40);

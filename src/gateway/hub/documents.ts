@@ -1,29 +1,29 @@
 /** JSON documents for Hub clients. They never mention Xet, which would make clients bypass the mirror. */
 
 import { digestHex } from "../../io/hash/hash.ts";
-import type { HubCommit, HubEntry, HubFile } from "./commit.ts";
+import type { HubCommit, HubEntry, HubFile, ListedFile } from "./commit.ts";
 import type { Repository } from "./routes.ts";
 
 /** The pointer that Git stores in place of an LFS file (see the Git LFS specification). */
-function pointer(file: HubFile): string {
+function pointer(file: HubFile<ListedFile>): string {
   return `version https://git-lfs.github.com/spec/v1\noid sha256:${file.sha256}\nsize ${file.file.sizeBytes}\n`;
 }
 
-function pointerSize(file: HubFile): number {
+function pointerSize(file: HubFile<ListedFile>): number {
   return pointer(file).length;
 }
 
-function lfs(file: HubFile): object {
+function lfs(file: HubFile<ListedFile>): object {
   if (file.sha256 === undefined) return {};
   return { lfs: { oid: file.sha256, size: file.file.sizeBytes, pointerSize: pointerSize(file) } };
 }
 
 /** Git's id of an LFS file is that of its pointer. */
-function blobId(file: HubFile): string {
+function blobId(file: HubFile<ListedFile>): string {
   return file.sha256 === undefined ? file.oid : digestHex("sha1", `blob ${pointerSize(file)}\0${pointer(file)}`);
 }
 
-export function treeEntry(entry: HubEntry, commit: HubCommit, expand: boolean): object {
+export function treeEntry(entry: HubEntry<ListedFile>, commit: HubCommit<ListedFile>, expand: boolean): object {
   const lastCommit = expand
     ? { lastCommit: { id: commit.commit, title: "headpond", date: isoDate(commit.modifiedMs) } }
     : {};
@@ -36,10 +36,10 @@ export function treeEntry(entry: HubEntry, commit: HubCommit, expand: boolean): 
 /** `notes`: the Hub's metadata, if the repository comes from the Hub. */
 export function repositoryDocument(
   repository: Repository,
-  commit: HubCommit,
+  commit: HubCommit<ListedFile>,
   { blobs, notes }: { readonly blobs: boolean; readonly notes: Readonly<Record<string, string>> },
 ): object {
-  const sibling = (file: HubFile): object => {
+  const sibling = (file: HubFile<ListedFile>): object => {
     if (!blobs) return { rfilename: file.path };
     const { oid, ...rest } = { oid: file.sha256, size: file.file.sizeBytes };
     const lfsOf = oid === undefined ? {} : { lfs: { sha256: oid, size: rest.size, pointerSize: pointerSize(file) } };
@@ -87,7 +87,7 @@ type NamedCommit = { readonly name: string; readonly commit: string };
 
 /** `ofHub`: the Hub's refs by their full names. This cluster's own take precedence, as they do in lookups. */
 export function refsDocument(
-  { commit: main }: HubCommit,
+  { commit: main }: HubCommit<ListedFile>,
   {
     tags,
     branches,
@@ -116,7 +116,7 @@ export function refsDocument(
 }
 
 /** A directory has no known history, so the list contains only this commit. */
-export function commitsDocument(commit: HubCommit): object {
+export function commitsDocument(commit: HubCommit<ListedFile>): object {
   const title = "headpond";
   return [{ id: commit.commit, title, message: "", authors: [{ user: title }], date: isoDate(commit.modifiedMs) }];
 }

@@ -3,7 +3,7 @@
  * this manifest and then download the file normally.
  */
 
-import type { HubCommit, HubFile } from "./commit.ts";
+import type { HubCommit, HubFile, ListedFile } from "./commit.ts";
 
 /** Preference order without a tag. If none exists, the first file is used. */
 const preferred = ["Q4_K_M", "Q4_K_S", "Q4_0", "Q5_K_M", "Q8_0"];
@@ -12,7 +12,7 @@ const laterPart = /-(?!00001-)[0-9]{5}-of-[0-9]{5}\.gguf$/i;
 const projectorTypes = ["F16", "BF16", "F32"];
 
 /** `tag` is a quantization (case-insensitive), a file name or `latest`. Returns undefined if no file matches. */
-export function ggufManifest(commit: HubCommit, tag: string): object | undefined {
+export function ggufManifest(commit: HubCommit<ListedFile>, tag: string): object | undefined {
   const all = commit.files.filter(({ path }) => /\.gguf$/i.test(path) && !laterPart.test(path));
   const projectors = all.filter(({ path }) => /mmproj/i.test(path));
   const models = all.filter((file) => !projectors.includes(file));
@@ -25,11 +25,11 @@ export function ggufManifest(commit: HubCommit, tag: string): object | undefined
 }
 
 /** Lists the available GGUF files, for error messages. */
-export function ggufNames(commit: HubCommit): readonly string[] {
+export function ggufNames(commit: HubCommit<ListedFile>): readonly string[] {
   return commit.files.map(({ path }) => path).filter((path) => /\.gguf$/i.test(path) && !laterPart.test(path));
 }
 
-function firstOf(files: readonly HubFile[], tags: readonly string[]): HubFile | undefined {
+function firstOf(files: readonly HubFile<ListedFile>[], tags: readonly string[]): HubFile<ListedFile> | undefined {
   for (const tag of tags) {
     const found = files.filter(({ path }) => hasTag(path, tag));
     // `Q4_K_M` is also the end of `UD-Q4_K_M`: the plain one has the shorter name.
@@ -53,7 +53,7 @@ function isNamed(path: string, tag: string): boolean {
   return [tag, `${tag}.gguf`].some((text) => name === text.toLowerCase() || name.endsWith(`/${text.toLowerCase()}`));
 }
 
-function fileOf({ path, oid, sha256, file }: HubFile): object {
+function fileOf({ path, oid, sha256, file }: HubFile<ListedFile>): object {
   const { sizeBytes } = file;
   return {
     rfilename: path,

@@ -197,3 +197,21 @@ test("a worker's changed token file replaces that of the mount, if the masters h
   assert.equal((await get("/api/models/acme/tiny")).status, 200);
   assert.equal((await world.client.mounts()).find(({ path }) => path === "/hub")?.options["token"], "file:/token");
 });
+
+test("a kernel repository is served, and the Hub decides whether its publisher is trusted", async () => {
+  const file = "build/torch-cpu/metadata.json";
+  hub.addCommit("acme/fast", { [file]: "own" }, { kind: "kernel" });
+  const commit = hub.addCommit("kernels-community/fast", { [file]: "{}" }, { kind: "kernel" });
+  hub.setBranch("kernels-community/fast", "v1", commit, "kernel");
+  await start();
+  const trustOf = async (name: string): Promise<unknown> => {
+    const answer = await get(`/api/organizations/${name}/overview`);
+    return answer.ok ? ((await answer.json()) as Record<string, unknown>)["trustedKernelPublisher"] : answer.status;
+  };
+  assert.deepEqual([await trustOf("kernels-community"), await trustOf("acme")], [true, false]);
+  assert.deepEqual([await trustOf("absent"), await trustOf("acme--fast")], [404, 404]);
+  assert.match(await (await get("/api/kernels/kernels-community/fast/refs")).text(), /"refs\/heads\/v1"/);
+  assert.equal(await (await get(`/kernels/kernels-community/fast/resolve/v1/${file}`)).text(), "{}");
+  await hub.away();
+  assert.equal(await trustOf("kernels-community"), true);
+});

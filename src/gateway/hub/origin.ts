@@ -8,6 +8,7 @@ import type { HeadpondClient } from "../../client/connect.ts";
 import { HubMount, type HubMountSettings, type HubSnapshot } from "../../client/models/hub-mount.ts";
 import type { Logger } from "../../io/logger.ts";
 import { asHubAnswers } from "./error.ts";
+import { isTrustedPublisher } from "./publishers.ts";
 import type { Repository } from "./routes.ts";
 
 export type HubOriginSettings = HubMountSettings;
@@ -15,6 +16,7 @@ export type HubOriginSettings = HubMountSettings;
 export class HubOrigin {
   readonly path: Path;
   readonly #mount: HubMount;
+  readonly #client: HeadpondClient;
   readonly #logger: Logger;
   #applying: Promise<void> | undefined;
 
@@ -26,6 +28,7 @@ export class HubOrigin {
   }) {
     this.#mount = new HubMount(parts.client, parts.settings, { timeoutMs: parts.timeoutMs });
     this.path = this.#mount.path;
+    this.#client = parts.client;
     this.#logger = parts.logger;
   }
 
@@ -42,6 +45,12 @@ export class HubOrigin {
     } catch (error) {
       throw asHubAnswers(error, repository.name);
     }
+  }
+
+  /** Whether the Hub trusts the kernels of this organisation. */
+  async isTrustedPublisher(name: string): Promise<boolean> {
+    await this.#applySettings();
+    return isTrustedPublisher(this.#client, this.#mount, name);
   }
 
   /** Whether the settings allow the repository, and the Hub is mounted. */

@@ -26,7 +26,12 @@ import type { Repository, RepositoryKind } from "./routes.ts";
 /** The root directory of each kind of repository. */
 export type HubRoots = Readonly<Record<RepositoryKind, string>>;
 
-export const hubRootsDefault: HubRoots = { model: "/models", dataset: "/datasets", space: "/spaces" };
+export const hubRootsDefault: HubRoots = {
+  model: "/models",
+  dataset: "/datasets",
+  space: "/spaces",
+  kernel: "/kernels",
+};
 
 export type HubRepositoriesLimits = {
   /** Maximum files and directories in all cached commits. */
@@ -77,6 +82,7 @@ export class HubRepositories {
       model: parsePath(roots.model),
       dataset: parsePath(roots.dataset),
       space: parsePath(roots.space),
+      kernel: parsePath(roots.kernel),
     };
     this.#limits = { ...defaultLimits, ...parts.limits };
     this.#resolver = new ModelResolver({

@@ -16,13 +16,21 @@ import type { HttpResponse } from "../../io/http/response.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
 import type { AbortedDownloads } from "../aborted-downloads.ts";
 import { contentType } from "../content-type.ts";
-import { sendFile } from "../send-file.ts";
-import type { HubCommit, HubFile } from "./commit.ts";
+import { type FileBody, sendFile } from "../send-file.ts";
+import type { HubFile, ListedFile } from "./commit.ts";
 import { entryNotFound, fileReplaced, HubError } from "./error.ts";
 import type { HubRepositories, MirrorCaller } from "./repositories.ts";
 import type { HubRoute } from "./routes.ts";
 
 type ResolveRoute = Extract<HubRoute, { kind: "resolve" }>;
+
+type Download = {
+  readonly entry: HubFile<ListedFile>;
+  readonly commit: string;
+  /** The request's headers that choose a range or make it conditional. */
+  readonly conditions: HttpRequest["headers"];
+  readonly isResumable: boolean;
+};
 
 /** Clients refuse plain HTTP downloads above this size, if HEAD reports it. */
 export const reportedSizeBytesMax = 50_000_000_000;
@@ -60,58 +68,21 @@ export async function resolveFile(
 }
 
 async function serveFile(
-  { repositories, caller, client, clock, firstBytesMs, refused, sender }: HubResolveParts,
-  { repository, path, revision }: ResolveRoute,
+  parts: HubResolveParts,
+  route: ResolveRoute,
   request: HttpRequest,
   response: HttpResponse,
 ): Promise<void> {
+  const { repositories, caller } = parts;
+  const { repository, path, revision } = route;
   const commit = await repositories.commit(repository, revision, { ...caller, to: "bytes" });
   const entry = commit.entry(path);
   if (entry?.kind !== "file") throw entryNotFound(repository.name, path, commit.commit);
   caller.identity.declare(request, "read", entry.file.path);
-  const { sizeBytes, modifiedMs } = entry.file;
-  const headers = fileHeaders(entry, commit);
-  const verdict = judge(refused.followed(entry.file, request.headers), { etag: headers.etag, modifiedMs, sizeBytes });
-  if (verdict.kind === "failed") {
-    const error = new HeadpondError("version-mismatch", `${path}: its ETag is ${headers.etag}`);
-    return response.json(412, { error: error.message }, headers);
-  }
-  const isHead = request.method === "HEAD";
-  if (isHead && !(await repositories.isServable(entry))) throw fileReplaced(repository.name, path, revision);
-  if (verdict.kind === "not-modified") return response.empty(304, headers);
-  if (verdict.kind === "unsatisfiable" && sizeBytes > 0) {
-    const message = `${path} has ${sizeBytes} bytes: the range starts past its end`;
-    return response.json(416, { error: message }, { ...headers, "content-range": `bytes */${sizeBytes}` });
-  }
-  // No range of an empty file is satisfiable, but some clients need `Content-Range` to learn the size.
-  const emptyRange = verdict.kind === "unsatisfiable" ? { "content-range": "bytes */0" } : {};
-  const part = verdict.kind === "part" ? verdict : { position: 0, length: sizeBytes };
-  const last = part.position + part.length - 1;
-  const range =
-    verdict.kind === "part" ? { "content-range": `bytes ${part.position}-${last}/${sizeBytes}` } : emptyRange;
-  const status = verdict.kind === "part" ? 206 : 200;
-  const responseHeaders = { ...headers, "content-type": contentType(path), ...range };
-  if (isHead) {
-    const reportsSize = sizeBytes <= reportedSizeBytesMax || verdict.kind === "part";
-    const length = reportsSize ? { "content-length": part.length, "x-linked-size": sizeBytes } : {};
-    const resumable = refused.isRefused(entry.file) ? { "accept-ranges": "none" } : {};
-    response.head(status, { ...responseHeaders, ...length, ...resumable });
-    response.end();
-    return;
-  }
+  const isGone = request.method === "HEAD" && !(await repositories.isServable(entry));
+  if (isGone) throw fileReplaced(repository.name, path, revision);
   try {
-    await sendFile(request, response, {
-      file: client.openVersion(entry.file),
-      position: part.position,
-      length: part.length,
-      isPart: verdict.kind === "part",
-      headers: { "x-linked-size": sizeBytes, ...responseHeaders },
-      clock,
-      firstBytesMs,
-      idleTimeoutMs: firstBytesMs,
-      refused,
-      sender,
-    });
+    await sendClusterFile(parts, { route, entry, commit: commit.commit }, request, response);
   } catch (error) {
     if (commit.isOfHub && caller.token !== undefined && isHeadpondError(error, "unauthenticated", "denied")) {
       repositories.forgetVerdict(commit, caller);
@@ -119,18 +90,81 @@ async function serveFile(
       if (error.details?.["hubStatus"] !== 402)
         throw new HeadpondError("overloaded", error.message, { cause: error, details: { retryAfterMs: 1000 } });
     }
-    if (response.headSent || !isHeadpondError(toHeadpondError(error), "not-found", "compacted")) throw error;
-    throw fileReplaced(repository.name, path, revision);
+    throw error;
   }
 }
 
-function fileHeaders(entry: HubFile, commit: HubCommit): { readonly etag: string } & Record<string, string> {
+/** Answers HEAD or GET with a file that the cluster's workers deliver. */
+export async function sendClusterFile(
+  { client, clock, firstBytesMs, refused, sender }: Omit<HubResolveParts, "repositories" | "caller">,
+  { route, entry, commit }: { readonly route: ResolveRoute; readonly entry: HubFile; readonly commit: string },
+  request: HttpRequest,
+  response: HttpResponse,
+): Promise<void> {
+  const conditions = refused.followed(entry.file, request.headers);
+  const isResumable = !refused.isRefused(entry.file);
+  const body = beginDownload({ entry, commit, conditions, isResumable }, request, response);
+  if (body === undefined) return;
+  try {
+    const file = client.openVersion(entry.file);
+    await sendFile(request, response, {
+      ...body,
+      file,
+      clock,
+      firstBytesMs,
+      idleTimeoutMs: firstBytesMs,
+      refused,
+      sender,
+    });
+  } catch (error) {
+    if (response.headSent || !isHeadpondError(toHeadpondError(error), "not-found", "compacted")) throw error;
+    throw fileReplaced(route.repository.name, route.path, route.revision);
+  }
+}
+
+/** Answers a request that needs no content, and returns undefined. Otherwise returns what remains to be sent. */
+export function beginDownload(
+  { entry, commit, conditions, isResumable }: Download,
+  request: HttpRequest,
+  response: HttpResponse,
+): Pick<FileBody, "position" | "length" | "isPart" | "headers"> | undefined {
+  const { path } = entry;
+  const { sizeBytes, modifiedMs } = entry.file;
+  const headers = fileHeaders(entry, commit);
+  const verdict = judge(conditions, { etag: headers.etag, modifiedMs, sizeBytes });
+  if (verdict.kind === "failed")
+    return void response.json(412, { error: `${path}: its ETag is ${headers.etag}` }, headers);
+  if (verdict.kind === "not-modified") return void response.empty(304, headers);
+  if (verdict.kind === "unsatisfiable" && sizeBytes > 0) {
+    const message = `${path} has ${sizeBytes} bytes: the range starts past its end`;
+    return void response.json(416, { error: message }, { ...headers, "content-range": `bytes */${sizeBytes}` });
+  }
+  // No range of an empty file is satisfiable, but some clients need `Content-Range` to learn the size.
+  const emptyRange = verdict.kind === "unsatisfiable" ? { "content-range": "bytes */0" } : {};
+  const isPart = verdict.kind === "part";
+  const { position, length } = isPart ? verdict : { position: 0, length: sizeBytes };
+  const range = isPart ? { "content-range": `bytes ${position}-${position + length - 1}/${sizeBytes}` } : emptyRange;
+  const responseHeaders = { ...headers, "content-type": contentType(path), ...range };
+  if (request.method !== "HEAD") {
+    return { position, length, isPart, headers: { "x-linked-size": sizeBytes, ...responseHeaders } };
+  }
+  const reportsSize = sizeBytes <= reportedSizeBytesMax || isPart;
+  const size = reportsSize ? { "content-length": length, "x-linked-size": sizeBytes } : {};
+  response.head(isPart ? 206 : 200, {
+    ...responseHeaders,
+    ...size,
+    ...(isResumable ? {} : { "accept-ranges": "none" }),
+  });
+  return void response.end();
+}
+
+function fileHeaders(entry: HubFile<ListedFile>, commit: string): { readonly etag: string } & Record<string, string> {
   const name = entry.path.slice(entry.path.lastIndexOf("/") + 1);
   const plainName = name.replace(/[^\x20-\x7e]|["\\]/g, "_");
   return {
     etag: `"${entry.oid}"`,
     ...(entry.sha256 === undefined ? {} : { "x-linked-etag": `"${entry.sha256}"` }),
-    "x-repo-commit": commit.commit,
+    "x-repo-commit": commit,
     "accept-ranges": "bytes",
     "last-modified": httpDate(entry.file.modifiedMs),
     "content-disposition": `inline; filename*=UTF-8''${percentEncode(name)}; filename="${plainName}";`,

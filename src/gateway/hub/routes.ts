@@ -1,8 +1,9 @@
 /** Parses Hub URL paths into routes, without any lookup. `org/name` may also be a bare `name`. */
 
+import { type RepositoryKind, repositoryKinds } from "../../base/models/hub-uri.ts";
 import { decodeParts } from "../request-path.ts";
 
-export type RepositoryKind = "model" | "dataset" | "space";
+export type { RepositoryKind };
 
 export type Repository = {
   readonly kind: RepositoryKind;
@@ -13,6 +14,7 @@ export type Repository = {
 export type HubRoute =
   | { readonly kind: "agent-harnesses" }
   | { readonly kind: "whoami" }
+  | { readonly kind: "organization"; readonly name: string }
   | { readonly kind: "repositories"; readonly of: RepositoryKind }
   | { readonly kind: "info"; readonly repository: Repository; readonly revision: string }
   | { readonly kind: "tree"; readonly repository: Repository; readonly revision: string; readonly path: string }
@@ -25,7 +27,9 @@ export type HubRoute =
   | { readonly kind: "resolve"; readonly repository: Repository; readonly revision: string; readonly path: string }
   | { readonly kind: "unknown" };
 
-const kinds: Readonly<Record<string, RepositoryKind>> = { models: "model", datasets: "dataset", spaces: "space" };
+const kinds: Readonly<Record<string, RepositoryKind>> = Object.fromEntries(
+  repositoryKinds.map((kind) => [`${kind}s`, kind]),
+);
 const apiVerbs = new Set(["revision", "tree", "paths-info", "refs", "commits", "auth-check"]);
 const fileVerbs = new Set(["resolve", "raw"]);
 const unknown: HubRoute = { kind: "unknown" };
@@ -47,6 +51,8 @@ function parseApi(parts: readonly string[]): HubRoute {
   const [first = "", ...rest] = parts;
   if (first === "agent-harnesses") return { kind: "agent-harnesses" };
   if (first === "whoami-v2" || first === "whoami") return { kind: "whoami" };
+  if (first === "organizations" && rest.length === 2 && rest[1] === "overview")
+    return { kind: "organization", name: rest[0] as string };
   const kind = Object.hasOwn(kinds, first) ? kinds[first] : undefined;
   if (kind === undefined) return unknown;
   if (rest.length === 0) return { kind: "repositories", of: kind };

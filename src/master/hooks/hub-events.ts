@@ -1,11 +1,9 @@
 /** Parses Hugging Face Hub webhooks (https://huggingface.co/docs/hub/webhooks). Discussion events are ignored. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { RepositoryKind } from "../../base/models/hub-uri.ts";
+import { repositoryKinds } from "../../base/models/hub-uri.ts";
 import type { ChangeMessage } from "./change-notices.ts";
 import { fields, text } from "./fields.ts";
-
-const kinds: readonly RepositoryKind[] = ["model", "dataset", "space"];
 
 export function readHubEvents(body: unknown): ChangeMessage {
   const { event, repo } = fields(body);
@@ -15,7 +13,7 @@ export function readHubEvents(body: unknown): ChangeMessage {
   if (scope === undefined || name === undefined) {
     throw new HeadpondError("invalid", "not a Hub event: event.scope or repo.name is missing");
   }
-  const kind = kinds.find((each) => each === type);
+  const kind = repositoryKinds.find((each) => each === type);
   if (kind === undefined || !/^repo(?:\.|$)/.test(scope)) return { changes: [] };
   return { changes: [{ place: { store: "hf", repository: { kind, name } }, isTree: true }] };
 }

@@ -2,7 +2,7 @@
 
 import { type FakeContent, type FakeFile, fakeContent, hex } from "./fake-content.ts";
 
-export type RepositoryKind = "model" | "dataset" | "space";
+export type RepositoryKind = "model" | "dataset" | "space" | "kernel";
 
 export type RepositoryTraits = {
   /** The list of files is public all the same, as on the Hub. */

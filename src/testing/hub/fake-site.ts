@@ -20,7 +20,7 @@ export type SiteSettings = {
   readonly xet: boolean;
 };
 
-const plurals = { models: "model", datasets: "dataset", spaces: "space" } as const;
+const plurals = { models: "model", datasets: "dataset", spaces: "space", kernels: "kernel" } as const;
 const repositoryRoutes = ["revision", "tree", "refs", "commits", "auth-check", "xet-read-token", "paths-info"];
 
 export class FakeSite {
@@ -51,6 +51,13 @@ export class FakeSite {
     if (parts[0] === "api" && parts[1] === "whoami-v2") {
       if (!this.#isKnown(request)) refuse(answer, 401, undefined, "Invalid username or password.");
       else sendJson(answer, { type: "user", name: "reader", auth: { type: "access_token" } });
+      return;
+    }
+    if (parts[1] === "organizations" && parts[3] === "overview") {
+      const name = parts[2] ?? "";
+      const exists = [...this.repositories.values()].some((each) => each.name.startsWith(`${name}/`));
+      if (exists) sendJson(answer, { name, trustedKernelPublisher: name === "kernels-community" });
+      else refuse(answer, 404, undefined, "Sorry, we can't find the page you are looking for.");
       return;
     }
     const isCache = parts[0] === "api" && parts[1] === "resolve-cache";

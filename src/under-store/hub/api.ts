@@ -18,6 +18,8 @@ export type RepositoryFacts = {
   readonly tags: readonly string[];
   readonly pipelineTag?: string;
   readonly libraryName?: string;
+  /** Only of an organisation: `true` if the `kernels` library may run its code. */
+  readonly trustedKernelPublisher?: string;
 };
 
 /** `refusal` carries the Hub's own error. */
@@ -57,6 +59,16 @@ export class HubApi {
       ...(typeof pipelineTag === "string" ? { pipelineTag } : {}),
       ...(typeof libraryName === "string" ? { libraryName } : {}),
     };
+  }
+
+  /** An organisation's public overview. Throws the Hub's error. */
+  async publisher({ name }: HubRepository, context: CallContext): Promise<RepositoryFacts> {
+    const { value } = await this.#client.getJson(`/api/organizations/${name}/overview`, {
+      ...context,
+      repository: undefined,
+    });
+    const trustedKernelPublisher = String(record(value)["trustedKernelPublisher"] === true);
+    return { id: name, sha: "", private: false, gated: false, license: undefined, tags: [], trustedKernelPublisher };
   }
 
   /** Checks whether the token may read files. Throws if the Hub gives no verdict, which must never count as allowed. */

@@ -9,7 +9,7 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import type { HubRepository } from "../../base/models/hub-uri.ts";
+import { type HubRepository, isPublisher } from "../../base/models/hub-uri.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { AccessNotes, AccessRequest } from "../under-store.ts";
@@ -89,7 +89,11 @@ export class HubPermissions {
 
   async #askPublicity(repository: HubRepository, signal: AbortSignal): Promise<Answer<Publicity>> {
     try {
-      return { value: { facts: await this.#api.repository(repository, { signal, token: null }) }, ttlMs: publicMs };
+      const call = { signal, token: null };
+      const facts = await (isPublisher(repository)
+        ? this.#api.publisher(repository, call)
+        : this.#api.repository(repository, call));
+      return { value: { facts }, ttlMs: publicMs };
     } catch (error) {
       if (!isHeadpondError(error, "unauthenticated", "denied", "not-found")) throw error;
       return { value: { refusal: error }, ttlMs: refusedMs };
@@ -118,7 +122,14 @@ function gatedError({ kind, name }: HubRepository): HeadpondError {
   );
 }
 
-function notesOf({ id, gated, license, pipelineTag, libraryName }: RepositoryFacts): AccessNotes {
-  const notes = Object.entries({ id, gated, license, pipelineTag, libraryName });
+function notesOf({
+  id,
+  gated,
+  license,
+  pipelineTag,
+  libraryName,
+  trustedKernelPublisher,
+}: RepositoryFacts): AccessNotes {
+  const notes = Object.entries({ id, gated, license, pipelineTag, libraryName, trustedKernelPublisher });
   return Object.fromEntries(notes.filter((note): note is [string, string] => typeof note[1] === "string"));
 }

@@ -1,0 +1,144 @@
+/** Provides the repositories that `run` names: it leases those with weights on the worker, and copies the others. */
+
+import { existsSync } from "node:fs";
+import { basename, join } from "node:path";
+import { isWeightsName } from "../../base/cluster.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { versionOfPath } from "../../base/models/hub-layout.ts";
+import { type HubRepository, repositoryKinds } from "../../base/models/hub-uri.ts";
+import { parseModelName, splitQuantization } from "../../base/models/name.ts";
+import { selectFiles } from "../../base/models/selection.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import type { Path } from "../../base/path.ts";
+import type { ResolvedModel } from "../../client/connect.ts";
+import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
+import { enginesDirectory } from "../artifacts/compile-caches.ts";
+import type { Flags } from "../artifacts/key-flags.ts";
+import type { Context } from "../core/context.ts";
+import { resolveModel } from "../core/hub-path.ts";
+import { selectionOfFlags } from "../core/selection-flags.ts";
+import { type Companion, companionSelection, parseCompanion } from "./companion.ts";
+import { copiedBytesMax, copyRepository, sizeOf } from "./copied-repository.ts";
+import {
+  companionWeights,
+  impliedCompanions,
+  optionValue,
+  selectionOf,
+  withEnvironmentOptions,
+} from "./engine-command.ts";
+import { hubModeOf } from "./engine-environment.ts";
+import type { HandedLease } from "./lease-holder.ts";
+import { loadAndLease } from "./leased-model.ts";
+
+/** `word` is how the user wrote it. */
+export type EngineModel = NamedRepository & { readonly word: string; readonly source: { readonly path: Path } };
+
+export type Start = {
+  readonly context: Context;
+  readonly flags: Flags;
+  readonly argv: readonly string[];
+  readonly worker: WorkerId;
+  /** Describes the engine in the list of leases. */
+  readonly holder: string;
+  /** Those acquired so far. */
+  readonly leases: HandedLease[];
+};
+
+const listingTimeoutMs = 10_000;
+
+export function holderOf(argv: readonly string[]): string {
+  return `${basename(argv[0] ?? "")}, pid ${process.pid}`;
+}
+
+/** Those of `--with`, and those that only the engine's arguments name. Throws `invalid`. */
+export function companionsOf(flags: Flags, word: string, argv: readonly string[]): Companion[] {
+  const given = ((flags["with"] as string[] | undefined) ?? []).map(parseCompanion);
+  const known = new Set([word, ...given.map((each) => each.word)].map((each) => splitQuantization(each).model));
+  const implied = impliedCompanions(argv).filter(
+    (each) => !known.has(splitQuantization(each).model) && !existsSync(each),
+  );
+  return [...given, ...implied.map((each) => ({ word: each }))];
+}
+
+export async function provideMain(start: Start, word: string): Promise<EngineModel> {
+  const { context, flags, argv } = start;
+  const options = withEnvironmentOptions(argv, process.env);
+  const resolved = await resolveModel(context, withRevision(splitQuantization(word).model, options));
+  const { weights, include } = selectionOf(options, word, resolved.name);
+  const patterns = [...((flags["include"] as string[] | undefined) ?? []), ...include];
+  // An explicit `--weights` replaces what the engine's command names.
+  const { selection } = selectionOfFlags(
+    flags["weights"] === undefined ? { ...flags, include: patterns } : flags,
+    weights,
+  );
+  return lease(start, word, resolved, selection);
+}
+
+export async function provideCompanion(start: Start, companion: Companion): Promise<EngineModel> {
+  const { context, flags, argv } = start;
+  const { word } = companion;
+  const resolved = await resolveModel(context, splitQuantization(word).model);
+  const repository = repositoryOf(word, resolved);
+  const isOfModels = (repository?.kind ?? "model") === "model";
+  const selection = companionSelection(companion, isOfModels ? companionWeights(argv, word, resolved.name) : "all");
+  // An unknown or unreachable one is left to the load, which knows the cached versions and explains its errors.
+  const listed = context
+    .client()
+    .revision(resolved.path, "main", { signal: context.signal, timeoutMs: listingTimeoutMs });
+  const revision = await listed.catch(() => undefined);
+  if (repository === undefined || !revision?.files.length) return lease(start, word, resolved, selection);
+  const selected = new Set(
+    selectFiles(
+      revision.files.map(({ path }) => path),
+      selection ?? {},
+    ),
+  );
+  if (isOfModels && [...selected].some(isWeightsName)) return lease(start, word, resolved, selection);
+  const files = revision.files.filter(({ path }) => selected.has(path));
+  if (files.length === 0) throw new HeadpondError("not-found", `--with ${word}: none of its files is selected`);
+  // The run's mirror serves a large one from the cluster.
+  const isCopied = sizeOf(files) <= copiedBytesMax || hubModeOf(process.env) === "offline";
+  const root = join(enginesDirectory(flags), "repositories");
+  return {
+    ...{ word, ...repository, commit: resolved.commit ?? revision.commit, refs: refsOf(resolved), selection },
+    source: { path: revision.path, version: revision.commit },
+    directory: isCopied ? await copyRepository(context, { ...revision, files }, root) : undefined,
+  };
+}
+
+async function lease(
+  { context, worker, holder, leases }: Start,
+  word: string,
+  resolved: ResolvedModel,
+  selection: FileSelection | undefined,
+): Promise<EngineModel> {
+  const leased = await loadAndLease(context, resolved, { worker, holder, ...(selection && { selection }) });
+  if (leased.lease !== undefined) leases.push(leased.lease);
+  const { path, directory, commit } = leased;
+  // The directory may be that of a version, such as `org/name/v12`.
+  const name = resolved.name ?? (versionOfPath(directory)?.name ?? "").split("/").slice(0, 2).join("/");
+  const source = { path, version: (commit === resolved.commit && resolved.version) || commit };
+  return { word, kind: "model", name, commit, refs: refsOf(resolved), directory, source, selection };
+}
+
+/** A path names a repository if it is one of the mirror's, such as `/datasets/org/name`. */
+function repositoryOf(word: string, { path }: ResolvedModel): HubRepository | undefined {
+  const named = parseModelName(word);
+  if (named.kind === "repository") return named.repository;
+  const [, plural, name] = /^\/(\w+)\/([^/]+\/[^/@]+)/.exec(path) ?? [];
+  const kind = repositoryKinds.find((each) => plural === `${each}s`);
+  return kind === undefined || name === undefined ? undefined : { kind, name };
+}
+
+function refsOf({ revision }: ResolvedModel): readonly string[] {
+  return revision === undefined ? [] : [revision];
+}
+
+/** The engine's `--revision` chooses the version, so that it is the one that is loaded. */
+function withRevision(model: string, argv: readonly string[]): string {
+  const revision = optionValue(argv, ["--revision"]);
+  if (revision === undefined || model.endsWith(`@${revision}`)) return model;
+  if (!model.includes("@") && !model.startsWith("/")) return `${model}@${revision}`;
+  throw new HeadpondError("invalid", `the engine's --revision ${revision} conflicts with ${model}: remove that option`);
+}

@@ -1,0 +1,194 @@
+/**
+ * The Hub mirror of one engine: that of a `headpond run`, or of a pod with volumes. On it `main` of a named repository
+ * is the named version (engine-repositories.ts), and the weights that the engine downloads are leased for its life.
+ * Its host authenticates the requests, and owns the leases.
+ */
+
+import { toHeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { HubSettings } from "../../base/models/hub-settings.ts";
+import type { HubRepository } from "../../base/models/hub-uri.ts";
+import type { ResolvedModel } from "../../client/connect.ts";
+import { within } from "../../client/within.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HttpRequest } from "../../io/http/request.ts";
+import type { HttpResponse } from "../../io/http/response.ts";
+import { AbortedDownloads } from "../aborted-downloads.ts";
+import type { HubCommit, ListedFile } from "./commit.ts";
+import { agentHarnessesDocument, refsDocument } from "./documents.ts";
+import {
+  type ClusterCommit,
+  type EngineAccess,
+  EngineRepositories,
+  type NamedRepository,
+} from "./engine-repositories.ts";
+import { entryNotFound, HubError, sendHubError } from "./error.ts";
+import { weightsToLease } from "./fetched-weights.ts";
+import type { HubProxy } from "./hub-proxy.ts";
+import { listingLimitsDefault, revisionOf, sendListing } from "./listings.ts";
+import { sendLocalFile } from "./local-files.ts";
+import { organizationDocument } from "./publishers.ts";
+import { sendClusterFile } from "./resolve.ts";
+import { type HubRoute, parseHubRoute } from "./routes.ts";
+
+/** Weights that the engine is about to download. */
+export type FetchedModel = ResolvedModel & { readonly name: string; readonly commit: string };
+
+type Dependencies = {
+  readonly named: readonly NamedRepository[];
+  /** Loads the files onto this machine and leases them. After a failure, the next download tries again. */
+  readonly lease: (model: FetchedModel, access: EngineAccess) => Promise<void>;
+  /** Gets uploads, and whatever the cluster does not have. If absent, those requests are refused with `refusal`. */
+  readonly proxy?: HubProxy | undefined;
+  readonly refusal: string;
+  readonly hub?: Partial<HubSettings> | undefined;
+  readonly clock: Clock;
+};
+
+type Exchange = { readonly access: EngineAccess; readonly request: HttpRequest; readonly response: HttpResponse };
+
+/** Clients time out after ten seconds. They then download a copy of their own, while the load goes on. */
+const leaseWaitMs = 6000;
+const firstBytesMs = 8000;
+/** Models that one engine leases by downloading them. It gets copies of further ones. */
+const fetchedLeasesMax = 2048;
+
+export class EngineMirror {
+  readonly #deps: Dependencies;
+  readonly #repositories: EngineRepositories;
+  readonly #refused: AbortedDownloads;
+  /** By commit and selection. */
+  readonly #leases = new Map<string, Promise<void>>();
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    this.#repositories = new EngineRepositories(dependencies);
+    this.#refused = new AbortedDownloads(dependencies.clock);
+  }
+
+  /** `prefix` is the start of the request's path that leads to this mirror. */
+  async handle(prefix: string, access: EngineAccess, request: HttpRequest, response: HttpResponse): Promise<void> {
+    const { proxy, refusal } = this.#deps;
+    request.headers = { ...request.headers, "x-forwarded-prefix": prefix };
+    const path = request.path.slice(prefix.length);
+    let isDownload = false;
+    try {
+      const route = parseHubRoute(path);
+      isDownload = route.kind === "resolve" && request.method === "GET";
+      const isRead = request.method === "GET" || request.method === "HEAD" || route.kind === "paths-info";
+      const isServed =
+        isRead &&
+        (await this.#respond(route, { access, request, response }).catch((error: unknown) => {
+          if (proxy === undefined || !(error instanceof HubError) || error.code !== "RepoNotFound") throw error;
+          return false;
+        }));
+      if (isServed) return;
+      if (proxy === undefined) throw new HubError(isRead ? 404 : 405, `${request.method} ${path}: ${refusal}`);
+      await proxy.forward(request.target.slice(prefix.length), request, response);
+    } catch (thrown) {
+      if (response.headSent) throw thrown;
+      sendHubError(response, thrown instanceof HubError ? thrown : toHeadpondError(thrown), isDownload);
+    }
+  }
+
+  /** Returns false if only the Hub itself can answer. */
+  async #respond(route: HubRoute, exchange: Exchange): Promise<boolean> {
+    const { access, request, response } = exchange;
+    switch (route.kind) {
+      case "unknown":
+      case "whoami":
+      case "repositories":
+        return false;
+      case "agent-harnesses":
+        response.json(200, agentHarnessesDocument);
+        break;
+      case "organization":
+        response.json(
+          200,
+          organizationDocument(route.name, await this.#repositories.isTrustedPublisher(route.name, access)),
+        );
+        break;
+      case "auth-check":
+        await this.#listed(route.repository, "main", access);
+        response.json(200, {});
+        break;
+      case "refs":
+        response.json(200, await this.#refs(route.repository, access));
+        break;
+      case "resolve":
+        await this.#download(route, exchange);
+        break;
+      default: {
+        const commit = await this.#listed(route.repository, revisionOf(route), access);
+        await sendListing({ route, commit, notes: {}, limits: listingLimitsDefault }, request, response);
+      }
+    }
+    return true;
+  }
+
+  async #listed(repository: HubRepository, revision: string, access: EngineAccess): Promise<HubCommit<ListedFile>> {
+    const repositories = this.#repositories;
+    const named = repositories.named(repository, revision);
+    if (named === undefined) return (await repositories.resolve(repository, revision, access)).commit;
+    return repositories.local(named) ?? (await repositories.inCluster(named, "selected", access)).commit;
+  }
+
+  async #refs(repository: HubRepository, access: EngineAccess): Promise<object> {
+    const { client, hubToken: token } = access;
+    const versions = this.#repositories.versionsOf(repository);
+    const branches = versions.flatMap(({ refs, commit }) =>
+      refs.filter((name) => name !== "main").map((name) => ({ name, commit })),
+    );
+    const ofCluster = async () => {
+      const { commit } = await this.#repositories.resolve(repository, "main", access);
+      return commit.isOfHub ? client.hubRefs(commit.directory, { token, timeoutMs: firstBytesMs }) : [];
+    };
+    const main = await this.#listed(repository, "main", access);
+    const ofHub = await (versions.length === 0
+      ? ofCluster()
+      : within(ofCluster(), this.#deps.clock, { timeoutMs: leaseWaitMs }, "refs").catch(() => []));
+    return refsDocument(main, { tags: [], branches, ofHub });
+  }
+
+  async #download(route: Extract<HubRoute, { kind: "resolve" }>, exchange: Exchange): Promise<void> {
+    const { access, request, response } = exchange;
+    const { repository, revision, path } = route;
+    const repositories = this.#repositories;
+    const named = repositories.named(repository, revision);
+    const local = named && (await repositories.local(named));
+    const here = local?.entry(path);
+    if (local !== undefined && here?.kind === "file") return sendLocalFile(here, local.commit, request, response);
+    let found: ClusterCommit | undefined;
+    if (named === undefined) found = await repositories.resolve(repository, revision, access);
+    else if (local === undefined) found = await repositories.inCluster(named, "allowed", access);
+    else found = await repositories.unselected(named, access);
+    const commit = found?.commit.commit ?? named?.commit ?? revision;
+    const entry = found?.commit.entry(path);
+    if (found === undefined || entry?.kind !== "file") throw entryNotFound(repository.name, path, commit);
+    // Workers export only models. The engine's copy of anything else needs no lease.
+    if (repository.kind === "model") await this.#lease(repository, found, path, exchange);
+    const parts = { client: access.client, clock: this.#deps.clock, refused: this.#refused, firstBytesMs };
+    await sendClusterFile(parts, { route, entry, commit }, request, response);
+  }
+
+  /** Never fails: without the lease, the engine gets a copy. */
+  async #lease(
+    { name }: HubRepository,
+    { commit, resolved }: ClusterCommit,
+    file: string,
+    { access, request }: Exchange,
+  ) {
+    const { lease, clock } = this.#deps;
+    const isDownload = request.method === "GET" && request.headers["range"] === undefined;
+    const wanted = weightsToLease(commit.files, file, isDownload);
+    if (wanted === undefined) return;
+    const key = JSON.stringify([name, commit.commit, wanted]);
+    if (this.#leases.size >= fetchedLeasesMax && !this.#leases.has(key)) return;
+    const leased = getOrCreate(this.#leases, key, () =>
+      lease({ ...resolved, name, commit: commit.commit, ...wanted }, access).catch(() => void this.#leases.delete(key)),
+    );
+    // A client that sends GET has decided to make its own copy, and waits for the first bytes.
+    const timeoutMs = request.method === "HEAD" ? leaseWaitMs : leaseWaitMs / 3;
+    await within(leased, clock, { timeoutMs }, "the lease").catch(() => {});
+  }
+}

@@ -1,0 +1,193 @@
+/**
+ * What the names of repositories mean to one engine. For a repository that was named at its start, `main` is the named
+ * version, and listings show the files that were selected. Those come from their leased directory, so no outage affects
+ * them. Every other name is resolved on each request, with the engine's own permissions.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { isHeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
+import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
+import { normalRevision } from "../../base/models/name.ts";
+import { selectFiles } from "../../base/models/selection.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
+import { HubMount } from "../../client/models/hub-mount.ts";
+import { type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
+import type { Clock } from "../../io/clock.ts";
+import { HubCommit } from "./commit.ts";
+import { asHubAnswers, repositoryNotFound, revisionNotFound } from "./error.ts";
+import { type LocalFile, localCommit } from "./local-files.ts";
+import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
+import { hubRootsDefault } from "./repositories.ts";
+
+/** A version that an engine was started with. Of several versions of one repository, `main` is the first. */
+export type NamedRepository = HubRepository & {
+  readonly commit: string;
+  /** The branches, tags or aliases that also lead to the commit. */
+  readonly refs: readonly string[];
+  /** The selected files on this machine. Absent if they must be read from the cluster. */
+  readonly directory?: string | undefined;
+  /** Where the cluster has the commit, and its own id of it. Absent if it does not come from there. */
+  readonly source?: { readonly path: Path; readonly version: string } | undefined;
+  readonly selection?: FileSelection | undefined;
+};
+
+/** The credentials with which the cluster is asked. */
+export type EngineAccess = { readonly client: HeadpondClient; readonly hubToken: string | undefined };
+
+/** `resolved` is what `acquireModel` takes for these files. */
+export type ClusterCommit = { readonly commit: HubCommit; readonly resolved: ResolvedModel };
+
+type Dependencies = {
+  readonly named: readonly NamedRepository[];
+  /** Overrides the masters' `hub.*` settings. */
+  readonly hub?: Partial<HubSettings> | undefined;
+  readonly clock: Clock;
+};
+
+/** Clients wait ten seconds, and then use their cache. */
+const call = { timeoutMs: 8000 };
+/** Loaders test for many optional files. During an outage, only the first of those requests waits for the masters. */
+const unselectedMs = 60_000;
+const commitsMax = 4096;
+
+export class EngineRepositories {
+  readonly #deps: Dependencies;
+  readonly #named: ReadonlyMap<string, readonly NamedRepository[]>;
+  readonly #local = new Map<string, Promise<HubCommit<LocalFile>>>();
+  readonly #unselected: BoundedMap<string, Promise<ClusterCommit | undefined>>;
+  /** Commits that the engine was told of. It asks for their files next, even if the directory has changed by then. */
+  readonly #told = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
+  #settings: HubSettings | undefined;
+
+  constructor(dependencies: Dependencies) {
+    this.#deps = dependencies;
+    this.#named = Map.groupBy(dependencies.named, (each) => keyOf(each));
+    const expiry = { afterMs: unselectedMs, nowMs: () => dependencies.clock.monotonicMs() };
+    this.#unselected = new BoundedMap({ entriesMax: commitsMax, expiry });
+  }
+
+  versionsOf(repository: HubRepository): readonly NamedRepository[] {
+    return this.#named.get(keyOf(repository)) ?? [];
+  }
+
+  named(repository: HubRepository, written: string): NamedRepository | undefined {
+    const revision = normalRevision(written);
+    const versions = this.versionsOf(repository);
+    if (revision === "main") return versions[0];
+    return versions.find(({ commit, refs }) => commit === revision || refs.includes(revision));
+  }
+
+  /** The files of a named version that are on this machine, if any. */
+  local(named: NamedRepository): Promise<HubCommit<LocalFile>> | undefined {
+    const same = this.versionsOf(named).filter(({ commit }) => commit === named.commit);
+    const directories = same.flatMap(({ directory }) => directory ?? []);
+    if (directories.length === 0) return undefined;
+    const key = keyOf(named, named.commit);
+    return getOrCreate(this.#local, key, () =>
+      localCommit(named.commit, directories).catch((error: unknown) => {
+        this.#local.delete(key);
+        throw error;
+      }),
+    );
+  }
+
+  /** The files of a named version in the cluster: the selected ones, or else all that were not excluded. */
+  async inCluster(named: NamedRepository, which: "selected" | "allowed", access: EngineAccess): Promise<ClusterCommit> {
+    const { source, commit, selection = {} } = named;
+    if (source === undefined) throw revisionNotFound(named.name, commit);
+    const isSnapshot = snapshotOf(source.path) !== undefined;
+    const listed = await access.client.revision(source.path, isSnapshot ? "main" : source.version, call);
+    const rule = which === "selected" ? selection : { exclude: selection.exclude ?? [] };
+    const wanted = new Set(
+      selectFiles(
+        listed.files.map(({ path }) => path),
+        rule,
+      ),
+    );
+    const files = listed.files.filter(({ path }) => wanted.has(path));
+    const resolved = {
+      ...source,
+      commit,
+      source: isSnapshot ? "hub" : "cluster",
+      isOverwritten: !listed.current,
+    } as const;
+    return { commit: new HubCommit({ ...listed, commit, files }), resolved };
+  }
+
+  /** For a file that the engine names although it was not selected. Undefined if the cluster cannot list the commit. */
+  unselected(named: NamedRepository, access: EngineAccess): Promise<ClusterCommit | undefined> {
+    const key = keyOf(named, named.commit);
+    const known = this.#unselected.get(key);
+    if (known !== undefined) return known;
+    const asked = this.inCluster(named, "allowed", access).catch(() => undefined);
+    this.#unselected.set(key, asked);
+    return asked;
+  }
+
+  /** Resolves a version that was not named. Throws the Hub's errors. */
+  async resolve(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
+    if (!repository.name.split("/").every(isRepositoryNamePart)) throw repositoryNotFound(repository.name);
+    const told = this.#told.get(keyOf(repository, normalRevision(revision)));
+    if (told !== undefined) return told;
+    try {
+      const found = await (await this.#resolver(access)).find(repository, revision);
+      if (found === undefined) throw repositoryNotFound(repository.name);
+      const { listed = await access.client.revision(found.path, "main", call), ...located } = found;
+      const commit = new HubCommit({ ...listed, commit: found.commit }, found.source === "hub");
+      const answer = { commit, resolved: { ...located, version: listed.commit } };
+      this.#told.set(keyOf(repository, found.commit), answer);
+      return answer;
+    } catch (error) {
+      throw asHubAnswers(error, repository.name);
+    }
+  }
+
+  /** If the Hub cannot be asked, the publishers of the engine's own kernels count as trusted, as they do offline. */
+  async isTrustedPublisher(name: string, { client }: EngineAccess): Promise<boolean> {
+    try {
+      const settings = await this.#hubSettings(client);
+      if (settings.endpoint === "off") throw organizationNotFound(name);
+      return await isTrustedPublisher(client, new HubMount(client, settings, call), name);
+    } catch (error) {
+      if (this.#deps.named.some((each) => each.kind === "kernel" && each.name.startsWith(`${name}/`))) return true;
+      throw error;
+    }
+  }
+
+  async #resolver({ client, hubToken }: EngineAccess): Promise<ModelResolver> {
+    const settings = await this.#hubSettings(client);
+    const mount = new HubMount(client, settings, call);
+    const options = { ...call, hub: settings, ...(hubToken === undefined ? {} : { hubToken }) };
+    const hub: HubLookup = {
+      directory: (repository) => mount.directory(repository),
+      snapshot: async (repository, revision) => {
+        // Libraries still use names such as `gpt2`, which commands refuse.
+        if (!repository.name.includes("/")) return mount.snapshot(repository, revision);
+        const { path, commit } = await client
+          .resolveModel(formatHubUri({ repository, revision }), options)
+          .catch((error: unknown) => {
+            throw isHeadpondError(error, "invalid") ? revisionNotFound(repository.name, revision) : error;
+          });
+        return commit === undefined ? undefined : { directory: path, commit };
+      },
+    };
+    const roots = { ...hubRootsDefault, model: settings.root };
+    const rootOf = (kind: HubRepository["kind"]): Path => parsePath(roots[kind]);
+    return new ModelResolver({ client, rootOf, hub: settings.endpoint === "off" ? undefined : hub, call });
+  }
+
+  async #hubSettings(client: HeadpondClient): Promise<HubSettings> {
+    this.#settings ??= { ...hubSettingsDefault, ...(await client.serverInfo(call)).hub, ...this.#deps.hub };
+    return this.#settings;
+  }
+}
+
+/** The Hub ignores the case of names. */
+function keyOf({ kind, name }: HubRepository, commit = ""): string {
+  return `${kind} ${name.toLowerCase()}@${commit}`;
+}
