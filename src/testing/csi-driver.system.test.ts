@@ -34,7 +34,7 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
       const store = join(cluster.directory, "store");
       await writeModel(join(store, "acme/a"), { "config.json": "{}", "model.bin": weights("1") });
       assert.equal((await cluster.run("mount", "/models", `file://${store}`, "--option", "sync=always")).code, 0);
-      const node = new CsiNode(cluster, kubelet, environment);
+      const node = new CsiNode(cluster, kubelet, environment, { prefix: [], args: ["--mirror", "127.0.0.1:0"] });
       try {
         await node.restartDriver();
         await use(node, hub, store);
@@ -173,10 +173,55 @@ test(
       await refused("hf://acme/gated", loader, status.UNAUTHENTICATED, /gated.*nodePublishSecretRef/s);
       await refused("hf://acme/gated", { ...loader, hubToken: hub.tokens.other }, status.PERMISSION_DENIED, /gated/);
       assert.deepEqual([node.leaseCount(), existsSync(node.targetOf("refused"))], [3, false]);
+
+      // A pod's mirror has the permissions of the token in each request.
+      const statusOf = async (pod: string, name: string, token?: string): Promise<number> => {
+        const headers = token === undefined ? {} : { authorization: `Bearer ${token}` };
+        return (await fetch(`${node.mirrorOf(pod)}/${name}/resolve/main/config.json`, { method: "HEAD", headers }))
+          .status;
+      };
+      assert.deepEqual(
+        [
+          await statusOf("reader", "acme/a"),
+          await statusOf("reader", "acme/a", nobody.token),
+          await statusOf("reader", "acme/a", reader.token),
+        ],
+        [401, 403, 200],
+      );
+      assert.deepEqual(
+        [
+          await statusOf("gated", "acme/gated", loader.token),
+          await statusOf("gated", "acme/gated", `${loader.token}+${hub.tokens.good}`),
+        ],
+        [401, 200],
+      );
       assert.doesNotMatch(node.driver?.process.log ?? "", /hp_|hf_\w+token/);
       const metrics = await node.metrics();
       assert.match(metrics, /headpond_csi_volumes\{state="mounted"\} 3\n/);
       assert.match(metrics, /headpond_csi_requests_total\{method="NodePublishVolume",code="PERMISSION_DENIED"\} 4\n/);
+    });
+  },
+);
+
+test(
+  "on a pod's mirror main is the volume's commit, and downloads are leased until the volume is removed",
+  options,
+  async () => {
+    await withNode(async (node, _hub, store) => {
+      const download = async (path: string): Promise<string> => (await fetch(`${node.mirrorOf("pod")}/${path}`)).text();
+      await node.publish("pod", { model: "acme/a" });
+      await writeModel(join(store, "acme/a"), { "config.json": "newer" });
+      await writeModel(join(store, "acme/sql"), {
+        "adapter_config.json": "sql",
+        "adapter_model.safetensors": "weights",
+      });
+      assert.equal(await download("acme/sql/resolve/main/adapter_model.safetensors"), "weights");
+      await until("the adapter is leased", () => node.leaseCount() === 2);
+      await node.restartDriver();
+      assert.equal(await download("acme/a/resolve/main/config.json"), "{}");
+      await node.unpublish("pod");
+      await until("all leases are released", () => node.leaseCount() === 0);
+      assert.match(await download("acme/a/resolve/main/config.json"), /has no model volume/);
     });
   },
 );

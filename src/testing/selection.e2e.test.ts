@@ -93,7 +93,7 @@ test("each selection of a commit is READY, exported, pinned and evicted on its o
   });
 });
 
-test("run gives an engine the selected files by name, leases them for its life, and is the engine's process", async () => {
+test("run gives an offline engine the selected files by name, leases them for its life, and is the engine's process", async () => {
   const formats = ["model.safetensors", "pytorch_model.bin", "onnx/model.onnx", "original/consolidated.00.pth"];
   const models = { "acme/m/v1": formats, "acme/m/v2": formats, "acme/lora": ["adapter_model.safetensors"] };
   await withModels(models, async ({ directory, masterAddress }, client) => {
@@ -102,7 +102,10 @@ test("run gives an engine the selected files by name, leases them for its life, 
     const script = `trap 'exit 42' TERM; echo "$$ $HF_HUB_OFFLINE $HF_HUB_CACHE $*"; while :; do sleep 0.1; done`;
     const command = ["sh", "-c", script, "sh", "acme/m@prod", "sql=/models/acme/lora", "{model_dir}/config.json"];
     const words = [headpondBin, "run", "acme/m@prod", "--with", "/models/acme/lora", ...flags, "--", ...command];
-    const engine = spawn(process.execPath, words, { stdio: ["ignore", "pipe", "inherit"] });
+    const engine = spawn(process.execPath, words, {
+      stdio: ["ignore", "pipe", "inherit"],
+      env: { ...process.env, HF_HUB_OFFLINE: "1" },
+    });
     try {
       const [line] = await Promise.race([once(engine.stdout, "data"), once(engine, "exit")]);
       const [pid, offline, cache = "", name, adapter, configuration = ""] = String(line).trim().split(" ");

@@ -100,6 +100,8 @@ csi:
   kubeletDir: /var/lib/kubelet
   # The node's port for health checks and metrics.
   port: 7085
+  # The node's port on which each pod with a volume gets a Hub mirror, at /pods/POD_UID, e.g. 7088. 0: none.
+  mirrorPort: 0
   resources:
     requests: { cpu: 50m, memory: 256Mi }
   # Allows volumes with `mode: lazy`, whose pods start while the model loads. Adds a privileged pod with the node's PID

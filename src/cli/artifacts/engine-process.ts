@@ -3,9 +3,8 @@
  * own. Work that continues beside the engine runs in helper processes.
  */
 
-import { type StdioOptions, spawn } from "node:child_process";
+import { type ChildProcess, type StdioOptions, spawn } from "node:child_process";
 import { accessSync, constants, statSync } from "node:fs";
-import type { Server } from "node:net";
 import { delimiter, join, resolve } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Context } from "../core/context.ts";
@@ -36,8 +35,8 @@ export function findProgram(name: string): string {
 export function startHelper(
   { flags }: Context,
   command: readonly string[],
-  descriptors: readonly (number | Server)[] = [],
-): void {
+  descriptors: readonly (number | "pipe")[] = [],
+): ChildProcess {
   const words = [...command];
   for (const name of ["masters", "clusters", "cluster", "config"] as const) {
     const value = flags[name];
@@ -47,8 +46,10 @@ export function startHelper(
   const program = process.argv[1] as string;
   // Send its output to the engine's log.
   const output = openErrorOutput();
-  const options = { detached: true, stdio: ["ignore", output, output, ...descriptors] as StdioOptions };
-  spawn(process.execPath, [...process.execArgv, program, ...words], options).unref();
+  const options = { detached: true, stdio: ["ignore", output, output, ...descriptors] satisfies StdioOptions };
+  const helper = spawn(process.execPath, [...process.execArgv, program, ...words], options);
+  helper.unref();
+  return helper;
 }
 
 /** Closes the context and execs the engine. Throws `cancelled` if this process has been interrupted. */

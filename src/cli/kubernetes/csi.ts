@@ -14,6 +14,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
     .option("--keeper-dir <path>", "The directory of this node's keeper. Enables volumes with mode: lazy")
     .option("--node <name>", "Name of this Kubernetes node (default: the host name)")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7085")
+    .option("--mirror <address>", "Listen address of the pods' Hub mirrors, which are at /pods/POD_UID (default: none)")
     .serve(signal, async (context, flags) => {
       const { serveCsi } = await import("./serve-csi.ts");
       const driver = await serveCsi(context, {
@@ -21,6 +22,7 @@ export function addKubernetesCsi({ program, signal }: Commands): void {
         keeperDirectory: flags["keeperDir"] as string | undefined,
         nodeName: String(flags["node"] ?? hostname()),
         http: String(flags["http"]),
+        mirror: flags["mirror"] as string | undefined,
       }).catch((error: unknown) => {
         throw startError(error);
       });

@@ -5,7 +5,7 @@ import type { Config } from "../../base/config.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
-import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { type ConnectOptions, connect, type HeadpondClient } from "../../client/connect.ts";
 import { type Disk, readTextFile } from "../../io/disk/disk.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { requireLinux } from "../../io/fuse/linux.ts";
@@ -16,6 +16,7 @@ import { connectToKubernetes } from "../../kubernetes/api.ts";
 import { LazyMounts } from "../../kubernetes/csi/lazy-mounts.ts";
 import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
+import { PodMirrors } from "../../kubernetes/csi/pod-mirrors.ts";
 import { driverName } from "../../kubernetes/csi/protocol.ts";
 import { CsiServer } from "../../kubernetes/csi/server.ts";
 import { VolumeMounts } from "../../kubernetes/csi/volume-mounts.ts";
@@ -34,10 +35,12 @@ export type CsiOptions = {
   readonly keeperDirectory: string | undefined;
   readonly nodeName: string;
   readonly http: string;
+  /** Absent: pods get no mirror. */
+  readonly mirror: string | undefined;
 };
 
 export type RunningDriver = {
-  readonly endpoints: { readonly csi: string; readonly http: string };
+  readonly endpoints: { readonly csi: string; readonly http: string; readonly mirror?: string };
   close(): Promise<void>;
 };
 
@@ -47,11 +50,12 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
     throw new HeadpondError("invalid", "the CSI driver mounts the worker's model files: set worker.files: ready");
   }
   const httpAddress = parseAddress(options.http);
+  const mirrorAddress = options.mirror === undefined ? undefined : parseAddress(options.mirror);
   const runtime = makeRuntime(config);
   const { clock, disk, logger, network } = runtime;
   const registry = makeMetrics(runtime);
   const metrics = new CsiMetrics(registry);
-  const connectAs = (token: string | undefined): HeadpondClient =>
+  const connectAs = (token: ConnectOptions["token"]): HeadpondClient =>
     connect({
       ...{ masters: config["worker.masters"], clientName: `CSI driver of ${options.nodeName}`, clock, network, logger },
       ...(token === undefined ? {} : { token }),
@@ -63,14 +67,23 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, ...options });
   const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: statusHandler(registry, metrics) });
+  const worker = (): Promise<WorkerId> => workerIdIn(disk, config["worker.dirs"][0]?.path ?? "");
+  const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger });
+  const mirrorServer = new HttpServer({ clock, logger, handler: mirrors.handle });
   const close = async (): Promise<void> => {
+    await mirrorServer.close(0);
+    await mirrors.close();
     await volumes.close();
     await Promise.all([server.close(), http.close(0), node.close()]);
   };
   try {
     const listening = await http.listen(httpAddress);
+    const mirror = mirrorAddress && { mirror: `http://${formatAddress(await mirrorServer.listen(mirrorAddress))}` };
     await server.listen();
-    return { endpoints: { csi: `unix://${server.socket}`, http: `http://${formatAddress(listening)}` }, close };
+    return {
+      endpoints: { csi: `unix://${server.socket}`, http: `http://${formatAddress(listening)}`, ...mirror },
+      close,
+    };
   } catch (error) {
     await close();
     throw error;

@@ -4,6 +4,7 @@ import { normalizeSelection, selectFiles } from "../../base/models/selection.ts"
 import {
   companionWeights,
   enginePackageOf,
+  impliedCompanions,
   layoutOf,
   selectionOf,
   withEnvironmentOptions,
@@ -72,4 +73,22 @@ test("a companion gets the quantization that the engine's arguments name for it,
   assert.equal(companionWeights(command, "a/draft", "a/draft"), "gguf:Q8_0");
   assert.equal(companionWeights(command, "a/lora@prod", "a/lora"), "gguf:F16");
   assert.equal(companionWeights(command, "a/other", "a/other"), "auto");
+});
+
+test("a repository that is named only as a tokenizer brings no weights", () => {
+  assert.equal(companionWeights(argv("vllm serve a/b --tokenizer a/base"), "a/base", "a/base"), "none");
+  assert.equal(companionWeights(argv("e --tokenizer_path=a/base@v1 --port 1"), "a/base@v1", "a/base"), "none");
+  assert.equal(companionWeights(argv('e --tokenizer a/c --speculative-config {"model":"a/c"}'), "a/c", "a/c"), "auto");
+  assert.equal(companionWeights(argv('e -sc {"model":"a/c:Q8_0"}'), "a/c", "a/c"), "gguf:Q8_0");
+});
+
+test("names that only Headpond understands are companions where an engine takes a repository, and nowhere else", () => {
+  const of = (line: string): string[] => impliedCompanions(argv(line));
+  assert.deepEqual(of("vllm serve a/b --lora-modules x=a/x@prod y=a/y z=hf://a/z --api-key a/b@c"), [
+    "a/x@prod",
+    "hf://a/z",
+  ]);
+  assert.deepEqual(of('e --lora-modules {"name":"a/n@1","path":"a/x@v1"} --tokenizer=a/t@v2'), ["a/x@v1", "a/t@v2"]);
+  assert.deepEqual(of("llama-server -hf a/b -hfd a/draft:Q8_0 -c 1"), ["a/draft:Q8_0"]);
+  assert.deepEqual(of("scp a/b@host:file ."), []);
 });

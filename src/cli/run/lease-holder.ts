@@ -7,6 +7,8 @@
 import { randomUUID } from "node:crypto";
 import { closeSync, fstatSync, mkdirSync, openSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import type { Readable } from "node:stream";
+import { text } from "node:stream/consumers";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { AcquireLeaseOptions, Lease } from "../../client/leases.ts";
 import { startHelper } from "../artifacts/engine-process.ts";
@@ -14,7 +16,7 @@ import { leavePipes, makePipesBlocking } from "../artifacts/shared-pipes.ts";
 import { type Commands, Leaf } from "../core/command.ts";
 import { type Context, withCommonFlags } from "../core/context.ts";
 import { EngineProcesses } from "./engine-processes.ts";
-import { type MirrorPlan, type OpenedMirror, serveRunMirror } from "./run-mirror.ts";
+import { type MirrorPlan, type RunMirror, startRunMirror } from "./run-mirror.ts";
 
 /** A lease that `run` has acquired. Acquiring it again with its key takes it over. */
 export type HandedLease = Required<Pick<AcquireLeaseOptions, "worker" | "path" | "directory" | "holder" | "key">>;
@@ -29,30 +31,28 @@ type Handover = {
 const commandName = "hold-leases";
 /** The handover has secrets, and can be too long for a variable. So it is a file without a name. */
 const handoverDescriptor = 3;
-const listenerDescriptor = 4;
+/** The helper writes the mirror's address to it. */
+const replyDescriptor = 4;
 const pollMs = 200;
 const retryMs = 5000;
 const requestTimeoutMs = 10_000;
 
-/** `directory` is writable. The helper takes over the mirror's port. */
-export function startLeaseHolder(
+/** `directory` is writable. Returns the mirror's address, or undefined if there is no mirror or it could not start. */
+export async function startLeaseHolder(
   context: Context,
   directory: string,
-  {
-    runVariable,
-    leases,
-    mirror,
-  }: Pick<Handover, "runVariable" | "leases"> & { readonly mirror: OpenedMirror | undefined },
-): void {
-  const handover: Handover = { enginePid: process.pid, runVariable, leases, mirror: mirror?.plan };
+  parts: Omit<Handover, "enginePid">,
+): Promise<string | undefined> {
+  const handover: Handover = { ...parts, enginePid: process.pid };
   const path = join(directory, `.new-${randomUUID()}`);
   mkdirSync(directory, { recursive: true });
   writeFileSync(path, JSON.stringify(handover), { mode: 0o600, flag: "wx" });
   const file = openSync(path, "r");
   rmSync(path);
-  startHelper(context, [commandName], mirror === undefined ? [file] : [file, mirror.listener]);
+  const helper = startHelper(context, [commandName], parts.mirror === undefined ? [file] : [file, "pipe"]);
   closeSync(file);
-  mirror?.listener.close();
+  if (parts.mirror === undefined) return undefined;
+  return (await text(helper.stdio[replyDescriptor] as Readable)) || undefined;
 }
 
 export function addLeaseHolder({ program }: Commands): void {
@@ -66,16 +66,25 @@ export function addLeaseHolder({ program }: Commands): void {
     makePipesBlocking();
     const exit = new AbortController();
     const held = leases.map((lease) => hold(context, lease, () => !exit.signal.aborted));
-    const served =
-      mirror &&
-      serveRunMirror(context, mirror, listenerDescriptor, exit.signal).catch((error: unknown) => {
-        closeSync(listenerDescriptor);
-        context.output.note(`headpond: the engine can download nothing: ${toHeadpondError(error).message}`);
-      });
+    const served = mirror && (await serveMirror(context, mirror));
     await untilExited(context, new EngineProcesses(runVariable, enginePid));
     exit.abort();
-    await Promise.all([...held, served]);
+    await Promise.all([...held, served?.close()]);
   });
+}
+
+/** The leases matter more than the mirror, so a failure is only reported. */
+async function serveMirror(context: Context, plan: MirrorPlan): Promise<RunMirror | undefined> {
+  let mirror: RunMirror | undefined;
+  try {
+    mirror = await startRunMirror(context, plan);
+    writeFileSync(replyDescriptor, mirror.endpoint);
+  } catch (error) {
+    context.output.note(`headpond: the engine stays offline: ${toHeadpondError(error).message}`);
+  } finally {
+    closeSync(replyDescriptor);
+  }
+  return mirror;
 }
 
 function readHandover(): Handover {

@@ -1,12 +1,9 @@
 /**
  * The Hub mirror of one run, on loopback. It asks the cluster with the user's credentials, so its address has a secret
- * that only the engine's environment contains. `run` opens the port, and the helper process serves it: connections
- * wait in the kernel until then.
+ * that only the engine's environment contains.
  */
 
 import { randomBytes, timingSafeEqual } from "node:crypto";
-import { once } from "node:events";
-import { type AddressInfo, createServer, type Server } from "node:net";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
@@ -25,8 +22,6 @@ import { hubModeOf } from "./engine-environment.ts";
 import { linkFiles, removeHubCache, touchHubCache } from "./hub-cache.ts";
 
 export type MirrorPlan = {
-  /** The secret start of every path. */
-  readonly prefix: string;
   /** The engine's own cache of links. */
   readonly cache: string;
   readonly named: readonly NamedRepository[];
@@ -34,23 +29,21 @@ export type MirrorPlan = {
   readonly holder: string;
 };
 
-export type OpenedMirror = { readonly plan: MirrorPlan; readonly listener: Server; readonly endpoint: string };
+export type RunMirror = {
+  readonly endpoint: string;
+  /** Ends the leases of what the engine has downloaded, and removes its cache. */
+  close(): Promise<void>;
+};
 
 const touchMs = 60_000;
 const releaseTimeoutMs = 10_000;
 
-export async function openRunMirror(plan: Omit<MirrorPlan, "prefix">): Promise<OpenedMirror> {
-  const listener = createServer().listen(0, "127.0.0.1");
-  await once(listener, "listening");
-  const prefix = `/${randomBytes(16).toString("hex")}`;
-  const endpoint = `http://127.0.0.1:${(listener.address() as AddressInfo).port}${prefix}`;
-  return { plan: { ...plan, prefix }, listener, endpoint };
-}
-
-/** Serves the listening socket `descriptor` until `signal` fires. Then it ends its leases, and removes the cache. */
-export async function serveRunMirror(context: Context, plan: MirrorPlan, descriptor: number, signal: AbortSignal) {
+export async function startRunMirror(context: Context, plan: MirrorPlan): Promise<RunMirror> {
   const { clock, output } = context;
-  const { prefix, cache, named, worker } = plan;
+  const { cache, named, worker } = plan;
+  const prefix = `/${randomBytes(16).toString("hex")}`;
+  const closing = new AbortController();
+  const { signal } = closing;
   const client = context.client();
   const acquisitions: Promise<AcquiredModel | undefined>[] = [];
   const lease = async (model: FetchedModel): Promise<void> => {
@@ -83,19 +76,22 @@ export async function serveRunMirror(context: Context, plan: MirrorPlan, descrip
     await mirror.handle(prefix, { client, hubToken: parseAuthorization(request.headers).hub }, request, response);
   };
   const server = new HttpServer({ clock, logger: silentLogger, handler });
-  const listener = createServer({ noDelay: true }, (socket) => server.handleConnection(socket)).listen({
-    fd: descriptor,
-  });
-  while (!signal.aborted) {
-    await touchHubCache(cache).catch(() => {});
-    await clock.sleep(touchMs, signal).catch(() => {});
-  }
-  listener.close();
-  await Promise.all([server.close(0), proxy?.close(), removeHubCache(cache).catch(() => {})]);
-  // An unreachable worker lets the leases expire.
-  const release = async (each: Promise<AcquiredModel | undefined>) =>
-    (await each)?.release({ timeoutMs: releaseTimeoutMs });
-  await Promise.allSettled(acquisitions.map(release));
+  const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
+  const touching = (async () => {
+    while (!signal.aborted) {
+      await touchHubCache(cache).catch(() => {});
+      await clock.sleep(touchMs, signal).catch(() => {});
+    }
+  })();
+  const close = async (): Promise<void> => {
+    closing.abort();
+    await Promise.all([touching, server.close(0), proxy?.close()]);
+    const acquired = await Promise.all(acquisitions);
+    await removeHubCache(cache).catch(() => {});
+    // An unreachable worker lets the leases expire.
+    await Promise.allSettled(acquired.map(async (each) => each?.release({ timeoutMs: releaseTimeoutMs })));
+  };
+  return { endpoint: `http://127.0.0.1:${port}${prefix}`, close };
 }
 
 function startsWithSecret(path: string, secret: string): boolean {

@@ -32,7 +32,6 @@ import { newRunVariable } from "./engine-processes.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { addLeaseHolder, startLeaseHolder } from "./lease-holder.ts";
-import { openRunMirror } from "./run-mirror.ts";
 
 const noteAfterMs = 3000;
 
@@ -74,6 +73,7 @@ export function addRun(commands: Commands): void {
     const runVariable = newRunVariable();
     let models: [EngineModel, ...EngineModel[]];
     let hub: Awaited<ReturnType<typeof prepareHub>> | undefined;
+    let endpoint: string | undefined;
     try {
       models = [await provideMain(start, word)];
       for (const companion of companions) models.push(await provideCompanion(start, companion));
@@ -82,13 +82,13 @@ export function addRun(commands: Commands): void {
       // It also releases the leases if this process fails.
       const handover = { runVariable, leases: start.leases, mirror: hub?.mirror };
       if (start.leases.length > 0 || hub?.mirror !== undefined)
-        startLeaseHolder(context, enginesDirectory(flags), handover);
+        endpoint = await startLeaseHolder(context, enginesDirectory(flags), handover);
     }
     const [{ source, commit, directory }] = models;
     const owner = { model: source.path, commit };
     const caches = flags["artifacts"] === false ? {} : await compileCaches(context, flags, executable, argv, owner);
     const given = { ...caches, ...process.env, HEADPOND_MODEL_DIR: directory, [runVariable]: "1" };
-    const environment = engineEnvironment({ ...hub, endpoint: hub.mirror?.endpoint }, given);
+    const environment = engineEnvironment({ ...hub, endpoint }, given);
     return execEngine(context, executable, withModels(argv, models), environment);
   });
   explainForeignOptions(run);
@@ -102,7 +102,7 @@ async function findWorker(context: Context): Promise<WorkerId> {
   return workerHere(context).finally(() => timer.clear());
 }
 
-/** Builds the cache of links, and opens the mirror unless the engine is to stay offline. */
+/** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */
 async function prepareHub({ flags, worker, holder }: Start, models: readonly EngineModel[]) {
   const root = join(enginesDirectory(flags), "models");
   const kernels = await installedKernels(process.env);
@@ -111,7 +111,7 @@ async function prepareHub({ flags, worker, holder }: Start, models: readonly Eng
   if (hubModeOf(process.env) === "offline")
     return { cache: await sharedHubCache(root, models), kernelsCache, mirror: undefined };
   const cache = await ownHubCache(root, models);
-  const mirror = await openRunMirror({ cache, named: [...models, ...(kernels?.versions ?? [])], worker, holder });
+  const mirror = { cache, named: [...models, ...(kernels?.versions ?? [])], worker, holder };
   return { cache, kernelsCache, mirror };
 }
 

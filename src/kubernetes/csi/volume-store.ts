@@ -45,6 +45,10 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly jobId?: JobId | undefined;
   /** Written before the lease is acquired. */
   readonly exported?: ExportedModel | undefined;
+  /** The commit that is mounted, as Hub clients know it. */
+  readonly commit?: string;
+  /** Identify the leases of what the pod has downloaded through its mirror. Each is written before it is acquired. */
+  readonly fetched?: readonly string[];
   /** The kubelet was told that the volume is published, although its files may still be loading. */
   readonly isPublished?: boolean;
   /** Written before the FUSE mount is made, once the pod was allowed to read the model and to load it. */
@@ -54,6 +58,11 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   /** It is unmounted, and only its lease remains to be released. */
   readonly isRemoved?: boolean;
 };
+
+/** The key of a lease in `fetched`. */
+export function fetchedLeaseKey({ leaseKey }: VolumeRecord, id: string): string {
+  return `${leaseKey}-${id}`;
+}
 
 type Dependencies = {
   /** Creates files that only their owner can read: records contain the keys of leases. */

@@ -8,6 +8,7 @@
 
 import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Lease, Leases } from "../../client/leases.ts";
@@ -17,7 +18,13 @@ import type { PodEvent, PodEvents } from "../pod-events.ts";
 import type { ModelAccess } from "./model-access.ts";
 import type { VolumeMounts } from "./volume-mounts.ts";
 import type { Credentials } from "./volume-request.ts";
-import type { AdmittedModel, ExportedModel, VolumeRecord, VolumeStore } from "./volume-store.ts";
+import {
+  type AdmittedModel,
+  type ExportedModel,
+  fetchedLeaseKey,
+  type VolumeRecord,
+  type VolumeStore,
+} from "./volume-store.ts";
 
 export const volumeLimits = {
   /** Interval between progress events of one volume. */
@@ -53,6 +60,9 @@ type Task = { readonly published: Promise<void>; readonly done: Promise<void>; r
 export class Volume {
   readonly #deps: VolumeDependencies;
   readonly #startedMs: number;
+  readonly #saving = new Mutex();
+  readonly #removal = new AbortController();
+  readonly #fetches = new Set<Promise<unknown>>();
   #record: VolumeRecord;
   #credentials: Credentials = {};
   #task: Task | undefined;
@@ -104,6 +114,23 @@ export class Volume {
     this.resume();
   }
 
+  /** Runs `acquire` with the key of a further lease, which is released with the volume. `id` names what it protects. */
+  async leaseFetched(id: string, acquire: (key: string, signal: AbortSignal) => Promise<unknown>): Promise<void> {
+    const { signal } = this.#removal;
+    signal.throwIfAborted();
+    const { fetched = [] } = this.#record;
+    const recorded = this.#update({ fetched: [...new Set([...fetched, id])] });
+    const fetch = recorded.then(() => acquire(fetchedLeaseKey(this.#record, id), signal));
+    this.#fetches.add(fetch);
+    await fetch.finally(() => this.#fetches.delete(fetch));
+  }
+
+  /** Like `stop`, and no further lease is acquired. */
+  async retire(): Promise<void> {
+    this.#removal.abort(new HeadpondError("cancelled", "the volume was removed"));
+    await Promise.allSettled([this.stop(), ...this.#fetches]);
+  }
+
   /** Ends the task. Mount, lease and load stay. */
   async stop(): Promise<void> {
     this.#task?.stop.abort(new HeadpondError("unavailable", "the volume's preparation was interrupted"));
@@ -153,10 +180,10 @@ export class Volume {
   }
 
   async #attempt(signal: AbortSignal, onPublished: () => void): Promise<void> {
-    const { mounts, access, store } = this.#deps;
+    const { mounts, access } = this.#deps;
     const { spec, target } = this.#record;
     if (await mounts.hasModel(target)) return mounts.markPlaceholder(this.#record);
-    await store.save(this.#record);
+    await this.#update({});
     if (this.#record.isPublished === true) await this.#publishEarly(signal, onPublished);
     if (this.#record.staysLazy) return;
     if (this.#record.model === undefined) await this.#admit(signal);
@@ -170,6 +197,7 @@ export class Volume {
     if (spec.isLazy && (await this.#mustStayLazy(model, exported, commit, signal))) {
       return this.#publishEarly(signal, onPublished);
     }
+    await this.#update({ commit });
     await mounts.mountModel(this.#record, model, commit, exported.directory);
     await mounts.markPlaceholder(this.#record);
     // After a reboot the pod waits for the model again, with its own token.
@@ -300,7 +328,7 @@ export class Volume {
 
   async #update(changes: Partial<VolumeRecord>): Promise<void> {
     this.#record = { ...this.#record, ...changes };
-    await this.#deps.store.save(this.#record);
+    await this.#saving.run(() => this.#deps.store.save(this.#record));
   }
 }
 

@@ -5,6 +5,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { compareText } from "../../base/compare.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -12,7 +13,7 @@ import { digestHex } from "../../io/hash/hash.ts";
 import type { CsiMetrics } from "./metrics.ts";
 import { type KnownModel, Volume, type VolumeDependencies, volumeLimits } from "./volume.ts";
 import type { VolumeRequest } from "./volume-request.ts";
-import type { VolumeRecord } from "./volume-store.ts";
+import { fetchedLeaseKey, type VolumeRecord } from "./volume-store.ts";
 
 const volumesLimits = {
   /** Volumes on one node, including those whose leases are still to be released. */
@@ -79,7 +80,7 @@ export class Volumes {
     return this.#changes.run(async () => {
       const volume = this.#volumes.get(target);
       if (only !== undefined && volume !== only) return;
-      await volume?.stop();
+      await volume?.retire();
       await mounts.remove(target, volume?.record.id);
       if (volume === undefined) return;
       const record = { ...volume.record, isRemoved: true };
@@ -92,6 +93,12 @@ export class Volumes {
       logger.info("volume removed", { target });
       this.#sweepSoon.abort();
     });
+  }
+
+  /** The volumes of a pod, in the same order after a restart. */
+  ofPod(uid: string): Volume[] {
+    const volumes = [...this.#volumes.values()].filter(({ record }) => record.pod?.uid === uid);
+    return volumes.sort((a, b) => compareText(a.record.target, b.record.target));
   }
 
   /** Leaves all mounts and leases in place. */
@@ -175,9 +182,14 @@ export class Volumes {
       await this.#changes.run(async () => this.#volumes.get(target) === volume && volume.repair());
   }
 
-  async #release({ id, exported, leaseKey: key }: VolumeRecord, signal: AbortSignal): Promise<void> {
+  async #release(record: VolumeRecord, signal: AbortSignal): Promise<void> {
+    const { id, exported, leaseKey, fetched = [] } = record;
     const { leases, worker, workerAddress: address, store } = this.#deps;
-    if (exported !== undefined) {
+    const keys = [
+      ...(exported === undefined ? [] : [leaseKey]),
+      ...fetched.map((each) => fetchedLeaseKey(record, each)),
+    ];
+    for (const key of keys) {
       // The lease stays in the cache directory even if the worker has got another id.
       await leases.release(
         { worker: await worker(), key, address },

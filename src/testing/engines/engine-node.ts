@@ -12,6 +12,7 @@ import { freePorts, headpondBin, ServerProcess } from "../processes/role-process
 
 export type Engine = {
   readonly process: ServerProcess;
+  readonly url: string;
   /** The greedy continuation of a fixed prompt. */
   readonly complete: (model: string) => Promise<string>;
 };
@@ -34,6 +35,7 @@ const waitMs = 480_000;
 /** Small, on one thread and on loopback, without telemetry. */
 const engineSettings = {
   VLLM_NO_USAGE_STATS: "1",
+  VLLM_ALLOW_RUNTIME_LORA_UPDATING: "1",
   DO_NOT_TRACK: "1",
   HF_HUB_DISABLE_TELEMETRY: "1",
   HF_HUB_DISABLE_UPDATE_CHECK: "1",
@@ -129,7 +131,7 @@ async function untilServing(engine: ServerProcess, url: string): Promise<Engine>
     assert.ok(response.ok, `${text}\n${engine.log}`);
     return (JSON.parse(text) as { choices: { text: string }[] }).choices[0]?.text ?? "";
   };
-  return { process: engine, complete };
+  return { process: engine, url, complete };
 }
 
 function diskBytes(directory: string): number {

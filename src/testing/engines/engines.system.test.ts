@@ -109,7 +109,7 @@ engineTest("transformers answers from one of four formats", python, async (node,
 });
 
 engineTest(
-  "vLLM answers through free, eviction, a rollout, a worker restart and a Hub outage",
+  "vLLM loads an adapter that is published after its start, and answers through free, eviction, a rollout, a worker restart and a Hub outage",
   python,
   async (node, model, t) => {
     const { cluster, client, hub, store } = node;
@@ -121,12 +121,17 @@ engineTest(
     };
     await client.policies.set("sql", { match: ["/models/acme/sql"], to: "all", alias: "prod", freeAfterMs: 0 });
     await publish(1);
-    await writeModel(join(store, "acme/chat"), adapter(100));
     // With space for one adapter, vLLM reads each from disk again for every request.
-    const adapters =
-      "--enable-lora --max-loras 1 --max-cpu-loras 1 --max-lora-rank 8 --lora-modules sql=acme/sql@prod chat=acme/chat";
-    const command = readmeCommand(/run .* vllm serve/).replace(" -- ", " --with acme/sql@prod --with acme/chat -- ");
-    const engine = await node.start(`${command} ${smallVllm} ${adapters}`);
+    const adapters = "--enable-lora --max-loras 1 --max-cpu-loras 1 --max-lora-rank 8 --lora-modules sql=acme/sql@prod";
+    const engine = await node.start(`${readmeCommand(/run .* vllm serve/)} ${smallVllm} ${adapters}`);
+    await writeModel(join(store, "acme/chat"), adapter(100));
+    const loaded = await fetch(`${engine.url}/v1/load_lora_adapter`, {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: JSON.stringify({ lora_name: "chat", lora_path: "acme/chat" }),
+    });
+    assert.ok(loaded.ok, `${await loaded.text()}\n${engine.process.log}`);
+    await until("the adapter is leased", async () => (await client.leases.list()).length === 3);
     const answers = async (): Promise<string[]> => [
       await engine.complete(name),
       await engine.complete("sql"),
@@ -144,7 +149,6 @@ engineTest(
     const weights = leases.map(({ directory, path }) =>
       join(directory, path.startsWith("/hub") ? "model.safetensors" : "adapter_model.safetensors"),
     );
-    assert.equal(weights.length, 3);
     const survives = async (what: string): Promise<void> => {
       assert.deepEqual(weights.filter(existsSync), weights, what);
       assert.deepEqual(await answers(), expected, what);

@@ -76,6 +76,11 @@ export class CsiNode {
     return this.#call("NodeUnpublishVolume", { volumeId: "v", targetPath: this.targetOf(pod) });
   }
 
+  /** Needs the option `--mirror`. */
+  mirrorOf(pod: string): string {
+    return `${this.driver?.ready.endpoints["mirror"]}/pods/${pod}`;
+  }
+
   async metrics(): Promise<string> {
     return (await fetch(`${this.driver?.ready.endpoints["http"]}/metrics`)).text();
   }

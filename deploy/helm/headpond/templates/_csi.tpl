@@ -10,6 +10,9 @@
     - {{ printf "--kubelet-dir=%s" $kubelet | quote }}
     - --node=$(HEADPOND_WORKER_NODE)
     - --http=[::]:{{ .Values.csi.port }}
+    {{- with .Values.csi.mirrorPort }}
+    - --mirror=[::]:{{ . }}
+    {{- end }}
     {{- if (.Values.csi.lazy).enabled }}
     - {{ printf "--keeper-dir=%s" (include "headpond.keeperDirectory" .) | quote }}
     {{- end }}
