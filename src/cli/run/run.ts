@@ -5,7 +5,6 @@
 
 import { join } from "node:path";
 import { HeadpondError } from "../../base/errors.ts";
-import type { WorkerId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
 import type { ArtifactOwner } from "../artifacts/artifact-sets.ts";
 import { enginesDirectory, prepareCompileCaches, withCacheFlags } from "../artifacts/compile-caches.ts";
@@ -14,7 +13,6 @@ import type { Flags } from "../artifacts/key-flags.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { workerHere } from "../core/model-directory.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
 import { explainForeignOptions } from "../core/unknown-command.ts";
 import { directoryPlaceholder, withModels } from "./engine-command.ts";
@@ -29,11 +27,10 @@ import {
   type Start,
 } from "./engine-models.ts";
 import { newRunVariable } from "./engine-processes.ts";
+import { findWorker } from "./find-worker.ts";
 import { ownHubCache, sharedHubCache } from "./hub-cache.ts";
 import { installedKernels } from "./installed-kernels.ts";
 import { addLeaseHolder, startLeaseHolder } from "./lease-holder.ts";
-
-const noteAfterMs = 3000;
 
 export function addRun(commands: Commands): void {
   const { program, signal } = commands;
@@ -93,13 +90,6 @@ export function addRun(commands: Commands): void {
   });
   explainForeignOptions(run);
   addLeaseHolder(commands);
-}
-
-/** The masters may be restarting, so it waits, but a newcomer learns what it waits for. */
-async function findWorker(context: Context): Promise<WorkerId> {
-  const note = "headpond: waiting for the cluster; if there is none, start one with headpond up, or use --masters";
-  const timer = context.clock.timer(noteAfterMs, () => context.output.note(note));
-  return workerHere(context).finally(() => timer.clear());
 }
 
 /** Builds the cache of links, and plans the mirror unless the engine is to stay offline. */

@@ -123,7 +123,7 @@ engineTest(
     await publish(1);
     // With space for one adapter, vLLM reads each from disk again for every request.
     const adapters = "--enable-lora --max-loras 1 --max-cpu-loras 1 --max-lora-rank 8 --lora-modules sql=acme/sql@prod";
-    const engine = await node.start(`${readmeCommand(/run .* vllm serve/)} ${smallVllm} ${adapters}`);
+    const engine = await node.start(`${readmeCommand(/run .*32B -- vllm serve/)} ${smallVllm} ${adapters}`);
     await writeModel(join(store, "acme/chat"), adapter(100));
     const loaded = await fetch(`${engine.url}/v1/load_lora_adapter`, {
       method: "POST",
