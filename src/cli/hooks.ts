@@ -161,7 +161,7 @@ function parseWords<const T extends string>(flag: string, text: string, known: r
 
 /** Only Hub repositories need resolving: the masters parse other patterns themselves. */
 async function matchOf(context: Context, word: string): Promise<string> {
-  const { text } = await modelPattern(context, word);
+  const { text } = (await modelPattern(context, word)).pattern;
   return text.includes("/models--") ? text : word;
 }
 

@@ -161,7 +161,7 @@ test(
       await refused("acme/a", reader, status.PERMISSION_DENIED, /reader may not load \/models\/acme\/a/);
       await refused("hf://acme/none", loader, status.NOT_FOUND, /acme\/none/);
       await refused("acme/huge", loader, status.RESOURCE_EXHAUSTED, /has 9 MiB/);
-      await refused("/models/acme", loader, status.INVALID_ARGUMENT, /several models/);
+      await refused("/models/acme", loader, status.INVALID_ARGUMENT, /holds \d+ models?: name one/);
       const lazy = node.publish("refused", { model: "acme/a", mode: "lazy" }, loader);
       await assert.rejects(lazy, { code: status.FAILED_PRECONDITION, details: /csi\.lazy\.enabled/ });
       await node.publish("loader", { model: "acme/a" }, loader);

@@ -1,5 +1,6 @@
 /** Maps the object named in an under store's change notification to a key of a mount. */
 
+import { directoryOfRepository } from "../base/models/hub-layout.ts";
 import { type HubRepository, parseHubUri } from "../base/models/hub-uri.ts";
 import { parseAzureUri } from "./azure/uri.ts";
 import { parseBucketUri } from "./open.ts";
@@ -29,7 +30,7 @@ export function keyInMount({ uri, options }: Mounted, told: ChangedObject): stri
     case "hf": {
       const { repository } = parseHubUri(uri);
       const { kind, name } = told.repository;
-      if (repository === undefined) return `${kind}s--${name.replaceAll("/", "--")}`;
+      if (repository === undefined) return directoryOfRepository({ kind, name });
       return repository.kind === kind && repository.name.toLowerCase() === name.toLowerCase() ? "" : undefined;
     }
     default:

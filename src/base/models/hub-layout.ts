@@ -49,6 +49,8 @@ export function snapshotPath(repository: string, commit?: string): string {
 export function snapshotOf(
   path: string,
 ): { readonly path: string; readonly repository: string; readonly commit: string } | undefined {
+  // Scans of the namespace ask this for every directory.
+  if (!path.includes("/snapshots/")) return undefined;
   const [snapshot, repository = "", commit = ""] = snapshotPattern.exec(path) ?? [];
   return snapshot === undefined ? undefined : { path: snapshot, repository, commit };
 }

@@ -13,14 +13,12 @@
 
 import { isWeightsName } from "../cluster.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, relativePath } from "../path.ts";
+import { snapshotOf } from "./hub-layout.ts";
 import { belongsToModel, isConfiguration, isModelWeights } from "./model-files.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 
 /** Default directory whose `org/name` children are Hub models. */
 export const hubRootDefault = "/models" as Path;
-
-/** A commit in a Hub client cache or an `hf://` mount: `REPOSITORY/snapshots/COMMIT`. */
-const snapshotPattern = /^(\/.+?)\/snapshots\/([0-9a-f]{40}(?:[0-9a-f]{24})?)(?=\/|$)/;
 
 /** Files that make their directory one model, although its weights are in subfolders: diffusers and Triton. */
 const manifests: ReadonlySet<string> = new Set(["model_index.json", "config.pbtxt"]);
@@ -116,8 +114,8 @@ function topmost(directory: Path, holding: ReadonlySet<Path>): Path {
 
 /** The directory common to all versions of a model: the root itself if versions overwrite each other. */
 export function seriesOf(root: Path, hubRoot: Path = hubRootDefault): Path {
-  const snapshot = snapshotPattern.exec(root);
-  if (snapshot !== null) return snapshot[1] as Path;
+  const snapshot = snapshotOf(root);
+  if (snapshot !== undefined) return snapshot.repository as Path;
   const parent = parentPath(root);
   if (parent === undefined || parent === "/" || !isVersionName(baseName(root))) return root;
   const isRepository = isWithin(root, hubRoot) && relativePath(root, hubRoot).split("/").length <= 2;
@@ -137,7 +135,7 @@ export function repositoryName(
   root: Path,
   hubRoot: Path = hubRootDefault,
 ): { readonly name: string; readonly commit?: string } | undefined {
-  const [whole, repository, commit] = snapshotPattern.exec(root) ?? [];
+  const { path: whole, repository, commit } = snapshotOf(root) ?? {};
   if (repository !== undefined && commit !== undefined) {
     const [kind, ...names] = baseName(repository as Path).split("--");
     const isCached = kind === "models" && names.length > 0 && names.length <= 2;
@@ -152,7 +150,7 @@ export function repositoryName(
 
 /** The repository that contains a directory, if the path identifies one. */
 export function repositoryOf(directory: Path, hubRoot: Path = hubRootDefault): Path | undefined {
-  const snapshot = snapshotPattern.exec(directory)?.[0];
+  const snapshot = snapshotOf(directory)?.path;
   if (snapshot !== undefined) return snapshot as Path;
   if (!isWithin(directory, hubRoot)) return undefined;
   const names = relativePath(directory, hubRoot).split("/");

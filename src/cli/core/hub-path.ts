@@ -2,12 +2,10 @@
 
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
-import { isHeadpondError } from "../../base/errors.ts";
-import { directoryOfRepository } from "../../base/models/hub-layout.ts";
-import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import { type Path, parsePath, rootPath } from "../../base/path.ts";
-import { PathPattern } from "../../base/path-pattern.ts";
-import type { ResolvedModel } from "../../client/connect.ts";
+import type { HubSettings } from "../../base/models/hub-settings.ts";
+import { type Path, parsePath } from "../../base/path.ts";
+import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
+import { type NamedPattern, pathFor, patternOfName } from "../../client/models/name-paths.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { hubSettingsOf } from "../../server/hub-settings.ts";
 import type { Context } from "./context.ts";
@@ -32,54 +30,33 @@ export function localHubSettings(context: Context): Partial<HubSettings> {
 export async function resolveModel(context: Context, word: string, { offline = false } = {}): Promise<ResolvedModel> {
   // A path needs no configuration.
   if (word.startsWith("/")) return { path: parsePath(word), source: "cluster" };
-  const hubToken = offline ? undefined : userHubToken(process.env);
-  const options = { offline, hub: localHubSettings(context), signal: context.signal };
-  return context.client().resolveModel(word, { ...options, ...(hubToken === undefined ? {} : { hubToken }) });
+  return context.client().resolveModel(word, resolveOptions(context, offline));
 }
 
 export async function modelPath(context: Context, word: string): Promise<Path> {
-  return (await resolveModel(context, word)).path;
+  return pathFor(await resolveModel(context, word), "load");
 }
 
 /** For commands that only inspect or free the cache: never contacts the Hub. */
 export async function knownModelPath(context: Context, word: string): Promise<Path> {
-  return (await resolveModel(context, word, { offline: true })).path;
+  return pathFor(await resolveModel(context, word, { offline: true }), "cached");
 }
 
-/** Like `knownModelPath`, but a Hub model without `@revision` stands for all its commits. */
+/** Like `knownModelPath`, but a model without `@revision` stands for all its commits. */
 export async function allVersionsPath(context: Context, word: string): Promise<Path> {
-  const { path, repository = path, revision } = await resolveModel(context, word, { offline: true });
-  return revision === undefined ? repository : path;
+  return pathFor(await resolveModel(context, word, { offline: true }), "versions");
 }
 
-/** Parses `--match`. A name without wildcards is resolved like any model. Wildcards match Hub repositories only after `hf://`. */
-export async function modelPattern(context: Context, text: string): Promise<PathPattern> {
-  const word = text.trim();
-  if (word.startsWith("/")) return PathPattern.parse(word, rootPath);
-  const { hub } = await context.client().serverInfo({ signal: context.signal });
-  const settings = { ...hubSettingsDefault, ...hub, ...localHubSettings(context) };
-  const name = /^hf:\/\/(.*)$/is.exec(word)?.[1];
-  const hasWildcard = /[*?]/.test(word);
-  if (name !== undefined && hasWildcard) {
-    return PathPattern.parse(directoryOfRepository({ kind: "model", name }), parsePath(settings.path));
-  }
-  const inCluster = name === undefined ? PathPattern.parse(word, parsePath(settings.root)) : undefined;
-  if (inCluster !== undefined && hasWildcard) return inCluster;
-  try {
-    const { source, path, repository = path, revision = "main", commit } = await resolveModel(context, word);
-    if (inCluster !== undefined && source !== "hub") return inCluster;
-    context.output.note(`${word} matches ${revision === "main" ? "the Hub repository" : `the Hub's commit ${commit}`}`);
-    return PathPattern.parse(revision === "main" ? repository : path, rootPath);
-  } catch (error) {
-    // A pattern may name a model before its first version is published.
-    const isRefused =
-      isHeadpondError(error) &&
-      error.details?.["hubError"] !== undefined &&
-      error.details["hubError"] !== "RepoNotFound";
-    if (inCluster === undefined || isRefused || !isHeadpondError(error)) throw error;
-    context.output.note(`${word} matches nothing yet: ${error.message}`);
-    return inCluster;
-  }
+/** Parses `--match`. */
+export function modelPattern(context: Context, text: string): Promise<NamedPattern> {
+  const onNote = (message: string): void => context.output.note(message);
+  return patternOfName(context.client(), text, { ...resolveOptions(context, false), onNote });
+}
+
+function resolveOptions(context: Context, offline: boolean): ResolveModelOptions {
+  const hubToken = offline ? undefined : userHubToken(process.env);
+  const options = { hub: localHubSettings(context), signal: context.signal };
+  return offline ? { ...options, offline } : { ...options, ...(hubToken === undefined ? {} : { hubToken }) };
 }
 
 /** Finds the token as huggingface_hub does: `HF_TOKEN`, else the file of `hf auth login`. */

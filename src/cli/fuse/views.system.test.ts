@@ -109,13 +109,16 @@ test("what a mount shows, and to whom", options, async (t) => {
         "acme org other other/lazy other/lazy@prod .hub/models--other--lazy",
       );
       assert.equal(await inMount("readlink other/lazy"), `../.versions/other/lazy/${commit}`);
-      assert.equal(await inMount("cat other/lazy{,@v1,@prod}/config.json acme/chat/config.json"), "newoldold{}");
+      assert.equal(
+        await inMount("cat other/lazy{,@v1,@prod}/config.json acme/chat{,@main}/config.json"),
+        "newoldold{}{}",
+      );
       const cache = ".hub/models--other--lazy";
       assert.equal(
         await inMount(`cat ${cache}/refs/{main,v1} ${cache}/snapshots/${tagged}/config.json`),
         `${commit}${tagged}old`,
       );
-      for (const missing of ["other/unknown", "other/lazy@none", "acme/chat@main", "nobody"]) {
+      for (const missing of ["other/unknown", "other/lazy@none", "acme/chat@none", "nobody"]) {
         assert.equal(await reader.call("list_names", join(directory, missing)), "ENOENT", missing);
       }
       assert.equal(await reader.call("read", join(directory, "other/lazy/model.safetensors")), sha256(weights));

@@ -2,9 +2,10 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { type Alias, type ModelVersion, splitAlias, versionBefore } from "../../base/models/aliases.ts";
-import { joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
+import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { ResolvedModel } from "../../client/connect.ts";
+import { pathFor } from "../../client/models/name-paths.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { allVersionsPath, modelPath, resolveModel } from "../core/hub-path.ts";
@@ -145,8 +146,7 @@ async function aliasOf(
   word: string,
 ): Promise<{ readonly path: Path; readonly model: ResolvedModel }> {
   const model = await resolveModel(context, word, { offline: true });
-  const { repository = model.path, revision } = model;
-  const path = revision === undefined ? repository : parsePath(`${repository}@${revision}`);
+  const path = pathFor(model, "alias");
   splitAlias(path);
   return { path, model };
 }
@@ -172,8 +172,9 @@ async function targetOf(context: Context, alias: Path, word: string): Promise<Ta
   if (/^[0-9a-f]{7,40}$/i.test(name)) {
     const commit = name.toLowerCase();
     if (model === "") return { target: series, commit };
-    const { source, path } = await resolveModel(context, model);
-    return source === "hub" ? { target: await modelPath(context, `${model}@${commit}`) } : { target: path, commit };
+    const resolved = await resolveModel(context, model);
+    if (resolved.source === "hub") return { target: await modelPath(context, `${model}@${commit}`) };
+    return { target: pathFor(resolved, "versions"), commit };
   }
   if (name !== "" && model === "") return { target: `${series}@${name}` as Path };
   if (/^[0-9a-f]{40}$/i.test(word)) return { target: series, commit: word.toLowerCase() };

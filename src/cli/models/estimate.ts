@@ -4,10 +4,11 @@ import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LoadEstimate, WorkerEstimate } from "../../base/models/estimate.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
+import { pathFor, selectionOfNames } from "../../client/models/name-paths.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { modelPath } from "../core/hub-path.ts";
+import { resolveModel } from "../core/hub-path.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { parseCount } from "../fs/list.ts";
 
@@ -38,9 +39,10 @@ export function addEstimate({ program, signal }: Commands): void {
   withSelectionFlags(command, "all").run(signal, async (context, flags, word: string) => {
     const replicas = flags["replicas"] === undefined ? undefined : parseCount(String(flags["replicas"]), "--replicas");
     if (replicas === 0) throw new HeadpondError("invalid", "--replicas must be at least 1");
-    const estimate = await context.client().estimate(await modelPath(context, word), {
+    const model = await resolveModel(context, word);
+    const estimate = await context.client().estimate(pathFor(model, "load"), {
       to: String(flags["to"] ?? "all"),
-      ...selectionOfFlags(flags),
+      ...selectionOfNames([model], selectionOfFlags(flags).selection),
       ...(replicas === undefined ? {} : { replicas }),
       signal,
     });

@@ -14,6 +14,7 @@ import { leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { describeSelection, isImpliedPattern } from "../../base/models/selection.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import type { ModelDirectory } from "../../client/connect.ts";
+import { selectionOfNames } from "../../client/models/name-paths.ts";
 import { loadablePath } from "../../client/models/resolve-name.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -67,7 +68,7 @@ export function addLoad({ program, signal }: Commands): void {
       const chosen = selectionOfFlags(flags);
       const resolved = await resolveModel(context, word);
       const path = loadablePath(resolved);
-      const selected = resolved.selection ? { selection: { ...resolved.selection, ...chosen.selection } } : chosen;
+      const selected = selectionOfNames([resolved], chosen.selection);
       const wantedModel = { ...resolved, ...selected };
       const wantsPath = flags["path"] === true;
       const leaseMs = parseLease(flags["lease"] as string | undefined, wantsPath);

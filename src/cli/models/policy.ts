@@ -11,9 +11,9 @@ import {
   type PolicyStatus,
 } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
-import type { PathPattern } from "../../base/path-pattern.ts";
 import { egressDomain } from "../../base/place.ts";
 import { formatBytes, formatDuration, parseDurationMs } from "../../base/units.ts";
+import { type NamedPattern, selectionOfNames } from "../../client/models/name-paths.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelPattern } from "../core/hub-path.ts";
@@ -114,8 +114,9 @@ async function policyOf(
   flags: Flags,
 ): Promise<{ readonly policy: Policy; readonly isEverything: boolean }> {
   const words = (flags["match"] as readonly string[]).flatMap((word) => word.split(","));
-  const patterns: PathPattern[] = [];
-  for (const word of words) patterns.push(await modelPattern(context, word));
+  const named: NamedPattern[] = [];
+  for (const word of words) named.push(await modelPattern(context, word));
+  const patterns = named.map(({ pattern }) => pattern);
   const number = (flag: string): number | undefined =>
     flags[flag] === undefined ? undefined : parseCount(String(flags[flag]), `--${flag}`);
   const replicas = number("replicas");
@@ -135,7 +136,7 @@ async function policyOf(
     ...(priority === undefined ? {} : { priority }),
     ...(flags["alias"] === undefined ? {} : { alias: String(flags["alias"]).replace(/^@/, "") }),
     ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
-    ...selectionOfFlags(flags),
+    ...selectionOfNames(named, selectionOfFlags(flags).selection),
     ...(flags["owner"] === undefined ? {} : { owner: String(flags["owner"]) }),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };

@@ -12,6 +12,7 @@ import type { LoadJob } from "../job.ts";
 import type { AcquireLeaseOptions, Lease } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { type DirectoryClient, ModelDirectories, type ModelDirectory } from "./directory.ts";
+import { selectionOfNames } from "./name-paths.ts";
 import {
   loadablePath,
   type NameClient,
@@ -62,8 +63,7 @@ export async function acquireModel(
   const resolved = typeof model === "string" ? await resolveModel(client, model, resolving) : model;
   loadablePath(resolved);
   const worker = given ?? (await defaultWorker(client, parts, resolving));
-  const selection = resolved.selection || selected ? { ...resolved.selection, ...selected } : undefined;
-  const wanted = { ...resolved, ...(selection && { selection }) };
+  const wanted = { ...resolved, ...selectionOfNames([resolved], selected) };
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
   const terms = { holder, key, ...(kind && { kind }), ...(onLost && { onLost }) };
   for (let attempt = 1; ; attempt++) {

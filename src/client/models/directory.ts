@@ -45,7 +45,8 @@ export type DirectoryParts = {
   readonly onNote?: ((message: string) => void) | undefined;
 };
 
-type Wanted = Pick<ResolvedModel, "path" | "commit" | "version" | "repository" | "revision" | "selection">;
+/** @internal */
+export type WantedModel = Pick<ResolvedModel, "path" | "commit" | "version" | "repository" | "revision" | "selection">;
 
 /** A fully cached model normally appears in under a second, but a busy machine needs longer. */
 const waitMsMax = 30_000;
@@ -74,7 +75,7 @@ export class ModelDirectories {
   }
 
   /** Undefined unless the worker exports the selected files already. Throws `invalid` for an ambiguous path. */
-  async find(wanted: Wanted, worker: WorkerId | undefined): Promise<ModelDirectory | undefined> {
+  async find(wanted: WantedModel, worker: WorkerId | undefined): Promise<ModelDirectory | undefined> {
     try {
       return directoryOf(wanted, await this.model(wanted.path, wanted.selection), worker);
     } catch (error) {
@@ -85,7 +86,7 @@ export class ModelDirectories {
   }
 
   /** Waits for the directory of loaded files. Throws `not-found` if they are not a model, or `unavailable`. */
-  async wait(wanted: Wanted, worker: WorkerId): Promise<ModelDirectory> {
+  async wait(wanted: WantedModel, worker: WorkerId): Promise<ModelDirectory> {
     const { client, clock, signal } = this.#parts;
     const deadline = new Deadline(this.#parts);
     let askedMs = Number.NEGATIVE_INFINITY;
@@ -158,16 +159,29 @@ export function requireExports(worker: WorkerStatus | undefined): void {
   );
 }
 
-function directoryOf(wanted: Wanted, model: ModelStatus, worker: WorkerId | undefined): ModelDirectory | undefined {
+function directoryOf(
+  wanted: WantedModel,
+  model: ModelStatus,
+  worker: WorkerId | undefined,
+): ModelDirectory | undefined {
   const place = model.places.find((each) => each.worker === worker && each.state === "READY");
   if (place?.directory === undefined) return undefined;
   return { worker: place.worker, path: model.path, commit: commitOf(wanted, model), directory: place.directory };
 }
 
+/**
+ * Whether a name fixes one commit of a directory that can be overwritten, without an alias that would keep it.
+ * @internal
+ */
+export function isFixed({ path, version, repository, revision = "main" }: WantedModel): boolean {
+  return version !== undefined && path === repository && revision !== "main";
+}
+
 /** Throws `not-found` if the name fixes a commit, and its directory has been overwritten since it was resolved. */
-function commitOf({ path, commit, version, repository, revision = "main" }: Wanted, model: ModelStatus): string {
+function commitOf(wanted: WantedModel, model: ModelStatus): string {
+  const { path, commit, version, revision } = wanted;
   if (commit !== undefined && model.version === version) return commit;
-  if (version !== undefined && path === repository && revision !== "main") {
+  if (isFixed(wanted)) {
     throw new HeadpondError("not-found", `${path} no longer has revision ${revision}: its commit is ${model.version}`);
   }
   return snapshotOf(model.path)?.commit ?? model.version;

@@ -13,7 +13,7 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { CallOptions } from "../master-calls.ts";
-import { HubMount, type HubMountClient, type HubSnapshot, statIfExists } from "./hub-mount.ts";
+import { HubMount, type HubMountClient, type HubSnapshot, revisionNotFound, statIfExists } from "./hub-mount.ts";
 import { type FoundRevision, type HubLookup, ModelResolver, type ResolverClient } from "./resolve.ts";
 
 /** Options of `resolveModel`. */
@@ -47,8 +47,11 @@ export type ResolvedModel = {
   readonly commit?: string;
   /** The cluster's own commit of the files (`ModelStatus.version`), if they were listed. A directory may record another. */
   readonly version?: string;
-  /** The name means a commit that its directory no longer has. It cannot be loaded, but workers may still cache it. */
-  readonly isOverwritten?: boolean;
+  /**
+   * Why `path` does not exist although the repository does. `missing`: it has no such revision. `overwritten`: the name
+   * means a commit that the store no longer has, which workers may still cache.
+   */
+  readonly problem?: "missing" | "overwritten";
   /** The files that the name chooses: `org/name:Q4_K_M` is `{ weights: "gguf:Q4_K_M" }`. */
   readonly selection?: FileSelection;
 };
@@ -102,22 +105,32 @@ export async function resolveModel(
   };
 }
 
-/** Throws `unsupported` for a commit that can no longer be loaded. */
-export function loadablePath({ path, isOverwritten, version }: ResolvedModel): Path {
-  if (isOverwritten !== true) return path;
+/**
+ * Throws `not-found` for an unknown revision, and `unsupported` for a commit that can no longer be loaded.
+ * @internal
+ */
+export function loadablePath({
+  path,
+  repository = path,
+  name = repository,
+  revision = "",
+  ...model
+}: ResolvedModel): Path {
+  if (model.problem === undefined) return path;
+  if (model.problem === "missing") throw revisionNotFound(name, revision);
   const remedy = "name its current version, or an alias of that commit";
-  throw new HeadpondError("unsupported", `${path} was overwritten since ${version}: ${remedy}`);
+  throw new HeadpondError("unsupported", `${repository} was overwritten since ${model.version}: ${remedy}`);
 }
 
 /** A path below the root. One word that names nothing there is probably a Hub model without its organisation. */
-async function locatePath(lookup: Lookup, relative: string): Promise<Located> {
+async function locatePath(lookup: Lookup, relative: string): Promise<ResolvedModel> {
   const root = parsePath(lookup.settings.root);
   const path = parseModelPath(relative, root);
   const [, word = "", revision] = /^([^/@:]+)(?:@([^/:]+))?(?::[^/]*|\/)?$/.exec(relative) ?? [];
   if (!isRepositoryNamePart(word)) return { path, source: "cluster" };
   const repository = { kind: "model", name: word } as const;
   const found = await locateInCluster(lookup, repository, revision, path, undefined);
-  if (found !== undefined) return found.path === path ? { path, source: "cluster" } : found;
+  if (found !== undefined) return { ...found, ...(revision === undefined ? {} : { revision }) };
   if (lookup.offline) return { path, source: "cluster" };
   throw new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}, and ${withoutOrganisation(word)}`);
 }
@@ -172,18 +185,22 @@ async function locateInCluster(
     const limited = status === undefined ? call : { timeoutMs: listingTimeoutMs, ...call };
     const resolver = new ModelResolver({ client, rootOf: () => root, hub: status ? undefined : noted, call: limited });
     const found = await resolver.find(repository, revision ?? "main");
-    return found === undefined ? status && asWritten : located(found);
+    return found === undefined ? status && asWritten : located(found, path);
   } catch (error) {
     if (hasAskedHub || call.signal?.aborted === true) throw error;
-    // A directory that the caller may not see still takes the name from the Hub. An unknown revision may be an alias
-    // that does not exist yet.
-    if (status !== undefined || offline || isHeadpondError(error, "denied", "not-found")) return asWritten;
+    // A directory that the caller may not see still takes the name from the Hub.
+    if (status !== undefined || isHeadpondError(error, "denied")) return asWritten;
+    // Not an error yet: the name may be that of an alias which is about to be set.
+    if (isHeadpondError(error, "not-found")) return { ...asWritten, problem: "missing" };
+    if (offline) return asWritten;
     throw error;
   }
 }
 
-function located({ listed, ...found }: FoundRevision): Located {
-  return listed === undefined ? found : { ...found, version: listed.commit };
+function located({ listed, isOverwritten, ...found }: FoundRevision, asWritten: Path): Located {
+  if (listed === undefined) return found;
+  const model = { ...found, version: listed.commit };
+  return isOverwritten === true ? { ...model, path: asWritten, problem: "overwritten" } : model;
 }
 
 async function locateOnHub(lookup: Lookup, named: RepositoryName): Promise<Located> {

@@ -1,71 +1,127 @@
 /**
- * The models from the Hub that a tree shows beside those of the Hub root: the repositories that the cluster already
- * knows and that the mount may see. Other names are never sent to the Hub, since programs look up arbitrary ones.
+ * The names that a tree shows beside the directories of the Hub root: revisions, repositories of a Hub client cache at
+ * the root, and those from the Hub that the cluster already knows and the mount may see. Other names are never sent to
+ * the Hub, since programs look up arbitrary ones. client/models/resolve.ts decides what a name means.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
-import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { directoryOfRepository, repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import { baseName, joinPath, type Path } from "../../base/path.ts";
-import { HubMount, type HubSnapshot, statIfExists } from "../../client/models/hub-mount.ts";
+import { HubMount, statIfExists } from "../../client/models/hub-mount.ts";
+import { type FoundRevision, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
 import { cached } from "./cached.ts";
 import type { MountAccess } from "./tree.ts";
 
-/** Repositories of the Hub that a tree shows. */
+/** Repositories of the Hub that a tree lists. */
 export const hubModelsMax = 10_000;
 
 export class HubModels {
   readonly #access: MountAccess;
   readonly #hubRoot: Path;
-  readonly #names: BoundedMap<"", Promise<ReadonlySet<string>>>;
+  /** By organisation. */
+  readonly #names: BoundedMap<string, Promise<readonly string[]>>;
   readonly #mount = new BoundedMap<"", Promise<HubMount>>({ entriesMax: 1 });
 
   constructor(parts: { readonly access: MountAccess; readonly hubRoot: Path; readonly clock: Clock; cacheMs: number }) {
     this.#access = parts.access;
     this.#hubRoot = parts.hubRoot;
     const expiry = { afterMs: parts.cacheMs, nowMs: () => parts.clock.monotonicMs() };
-    this.#names = new BoundedMap({ entriesMax: 1, expiry });
+    this.#names = new BoundedMap({ entriesMax: hubModelsMax, expiry });
   }
 
-  /** As `org/name`. Includes names that the Hub root takes. */
-  names(): Promise<ReadonlySet<string>> {
-    return cached(this.#names, "", async () => {
-      const [{ path }, { client }] = await Promise.all([this.#hub(), this.#access.caller()]);
-      const names = new Set<string>();
-      try {
-        for await (const row of client.list(path, { limit: hubModelsMax })) {
-          const repository = repositoryOfDirectory(baseName(row.path));
-          if (repository?.kind === "model") names.add(repository.name);
-        }
-      } catch (error) {
-        if (!isHeadpondError(error, "not-found", "denied")) throw error;
-      }
-      return names;
-    });
+  /** As `org/name`: all, or those of one organisation. Includes names that a directory of the Hub root takes. */
+  names(organisation = ""): Promise<readonly string[]> {
+    return cached(this.#names, organisation, () => this.#list(organisation, hubModelsMax));
   }
 
-  /** A directory below the Hub root takes the name, also if the mount may not see it. */
+  /** `""` stands for any organisation. */
+  async hasOrganisation(organisation: string): Promise<boolean> {
+    return (
+      (organisation === "" || isRepositoryNamePart(organisation)) && (await this.#list(organisation, 1)).length > 0
+    );
+  }
+
+  /** Asks neither the Hub nor a store for its files. A directory takes the name, also if the mount may not see it. */
   async has(name: string): Promise<boolean> {
-    if (!(await this.names()).has(name)) return false;
+    if (!name.split("/").every(isRepositoryNamePart)) return false;
+    const known = await Promise.all((await this.#caches()).map((cache) => this.#isIn(cache, name)));
+    if (!known.includes(true)) return false;
     return (await statIfExists(this.#access.client, joinPath(this.#hubRoot, name), {})) === undefined;
   }
 
-  /** `revision` is a branch, tag, commit or alias. */
-  async snapshot(name: string, revision: string): Promise<HubSnapshot | undefined> {
-    return (await this.has(name)) ? (await this.#hub()).find({ kind: "model", name }, revision) : undefined;
+  /** Undefined if there is no such repository or revision. Throws `denied` if the mount may not read it. */
+  async find(name: string, revision: string): Promise<FoundRevision | undefined> {
+    const [mount, caller] = await Promise.all([this.#hub(), this.#access.caller()]);
+    const resolver = new ModelResolver({
+      client: this.#access.client,
+      rootOf: () => this.#hubRoot,
+      hub: {
+        directory: (repository) => mount.directory(repository),
+        snapshot: async (repository, asked) =>
+          (await this.#isIn(mount.path, name)) ? mount.find(repository, asked) : undefined,
+      },
+    });
+    const found = await resolver.find({ kind: "model", name }, revision).catch((error: unknown) => {
+      if (!isHeadpondError(error, "not-found", "invalid")) throw error;
+    });
+    if (found === undefined) return undefined;
+    caller.require("read", found.listed?.path ?? found.path);
+    return found;
   }
 
-  /** All aliases of the repositories, as `org/name@alias`. */
+  async files({ listed, path }: FoundRevision): Promise<Revision> {
+    return listed ?? this.#access.client.revision(path);
+  }
+
+  /** All aliases of the repositories from the Hub, as `org/name@alias`. */
   async aliases(): Promise<string[]> {
-    if ((await this.names()).size === 0) return [];
+    if ((await this.names()).length === 0) return [];
     const aliases = await this.#access.client.aliases.list({ path: (await this.#hub()).path, historyMax: 0 });
     return aliases.flatMap(({ path }) => {
       const [directory = "", alias] = baseName(path).split("@");
       const repository = repositoryOfDirectory(directory);
       return repository?.kind === "model" ? `${repository.name}@${alias}` : [];
     });
+  }
+
+  /** Whether the cluster knows the repository in a directory with the layout of a Hub client cache. */
+  async #isIn(cache: Path, name: string): Promise<boolean> {
+    const { client } = await this.#access.caller();
+    const path = `${cache}/${directoryOfRepository({ kind: "model", name })}`;
+    const status = await statIfExists(client, path, cache === this.#hubRoot ? {} : { consistency: "local" }).catch(
+      (error: unknown) => {
+        if (!isHeadpondError(error, "denied")) throw error;
+      },
+    );
+    return status !== undefined;
+  }
+
+  /** Lists only the range of names that belongs to the organisation. */
+  async #list(organisation: string, limit: number): Promise<string[]> {
+    const { client } = await this.#access.caller();
+    const prefix = directoryOfRepository({ kind: "model", name: organisation === "" ? "" : `${organisation}/` });
+    const names = new Set<string>();
+    for (const cache of await this.#caches()) {
+      try {
+        for await (const row of client.list(cache, { afterName: prefix, limit })) {
+          if (!baseName(row.path).startsWith(prefix)) break;
+          const repository = repositoryOfDirectory(baseName(row.path));
+          if (repository !== undefined) names.add(repository.name);
+        }
+      } catch (error) {
+        if (!isHeadpondError(error, "not-found", "denied")) throw error;
+      }
+    }
+    return [...names];
+  }
+
+  async #caches(): Promise<readonly Path[]> {
+    return [this.#hubRoot, (await this.#hub()).path];
   }
 
   #hub(): Promise<HubMount> {

@@ -3,6 +3,7 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { hubRootDefault, marksModel } from "../../base/models/model-roots.ts";
 import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { loadablePath } from "../../client/models/resolve-name.ts";
 import { Channel, closeAll } from "../../io/fuse/channel.ts";
 import { LinuxFuseDevice } from "../../io/fuse/device.ts";
 import { type LockedMemory, MemoryFile } from "../../io/fuse/memory-file.ts";
@@ -102,7 +103,11 @@ export class FuseServer {
     if (!source.startsWith("/")) await caller.client.stat(rootPath);
     const model = await client.resolveModel(source, hubToken === undefined ? {} : { hubToken });
     const hubRoot = parsePath((await client.serverInfo()).hub?.root ?? hubRootDefault);
-    const status = await caller.client.stat(model.path).catch(async (error: unknown) => {
+    // A name's `main` may be one of its version directories, but changes go to the repository.
+    const showsRepository = model.source === "cluster" && model.revision === undefined && (live || request.writable);
+    const isOverwritten = model.problem === "overwritten";
+    const shown = showsRepository || isOverwritten ? (model.repository ?? model.path) : loadablePath(model);
+    const status = await caller.client.stat(shown).catch(async (error: unknown) => {
       // The Hub root need not exist to show the models from the Hub.
       if (live || model.path !== hubRoot || !isHeadpondError(error, "not-found")) throw error;
       return void (await caller.client.stat(rootPath));
@@ -116,7 +121,7 @@ export class FuseServer {
       const remedy = "mount it without -o rw, or mount a directory of the namespace";
       throw new HeadpondError("read-only", `${source} names a revision of a model, which cannot be changed: ${remedy}`);
     }
-    let isModel = !live && isRevision;
+    let isModel = isOverwritten || (!live && isRevision);
     if (!isModel && !live) {
       for await (const row of caller.client.list(named, { limit: versionedTreeLimits.markerEntriesMax })) {
         isModel ||= row.kind === "file" && marksModel(baseName(row.path));
@@ -124,7 +129,7 @@ export class FuseServer {
     }
     if (!isModel) return { kind: "tree", path: named, hubRoot };
     caller.require("read", target ?? named);
-    const { path, commit } = await client.revision(named);
+    const { path, commit } = await client.revision(named, model.revision === undefined ? undefined : model.version);
     return { kind: "commit", path, commit };
   }
 

@@ -8,7 +8,16 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
+import {
+  directoryOfRepository,
+  hubCacheDirectory,
+  refOfLink,
+  refPath,
+  snapshotOf,
+  versionsDirectory,
+} from "../../base/models/hub-layout.ts";
 import { marksModel, repositoryName } from "../../base/models/model-roots.ts";
+import { commitPattern } from "../../base/models/name.ts";
 import {
   baseName,
   isWithin,
@@ -60,9 +69,8 @@ export const versionedTreeLimits = {
   idleCommitsMax: 32,
 } as const;
 
-const versions = "/.versions" as Path;
-const hub = "/.hub" as Path;
-const commitPattern = /^[0-9a-f]{40}$/;
+const versions = joinPath(rootPath, versionsDirectory);
+const hub = joinPath(rootPath, hubCacheDirectory);
 
 /** The directory of the commit that a path below `.versions` lies in, if any. */
 export function commitDirectoryOf(path: Path): Path | undefined {
@@ -138,13 +146,13 @@ export class VersionedTree implements Tree {
     } catch (error) {
       if (!isHeadpondError(error, "not-found")) throw error;
       const { name, revision } = this.#hubName(path) ?? {};
-      if (name !== undefined) {
-        const hubModels = this.#hubModels;
-        // Listing the names must not query the Hub for each of them.
-        if (await (revision === undefined ? hubModels.has(name) : hubModels.snapshot(name, revision)))
-          return link(path, 0);
-      }
-      if ((await this.#hubNamesIn(path)).length > 0) return folder(path);
+      // Listing the names must not query the Hub for each of them.
+      if (
+        name !== undefined &&
+        (await (revision === undefined ? this.#hubModels.has(name) : this.#find(name, revision)))
+      )
+        return link(path, 0);
+      if (await this.#leadsToHubName(path)) return folder(path);
       throw error;
     }
   }
@@ -154,7 +162,7 @@ export class VersionedTree implements Tree {
       return await this.#live.list(path, after, limit, signal);
     } catch (error) {
       if (!isHeadpondError(error, "not-found")) throw error;
-      if (path === rootPath || (await this.#hubNamesIn(path)).length > 0) return [];
+      if (path === rootPath || (await this.#leadsToHubName(path))) return [];
       throw error;
     }
   }
@@ -163,16 +171,31 @@ export class VersionedTree implements Tree {
   #hubName(path: Path): { readonly name: string; readonly revision: string | undefined } | undefined {
     const { root, hubRoot } = this.#parts;
     const full = below(root, path);
-    const match = isWithin(full, hubRoot) && /^([^/@]+(?:\/[^/@]+)?)(?:@([^/]+))?$/.exec(relativePath(full, hubRoot));
-    return match ? { name: match[1] ?? "", revision: match[2]?.replaceAll(/%2F/gi, "/") } : undefined;
+    const relative = isWithin(full, hubRoot) ? relativePath(full, hubRoot) : "";
+    if (!/^[^/@]+(?:\/[^/@]+)?(?:@[^/]+)?$/.test(relative)) return undefined;
+    const { name, ref } = refOfLink(relative);
+    return { name, revision: name === relative ? undefined : ref };
   }
 
-  /** The entries of a directory that are models from the Hub, or lead to one. */
-  async #hubNamesIn(path: Path, withAliases = false): Promise<string[]> {
+  /** A revision that the mount may not read does not exist. */
+  #find(name: string, revision: string): ReturnType<HubModels["find"]> {
+    return this.#hubModels.find(name, revision).catch(ignoreMissing);
+  }
+
+  async #leadsToHubName(path: Path): Promise<boolean> {
+    const { root, hubRoot } = this.#parts;
+    const full = below(root, path);
+    if (parentPath(full) === hubRoot) return this.#hubModels.hasOrganisation(baseName(full));
+    return isWithin(hubRoot, full) && (await this.#hubModels.hasOrganisation(""));
+  }
+
+  /** The entries of a directory that are models from the Hub or their aliases, or lead to one. */
+  async #hubNamesIn(path: Path): Promise<string[]> {
     const { root, hubRoot } = this.#parts;
     const full = below(root, path);
     if (!isWithin(hubRoot, full) && parentPath(full) !== hubRoot) return [];
-    const names = [...(await this.#hubModels.names()), ...(withAliases ? await this.#hubModels.aliases() : [])];
+    const own = await this.#hubModels.names(isWithin(hubRoot, full) ? "" : baseName(full));
+    const names = own.length === 0 ? [] : [...own, ...(await this.#hubModels.aliases())];
     const paths = names.map((name) => joinPath(hubRoot, name)).filter((each) => each !== full && isWithin(each, full));
     return [...new Set(paths.map((each) => pathNames(within(full, each))[0] ?? ""))];
   }
@@ -211,19 +234,27 @@ export class VersionedTree implements Tree {
     const { root, hubRoot, access } = this.#parts;
     const caller = await access.caller();
     const status = await caller.client.stat(below(root, model)).catch(ignoreMissing);
+    const keyOf = (path: Path, commit: string): Path => {
+      const isRenamed = revision === "main" && isWithin(path, root);
+      return joinPath(below(versions, isRenamed ? within(root, path) : model), commit);
+    };
+    const named = this.#hubName(model);
+    // A directory of the namespace or an alias needs no resolving, unless a commit is one that it has recorded.
     if (status !== undefined) {
       caller.require("read", status.target ?? status.path);
-      const found = await access.client.revision(status.path, revision);
-      const isRenamed = revision === "main" && isWithin(found.path, root);
-      return { ...found, key: joinPath(below(versions, isRenamed ? within(root, found.path) : model), found.commit) };
+      const found = await access.client.revision(status.path, revision).catch((error: unknown) => {
+        if (named === undefined || revision === "main" || !isHeadpondError(error, "not-found")) throw error;
+      });
+      if (found !== undefined) return { ...found, key: keyOf(found.path, found.commit) };
     }
-    const named = this.#hubName(model);
-    const asked = revision === "main" ? (named?.revision ?? revision) : revision;
-    const snapshot = named && (await this.#hubModels.snapshot(named.name, asked));
-    if (named === undefined || snapshot === undefined) throw new FuseError("ENOENT");
-    caller.require("read", snapshot.directory);
-    const key = joinPath(below(versions, within(root, joinPath(hubRoot, named.name))), snapshot.commit);
-    return { ...(this.#parts.commits.rows.get(key) ?? (await access.client.revision(snapshot.directory))), key };
+    const found =
+      named && (await this.#hubModels.find(named.name, revision === "main" ? (named.revision ?? revision) : revision));
+    if (named === undefined || found === undefined) throw new FuseError("ENOENT");
+    const repository = joinPath(hubRoot, named.name);
+    const isOwn = revision === "main" && found.listed !== undefined && isWithin(found.listed.path, repository);
+    const directory = isOwn && snapshotOf(found.path) === undefined ? found.listed.path : repository;
+    const key = joinPath(below(versions, within(root, directory)), found.commit);
+    return { ...(this.#parts.commits.rows.get(key) ?? (await this.#hubModels.files(found))), key };
   }
 
   /** Splits a path below `.versions` at its commit, if it has one. */
@@ -253,22 +284,24 @@ export class VersionedTree implements Tree {
     if (!this.#isInHub(path)) {
       const top = path === rootPath ? [versions, ...(this.#isInHub(hub) ? [hub] : [])].map(baseName) : [];
       const aliases = isWithin(below(root, path), hubRoot) ? await aliasesIn(below(root, path)) : [];
-      return [...top, ...aliases, ...(await this.#hubNamesIn(path, true))];
+      return [...top, ...aliases, ...(await this.#hubNamesIn(path))];
     }
     if (path === hub) {
       const models = await access.client.models({ path: hubRoot });
       const own = models.flatMap((model) => repositoryName(model.path, hubRoot)?.name ?? []);
-      return [...own, ...(await this.#hubModels.names())].map((name) => `models--${name.split("/", 2).join("--")}`);
+      return [...own, ...(await this.#hubModels.names())].map((name) =>
+        directoryOfRepository({ kind: "model", name: refOfLink(name).name }),
+      );
     }
     const { model, part } = this.#parseHub(path);
     if (part === undefined) return ["refs", "snapshots"];
     if (part === "snapshots") {
-      await this.#hubTarget(joinPath(parentPath(path) ?? hub, "refs/main")).catch(ignoreMissing);
+      await this.#hubTarget(refPath(parentPath(path) ?? hub, "main") as Path).catch(ignoreMissing);
       return [...commits.rows.keys()].filter((key) => isWithin(key, below(versions, model))).map(baseName);
     }
     const prefix = `${baseName(model)}@`;
     const parent = parentPath(model) ?? rootPath;
-    const aliases = [...(await aliasesIn(below(root, parent))), ...(await this.#hubNamesIn(parent, true))];
+    const aliases = [...(await aliasesIn(below(root, parent))), ...(await this.#hubNamesIn(parent))];
     return ["main", ...aliases.flatMap((name) => (name.startsWith(prefix) ? name.slice(prefix.length) : []))];
   }
 

@@ -5,9 +5,9 @@
 
 import { reachOf } from "../../base/auth/access.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { AccessState, HeadpondClient } from "../../client/connect.ts";
+import { followedPath } from "../../client/models/name-paths.ts";
 import type { Clock } from "../../io/clock.ts";
 import { type CachedModel, callerOf } from "./cached-model.ts";
 
@@ -94,9 +94,13 @@ export class Resolutions {
     const { client, signal } = this.#deps;
     const { model } = resource.spec;
     if (access.isOn) await this.#requireGrant(resource, access);
-    const { source, path, repository = path, revision = "main" } = await client.resolveModel(model, { signal });
-    if (source === "hub") return revision === "main" ? repository : path;
-    return mayHaveAlias(path) ? (await client.revision(path, "main", { signal })).path : path;
+    const resolved = await client.resolveModel(model, { signal });
+    const { weights } = resolved.selection ?? {};
+    if (weights === undefined) return followedPath(client, resolved, { signal });
+    throw new HeadpondError(
+      "invalid",
+      `${model} names a quantization: leave it out, and set spec.weights to ${weights}`,
+    );
   }
 
   /** Keeps an account without a grant from probing for models, and from making the masters contact the Hub. */

@@ -7,13 +7,14 @@ import { maySee } from "../../base/auth/access.ts";
 import type { JobStatus } from "../../base/cluster.ts";
 import { type ErrorCode, errorTable, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
-import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
+import { isFixed, ModelDirectories, type WantedModel } from "../../client/models/directory.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
+import { currentPath } from "../../client/models/name-paths.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";
@@ -22,11 +23,6 @@ import type { AdmittedModel, ExportedModel, PinnedCommit } from "./volume-store.
 const modelAccessLimits = {
   /** How long the first request for a volume waits before the masters count as unreachable. */
   mastersMs: 8000,
-  /** How long the masters' list of models may lag behind the namespace. */
-  listingLagMs: 3000,
-  /** How long a loaded model may take to appear as a directory. */
-  exportMs: 30_000,
-  pollMs: 100,
   progressMs: 1000,
   /** How long an event waits for its cause. */
   whyMs: 2000,
@@ -57,9 +53,10 @@ export class ModelAccess {
       const { hubToken } = credentials;
       await this.#requireGrant(pod, spec, signal);
       const resolved = await this.#resolve(pod, spec, hubToken, signal);
-      const path = await this.#currentPath(pod, resolved, signal);
+      const path = await currentPath(pod, resolved, { signal });
       await pod.authorize(path, { to: "bytes", signal, ...(hubToken === undefined ? {} : { token: hubToken }) });
-      const name = repositoryName((await this.#requireModel(spec, path, signal)).path, this.#deps.hubRoot)?.name;
+      const model = await this.#directories(signal).model(path, spec.selection);
+      const name = repositoryName(model.path, this.#deps.hubRoot)?.name;
       if (name === undefined) {
         const remedy = `only models from the Hub and those below ${this.#deps.hubRoot} (gateways.hubRoot) can be mounted`;
         throw new HeadpondError("invalid", `${path} cannot be a volume: ${remedy}`);
@@ -69,6 +66,7 @@ export class ModelAccess {
         // A version directory is a revision of its repository.
         name: resolved.name ?? name.split("/").slice(0, 2).join("/"),
         ...(resolved.revision === undefined ? {} : { revision: resolved.revision }),
+        ...fixedCommitOf(resolved),
         ...(resolved.source === "hub" ? { hubUri: `hf://${resolved.name}@${resolved.commit}` } : {}),
       };
     }).catch((error: unknown) => {
@@ -77,17 +75,18 @@ export class ModelAccess {
   }
 
   /** Undefined unless the selected files are READY and exported on this node. */
-  async find(spec: VolumeSpec, { path }: AdmittedModel, signal: AbortSignal): Promise<ExportedModel | undefined> {
-    const worker = await this.#deps.worker();
-    const model = await this.#requireModel(spec, path, signal);
-    const { state, directory } = model.places.find((place) => place.worker === worker) ?? {};
-    return state === "READY" && directory !== undefined ? { worker, path: model.path, directory } : undefined;
+  async find(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<ExportedModel | undefined> {
+    const found = await this.#directories(signal).find(wantedOf(spec, model), await this.#deps.worker());
+    return found && { worker: found.worker, path: found.path, directory: found.directory };
   }
 
   /** The model's present commit. Throws `not-found` if it lacks the selected weights. */
   async pin(spec: VolumeSpec, model: AdmittedModel, signal: AbortSignal): Promise<PinnedCommit> {
     const { node, hubRoot } = this.#deps;
-    const { path, commit: version } = await node.revision(model.path, "main", { signal, ...selectionOf(spec) });
+    const { path, commit: version } = await node.revision(model.path, model.fixed?.version ?? "main", {
+      signal,
+      ...selectionOf(spec),
+    });
     return { path, version, commit: repositoryName(path, hubRoot)?.commit ?? version };
   }
 
@@ -136,7 +135,7 @@ export class ModelAccess {
     jobId: JobId,
     { signal, onProgress }: { readonly signal: AbortSignal; readonly onProgress: (job: JobStatus) => Promise<void> },
   ): Promise<ExportedModel> {
-    const { node, clock } = this.#deps;
+    const { node } = this.#deps;
     try {
       for await (const job of node.watchJob(jobId, { intervalMs: modelAccessLimits.progressMs, signal })) {
         if (job.state === "planning" || job.state === "running") await onProgress(job);
@@ -146,25 +145,18 @@ export class ModelAccess {
       // The masters forget old jobs.
       if (!isHeadpondError(error, "not-found") || error.details?.["jobId"] !== undefined) throw error;
     }
-    const untilMs = clock.monotonicMs() + modelAccessLimits.exportMs;
-    while (clock.monotonicMs() < untilMs) {
-      const exported = await this.find(spec, model, signal);
-      if (exported !== undefined) return exported;
-      await clock.sleep(modelAccessLimits.pollMs, signal);
+    try {
+      const found = await this.#directories(signal).wait(wantedOf(spec, model), await this.#deps.worker());
+      return { worker: found.worker, path: found.path, directory: found.directory };
+    } catch (error) {
+      if (!isHeadpondError(error, "unavailable", "unsupported")) throw error;
+      const message = `${spec.model} was loaded, but has no directory: ${error.message}`;
+      throw new HeadpondError("unavailable", message, { cause: error, details: { jobId } });
     }
-    const id = await this.#deps.worker();
-    const worker = (await node.cluster({ signal })).workers.find((each) => each.id === id);
-    const why =
-      worker?.showsModels === true
-        ? (worker.problems.find((problem) => problem.startsWith(`${model.path}:`)) ?? "it was evicted or has changed")
-        : "the worker needs the setting worker.files: ready";
-    throw new HeadpondError(
-      "unavailable",
-      `${spec.model} was loaded, but worker ${id} has no directory for it: ${why}`,
-      {
-        details: { jobId },
-      },
-    );
+  }
+
+  #directories(signal: AbortSignal): ModelDirectories {
+    return new ModelDirectories({ client: this.#deps.node, clock: this.#deps.clock, signal });
   }
 
   /** Without a token the pod would act with the node's certificate, which is harmless only without access control. */
@@ -209,38 +201,19 @@ export class ModelAccess {
       return pod.resolveModel(model, options);
     }
   }
+}
 
-  /** Makes the masters check the store for new content, and pins an alias to its present target. */
-  async #currentPath(pod: HeadpondClient, { path, source }: ResolvedModel, signal: AbortSignal): Promise<Path> {
-    try {
-      const found = await pod.revision(path, "main", { signal });
-      return path.startsWith(`${found.path}@`) ? path : found.path;
-    } catch (error) {
-      // A cached model can be mounted while its store is down.
-      if (isHeadpondError(error, "under-store") && (source === "hub" || !mayHaveAlias(path))) return path;
-      throw error;
-    }
-  }
+function fixedCommitOf(resolved: ResolvedModel): Pick<AdmittedModel, "fixed"> {
+  const { commit, version } = resolved;
+  return isFixed(resolved) && commit !== undefined && version !== undefined ? { fixed: { commit, version } } : {};
+}
 
-  async #requireModel(spec: VolumeSpec, path: Path, signal: AbortSignal) {
-    const { node, clock } = this.#deps;
-    const untilMs = clock.monotonicMs() + modelAccessLimits.listingLagMs;
-    for (;;) {
-      const models = await node.models({ path, limit: 2, signal, ...selectionOf(spec) });
-      const model = models.find((each) => each.path === path || path.startsWith(`${each.path}@`));
-      if (model !== undefined) return model;
-      if (models.length > 0) {
-        throw new HeadpondError("invalid", `${spec.model} contains several models or versions: name one, or an alias`);
-      }
-      if (clock.monotonicMs() >= untilMs) {
-        throw new HeadpondError(
-          "not-found",
-          `${spec.model} is not a model: it has no weight files, or is a part of one`,
-        );
-      }
-      await clock.sleep(modelAccessLimits.pollMs, signal);
-    }
-  }
+function wantedOf(spec: VolumeSpec, { path, revision, fixed }: AdmittedModel): WantedModel {
+  return {
+    path,
+    ...selectionOf(spec),
+    ...(fixed && revision !== undefined && { ...fixed, repository: path, revision }),
+  };
 }
 
 function selectionOf({ selection }: VolumeSpec): Pick<VolumeSpec, "selection"> {

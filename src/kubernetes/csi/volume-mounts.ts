@@ -7,6 +7,7 @@
  */
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { type Disk, replaceFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -151,15 +152,16 @@ export class VolumeMounts {
     const { disk, mounts, store } = this.#deps;
     if (spec.layout === "flat") return [[directory, ""]];
     const root = `${store.directoryOf(id)}/${name}`;
-    const repository = `models--${model.name.replaceAll("/", "--")}`;
-    const snapshot = `/${repository}/snapshots/${commit}`;
+    const shown = model.fixed?.version === commit ? model.fixed.commit : commit;
+    const repository = `/${directoryOfRepository({ kind: "model", name: model.name })}`;
+    const snapshot = snapshotPath(repository, shown);
     await mounts.unmount(`${store.directoryOf(id)}/stage`);
     await disk.removeTree(root);
     await disk.makeDirectory(root + snapshot);
     for (const ref of refsOf(model)) {
-      const path = `${root}/${repository}/refs/${ref}`;
+      const path = root + refPath(repository, ref);
       await disk.makeDirectory(path.slice(0, path.lastIndexOf("/")));
-      await replaceFile(disk, path, Buffer.from(commit));
+      await replaceFile(disk, path, Buffer.from(shown));
     }
     return [
       [root, ""],

@@ -1,6 +1,7 @@
 /** Validates the kubelet's requests, and turns a volume's attributes into a specification. Pure. */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { splitQuantization } from "../../base/models/name.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { PodReference } from "../pod-events.ts";
@@ -81,10 +82,11 @@ function parseAttributes(context: Readonly<Record<string, string>>): VolumeSpec 
   };
   const model = text("model");
   if (model === undefined) throw invalid("the volume attribute model is missing: set it to e.g. hf://org/name");
+  const { quantization } = splitQuantization(model);
   const selection = normalizeSelection({
     include: patterns("include"),
     exclude: patterns("exclude"),
-    weights: text("weights") ?? "all",
+    weights: text("weights") ?? (quantization === undefined ? "all" : `gguf:${quantization}`),
   });
   const isLazy = choice("mode", "eager", "lazy") === "lazy";
   const waits = (isLazy ? choice("wait", "false", "true") : choice("wait", "true", "false")) === "true";

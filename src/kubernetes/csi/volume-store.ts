@@ -19,6 +19,8 @@ export type AdmittedModel = {
   readonly revision?: string;
   /** For a model from the Hub: `hf://org/name@COMMIT`. */
   readonly hubUri?: string;
+  /** If the name fixes a commit of a directory that can be overwritten: its id for Hub clients, and the cluster's own. */
+  readonly fixed?: { readonly commit: string; readonly version: string };
 };
 
 /** A model's directory on this node. `path` is never an alias. */

@@ -9,6 +9,7 @@ import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -246,7 +247,7 @@ export function commitOf(
 /** Undefined unless all files are at their own paths in one Hub snapshot. */
 function hubCommitOf(files: readonly { readonly path: string; readonly file: FileDescriptor }[]): string | undefined {
   const key = files[0]?.file.key ?? "";
-  const commit = /(?:^|\/)snapshots\/([0-9a-f]{40}|[0-9a-f]{64})\//.exec(key)?.[1];
+  const commit = snapshotOf(`./${key}`)?.commit;
   if (commit === undefined) return undefined;
   const ending = `snapshots/${commit}/`;
   return files.every(({ path, file }) => file.key.endsWith(ending + path)) ? commit : undefined;

@@ -15,6 +15,7 @@ import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
+import { linkOfRef } from "../../base/models/hub-layout.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -403,7 +404,7 @@ export class ModelFiles implements CacheExports {
         const tree = trees.find(({ record }) => record.commit === commit);
         // A literal `%2F` or `@` would be read back as another ref.
         if (tree === undefined || /%2F|@/.test(ref)) continue;
-        if (ref !== "main") tagged.set(`${name}@${ref.replaceAll("/", "%2F")}`, tree);
+        if (ref !== "main") tagged.set(linkOfRef(name, ref), tree);
         else if (this.#names.get(name) !== tree) await this.#work.run(() => this.#point(tree));
       }
     }

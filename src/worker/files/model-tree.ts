@@ -18,6 +18,17 @@
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import {
+  directoryOfRepository,
+  hubCacheDirectory,
+  refOfLink,
+  refPath,
+  snapshotPath,
+  versionOfPath,
+  versionPath,
+  versionsDirectory,
+} from "../../base/models/hub-layout.ts";
+import { commitSource } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
 import { type Disk, readFully } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
@@ -41,7 +52,7 @@ export type TreeRecord = {
 export type TreeName = Pick<TreeRecord, "name" | "commit" | "subset">;
 
 /** The names of tree directories. */
-const directoryPattern = /^([0-9a-f]{40}|[0-9a-f]{64})(?:-([0-9a-f]+))?$/;
+const directoryPattern = new RegExp(`^${commitSource}(?:-[0-9a-f]+)?$`);
 /** `org/name/version`. */
 const nameDepth = 3;
 /** `name` differs from the tree's own name for an alias. */
@@ -70,7 +81,7 @@ export class ModelTrees {
 
   /** The directory of a commit. */
   pathOf(tree: TreeName): string {
-    return `${this.path}/${locationOf(tree)}`;
+    return `${this.path}/${versionPath(tree)}`;
   }
 
   /**
@@ -89,7 +100,7 @@ export class ModelTrees {
       else await this.#disk.unlink(`${this.#records}/${file}`);
     }
     const kept = new Set([...right.map((record) => this.pathOf(record)), ...leased]);
-    await this.#removeOthers(`${this.path}/.versions`, kept);
+    await this.#removeOthers(`${this.path}/${versionsDirectory}`, kept);
     await this.#removeStrayNames(this.path, nameDepth);
     return right;
   }
@@ -107,7 +118,7 @@ export class ModelTrees {
     if ((await this.#links.look(this.#records)) === undefined) return;
     await this.recover({ get: () => undefined });
     await this.keepParts([]);
-    for (const name of [".new", ".trees", ".versions", ".hub", ".parts", ""]) {
+    for (const name of [".new", ".trees", versionsDirectory, hubCacheDirectory, ".parts", ""]) {
       await this.#disk.removeDirectory(`${this.path}/${name}`).catch(() => {});
     }
   }
@@ -178,7 +189,7 @@ export class ModelTrees {
       await this.#removeParts(record, files.values());
     });
     await this.#unlink(this.#recordPath(record));
-    await this.#removeEmpty(parentOf(this.pathOf(record)), `${this.path}/.versions`);
+    await this.#removeEmpty(parentOf(this.pathOf(record)), `${this.path}/${versionsDirectory}`);
   }
 
   /** All names that point to a commit, including aliases. */
@@ -188,10 +199,8 @@ export class ModelTrees {
       if (entry.startsWith(".")) continue;
       const child = `${path}/${entry}`;
       const target = await this.#links.target(child);
-      const [, model, directory = ""] = /(?:^|\/)\.versions\/(.+)\/([^/]+)$/.exec(target ?? "") ?? [];
-      const [, commit, subset] = directoryPattern.exec(directory) ?? [];
-      if (model !== undefined && commit !== undefined) {
-        const tree = { name: model, commit, ...(subset === undefined ? {} : { subset }) };
+      const tree = versionOfPath(target ?? "");
+      if (tree !== undefined) {
         found.push({ name: child.slice(this.path.length + 1), tree });
       } else if (target === undefined && depth > 1) found.push(...(await this.names(child, depth - 1)));
     }
@@ -200,25 +209,25 @@ export class ModelTrees {
 
   /** Points `name` at the tree, for file readers and Hub clients. */
   async point(name: string, tree: TreeName): Promise<void> {
-    const { ref } = revisionOf(name);
+    const { ref } = refOfLink(name);
     const hub = this.#hubDirectory(name);
     const path = `${this.path}/${name}`;
-    await this.#disk.makeDirectory(parentOf(`${hub}/refs/${ref}`));
+    await this.#disk.makeDirectory(parentOf(refPath(hub, ref)));
     const spare = await this.#spare();
     await this.#write(spare, Buffer.from(tree.commit));
-    await this.#disk.rename(spare, `${hub}/refs/${ref}`);
+    await this.#disk.rename(spare, refPath(hub, ref));
     // A former model name may now be a directory of versions.
     if ((await this.#links.target(parentOf(path))) !== undefined) await this.#unlink(parentOf(path));
     await this.#disk.makeDirectory(parentOf(path));
     const up = "../".repeat(name.split("/").length - 1);
-    await this.#links.point(path, `${up}${locationOf(tree)}`, `${this.#staging}/${++this.#made}`);
+    await this.#links.point(path, `${up}${versionPath(tree)}`, `${this.#staging}/${++this.#made}`);
   }
 
   /** Whether all that `point` has created for the name is still there. */
   async isPointed(name: string, tree: TreeName): Promise<boolean> {
     const target = await this.#links.target(`${this.path}/${name}`);
-    if (target?.endsWith(locationOf(tree)) !== true) return false;
-    return (await this.#links.look(`${this.#hubDirectory(name)}/refs/${revisionOf(name).ref}`)) !== undefined;
+    if (target?.endsWith(versionPath(tree)) !== true) return false;
+    return (await this.#links.look(refPath(this.#hubDirectory(name), refOfLink(name).ref))) !== undefined;
   }
 
   /** Whether the directory and its record exist and match the cached files. Reads a copy only if it has changed. */
@@ -228,8 +237,8 @@ export class ModelTrees {
 
   async unpoint(name: string): Promise<void> {
     await this.#unlink(`${this.path}/${name}`);
-    const refs = `${this.#hubDirectory(name)}/refs`;
-    const ref = `${refs}/${revisionOf(name).ref}`;
+    const refs = refPath(this.#hubDirectory(name));
+    const ref = `${refs}/${refOfLink(name).ref}`;
     await this.#unlink(ref);
     await this.#removeEmpty(parentOf(ref), refs);
     await this.#removeEmpty(parentOf(`${this.path}/${name}`), this.path);
@@ -255,13 +264,13 @@ export class ModelTrees {
 
   #snapshotLink(tree: TreeName): { readonly path: string; readonly target: string } {
     return {
-      path: `${this.#hubDirectory(tree.name)}/snapshots/${tree.commit}`,
-      target: `../../../${locationOf(tree)}`,
+      path: snapshotPath(this.#hubDirectory(tree.name), tree.commit),
+      target: `../../../${versionPath(tree)}`,
     };
   }
 
   #hubDirectory(name: string): string {
-    return `${this.path}/.hub/models--${revisionOf(name).repository.replaceAll("/", "--")}`;
+    return `${this.path}/${hubCacheDirectory}/${directoryOfRepository({ kind: "model", name: refOfLink(name).name })}`;
   }
 
   /** Two mounts of one file system look alike, but hard links cannot cross them. */
@@ -403,9 +412,9 @@ export class ModelTrees {
       const child = `${path}/${name}`;
       const found = await this.#links.look(child);
       if (found?.kind === "link") {
-        const isOurs = (await this.#links.target(child))?.includes(".versions/") === true;
+        const isOurs = (await this.#links.target(child))?.includes(`${versionsDirectory}/`) === true;
         if (isOurs && !(await this.#leadsSomewhere(child))) await this.#unlink(child);
-      } else if (found?.kind === "directory" && name === ".hub") {
+      } else if (found?.kind === "directory" && name === hubCacheDirectory) {
         for (const repository of await this.#disk.list(child)) await this.#tidyHub(`${child}/${repository}`);
       } else if (found?.kind === "directory" && depth > 1 && !name.startsWith(".")) {
         await this.#removeStrayNames(child, depth - 1);
@@ -415,9 +424,9 @@ export class ModelTrees {
   }
 
   async #tidyHub(repository: string): Promise<void> {
-    await this.#removeStrayNames(`${repository}/snapshots`, 1);
-    await this.#tidyRefs(repository, `${repository}/refs`);
-    await this.#removeEmpty(`${repository}/snapshots`, parentOf(repository));
+    await this.#removeStrayNames(snapshotPath(repository), 1);
+    await this.#tidyRefs(repository, refPath(repository));
+    await this.#removeEmpty(snapshotPath(repository), parentOf(repository));
   }
 
   async #tidyRefs(repository: string, directory: string): Promise<void> {
@@ -431,7 +440,7 @@ export class ModelTrees {
       const bytes = Buffer.alloc(64);
       const commit = bytes.subarray(0, await file.read(bytes, 0)).toString("latin1");
       await file.close();
-      if (!(await this.#leadsSomewhere(`${repository}/snapshots/${commit}`))) await this.#unlink(ref);
+      if (!(await this.#leadsSomewhere(snapshotPath(repository, commit)))) await this.#unlink(ref);
     }
     await this.#removeEmpty(directory, parentOf(directory));
   }
@@ -457,16 +466,6 @@ export class ModelTrees {
       if (!isGone) return;
     }
   }
-}
-
-/** For Hub clients, `org/name`, `org/name/v12` and `org/name@prod` are revisions of one repository. `%2F` stands for a slash in a ref. */
-function revisionOf(name: string): { readonly repository: string; readonly ref: string } {
-  const [org = "", model, version] = name.split("/");
-  if (model !== undefined && version !== undefined) return { repository: `${org}/${model}`, ref: version };
-  const at = name.lastIndexOf("@");
-  return at > name.lastIndexOf("/") + 1
-    ? { repository: name.slice(0, at), ref: name.slice(at + 1).replaceAll("%2F", "/") }
-    : { repository: name, ref: "main" };
 }
 
 /** Runs a change to the hard links of the files, so that the cache does not take it for another program's. */
@@ -496,11 +495,6 @@ export function keyOf(tree: TreeName): string {
 
 function directoryOf({ commit, subset }: TreeName): string {
   return subset === undefined ? commit : `${commit}-${subset}`;
-}
-
-/** Relative to `files/`. */
-function locationOf(tree: TreeName): string {
-  return `.versions/${tree.name}/${directoryOf(tree)}`;
 }
 
 function partsName(tree: TreeName): string {
