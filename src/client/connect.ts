@@ -21,7 +21,7 @@ import type { ClientParts } from "./api/core.ts";
 import { HeadpondClient } from "./client.ts";
 import { describeRaise, withFeatureLevelRaising } from "./feature-level.ts";
 import { LocalDataPort, type LocalReader, type LocalWriter } from "./local-data-port.ts";
-import { withCheckedPaths } from "./master-calls.ts";
+import { type MasterCalls, withCheckedPaths } from "./master-calls.ts";
 import type { OutageMode } from "./outage-cache.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
 
@@ -204,12 +204,51 @@ export function connect(options: ConnectOptions): HeadpondClient {
   return new HeadpondClient(connectParts(options));
 }
 
+/**
+ * Like `connect`, for a program that runs beside a master's handlers and calls them itself.
+ * @internal
+ */
+export function connectThrough(masters: MasterCalls, options: Omit<ConnectOptions, "masters">): HeadpondClient {
+  return new HeadpondClient(clientParts(options, () => masters));
+}
+
 function connectParts(options: ConnectOptions): ClientParts {
   const { masters } = options;
   const token = typeof options.token === "string" ? checkedToken(options.token) : undefined;
   const changing = typeof options.token === "function" ? options.token : undefined;
   const addresses = parseMasterAddresses(typeof masters === "string" ? masters : masters.join(","));
   if (addresses.length === 0) throw new HeadpondError("invalid", "masters is empty: name at least one host:port");
+  return clientParts(
+    options,
+    ({ network, clock, logger, clientName }) =>
+      new ClusterClient({
+        network,
+        addresses,
+        follow: options.follow ?? true,
+        ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
+        ...(options.timeoutMs === undefined ? {} : { limits: { timeoutMs: options.timeoutMs } }),
+        service: masterService,
+        mastersMethod: masterService.methods.masters,
+        self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
+        // Token files usually end with a newline.
+        token: changing && (async () => checkedToken((await changing()).trim())),
+        clock,
+        logger,
+      }),
+  );
+}
+
+type Surroundings = {
+  readonly network: Network;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly clientName: string;
+};
+
+function clientParts(
+  options: Omit<ConnectOptions, "masters">,
+  mastersIn: (surroundings: Surroundings) => MasterCalls,
+): ClientParts {
   const clock = options.clock ?? new NodeClock();
   const logger = options.logger ?? silentLogger;
   const tls = options.tls === undefined ? undefined : new MutualTls({ ...options.tls, clock, logger });
@@ -231,22 +270,7 @@ function connectParts(options: ConnectOptions): ClientParts {
       ? others
       : new LocalDataPort({ address: preferredWorker.data, reader: localReader, writer: options.localWriter, others });
   const clientName = options.clientName ?? "headpond-sdk";
-  const calls = withCheckedPaths(
-    new ClusterClient({
-      network,
-      addresses,
-      follow: options.follow ?? true,
-      ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
-      ...(options.timeoutMs === undefined ? {} : { limits: { timeoutMs: options.timeoutMs } }),
-      service: masterService,
-      mastersMethod: masterService.methods.masters,
-      self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
-      // Token files usually end with a newline.
-      token: changing && (async () => checkedToken((await changing()).trim())),
-      clock,
-      logger,
-    }),
-  );
+  const calls = withCheckedPaths(mastersIn({ network, clock, logger, clientName }));
   const { raiseFeatureLevel = true, onFeatureLevelRaised = warnOfRaise } = options;
   return {
     masters: raiseFeatureLevel ? withFeatureLevelRaising(calls, onFeatureLevelRaised) : calls,
@@ -270,7 +294,10 @@ function checkedToken(token: string): string {
   throw new HeadpondError("invalid", "invalid token: it must be printable ASCII without spaces or line breaks");
 }
 
-function outageModeOf({ staleOnUnavailable, immutableOnUnavailable }: ConnectOptions): OutageMode | undefined {
+function outageModeOf({
+  staleOnUnavailable,
+  immutableOnUnavailable,
+}: Omit<ConnectOptions, "masters">): OutageMode | undefined {
   if (staleOnUnavailable === true) return "stale";
   return immutableOnUnavailable === true ? "immutable" : undefined;
 }

@@ -1,6 +1,6 @@
 /** SDK for leases, which keep an exported model directory on its worker while a program uses it. */
 
-import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
 import { isVerifyingProblem } from "../base/models/verifying.ts";
@@ -111,6 +111,12 @@ export class Leases {
     return { ...status, release, [Symbol.asyncDispose]: () => release() };
   }
 
+  /** Renews a lease that another client acquired, by its key. Throws `not-found` if it has ended. */
+  renew(lease: LeaseKey, options: CallOptions = {}): Promise<void> {
+    const contact = { ...lease };
+    return this.#retrying(options, (call) => this.#send(renewLease, contact, call));
+  }
+
   /** Ends a lease by its key. Does nothing if it has ended. */
   release(lease: LeaseKey, options: CallOptions = {}): Promise<void> {
     return this.#release({ ...lease }, options);
@@ -183,7 +189,10 @@ export class Leases {
         failure = error;
       }
     }
-    const list = await masters.call(methods.workers, {}, { ...call, readOnly: true }).catch(() => undefined);
+    const list = await masters.call(methods.workers, {}, { ...call, readOnly: true }).catch((error: unknown) => {
+      // Without an address of its own, a caller that the masters refuse would wait for nothing.
+      if (known === undefined && isHeadpondError(error, "unauthenticated", "denied", "not-leader")) throw error;
+    });
     const address = list?.workers.find(({ id }) => id === worker)?.data;
     if (address === undefined || address === known) throw failure;
     contact.address = address;

@@ -23,6 +23,7 @@ import { type RecoveryToken } from "./auth/access.ts";
 import type { ConfiguredAccess } from "./auth/configured-access.ts";
 import type { AccessMemory } from "./auth/enforced-policy.ts";
 import { type Outside } from "./hooks/outbound-client.ts";
+import type { OpenModelLayer } from "./http/model-layer.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
 import { type MasterLimits } from "./limits.ts";
 import { type StoreNames } from "./services/mounts.ts";
@@ -77,6 +78,8 @@ export type MasterOptions = {
   /** This master's `hub.*` settings. They also limit the Hub mount that a worker certificate may create. */
   readonly hub?: HubSettings | undefined;
   readonly openUnderStore: OpenUnderStore;
+  /** Resolves model names for the JSON API. Without it, that API takes only paths. */
+  readonly openModelLayer?: OpenModelLayer;
   /** HTTP client for outgoing webhooks. Without it none are delivered. */
   readonly outside?: Outside;
   /** The keys that encrypt secrets, identical on all masters. Default: no keys. */

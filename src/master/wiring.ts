@@ -168,6 +168,7 @@ export function makeMaster(context: MasterContext) {
     id,
     handlers,
     hooks: hooks.incoming,
+    openModelLayer: context.openModelLayer,
     metrics,
     clock,
     version,

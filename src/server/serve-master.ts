@@ -43,6 +43,7 @@ import {
   secretsFile,
   stateDirectory,
 } from "./master-directory.ts";
+import { modelLayerOf } from "./model-layer.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { podIssuer } from "./pod-issuer.ts";
 import { readRecovery } from "./recovery.ts";
@@ -151,6 +152,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       issuers,
       signCertificate,
       hub: hubSettingsOf(config),
+      openModelLayer: modelLayerOf({ clock, network }),
       secrets,
       audit,
       callerRates: rates,

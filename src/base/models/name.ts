@@ -20,6 +20,16 @@ export type RepositoryName = {
 /** `path` is absolute, or relative to the Hub root if it cannot be a repository, such as `acme` or `acme/chat/v12`. */
 export type ModelName = RepositoryName | { readonly kind: "path"; readonly path: string };
 
+/**
+ * What a request wants from a name.
+ *
+ * - `load`: the files that the name means now. Only this use contacts the Hub.
+ * - `cached`: the same, as far as the cluster knows.
+ * - `versions`: like `cached`, but without `@revision` all versions.
+ * - `alias`: where the alias of that name is, or would be.
+ */
+export type NameUse = "load" | "cached" | "versions" | "alias";
+
 /** A full commit id, SHA-1 or SHA-256, as a part of a regular expression. */
 export const commitSource = "(?:[0-9a-f]{40}|[0-9a-f]{64})";
 export const commitPattern = new RegExp(`^${commitSource}$`);

@@ -7,6 +7,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { directoryOfRepository } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import type { NameUse } from "../../base/models/name.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
@@ -19,14 +20,6 @@ import {
   type ResolveModelOptions,
   resolveModel,
 } from "./resolve-name.ts";
-
-/**
- * - `load`: the files that the name means now. Only this use contacts the Hub.
- * - `cached`: the same, as far as the cluster knows.
- * - `versions`: like `cached`, but without `@revision` all versions.
- * - `alias`: where the alias of that name is, or would be.
- */
-export type NameUse = "load" | "cached" | "versions" | "alias";
 
 export type NamedPath = { readonly path: Path; readonly selection?: FileSelection | undefined };
 export type NamedPattern = { readonly pattern: PathPattern; readonly selection?: FileSelection | undefined };
