@@ -5,6 +5,7 @@
  */
 
 import { parseArgs } from "node:util";
+import { adapters } from "./adapters.ts";
 import { chain } from "./chain.ts";
 import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
@@ -60,6 +61,7 @@ const benchmarks: readonly Benchmark[] = [
   webConsole,
   estimate,
   loadSmall,
+  adapters,
   fullCache,
   loadUnshaped,
   distribute,

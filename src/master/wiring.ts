@@ -42,8 +42,8 @@ export function makeMaster(context: MasterContext) {
   const models = makeModels(context, state, leader, workers, {
     isSeries: (directory): boolean => automation.isSeries(directory),
     selectionsTag: () => selections.tag,
-    selections: (): ((model: Path) => FileSelection[]) => {
-      const loaded = selections.snapshot();
+    selections: (isForMany): ((model: Path) => FileSelection[]) => {
+      const loaded = isForMany ? selections.snapshot() : (model: Path) => selections.of(model);
       const rules = automation.policies.rules();
       if (!rules.some(({ policy }) => policy.selection !== undefined)) return loaded;
       return (model) => [

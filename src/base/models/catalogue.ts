@@ -16,7 +16,8 @@ export type ReadyModel = {
 
 /** The masters' view of models. */
 export type ModelCatalogue = {
-  ready(): Promise<readonly ReadyModel[]>;
+  /** All of them, or those of one repository, which needs no scan of the others. */
+  ready(repository?: Path): Promise<readonly ReadyModel[]>;
   /** The files of a commit: all, or the selected ones. */
   files(
     path: Path,

@@ -21,8 +21,13 @@ const refBytesMax = 128;
 
 export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalogue {
   return {
-    ready: async () => {
-      const models = await client.models({ readyOn: worker, limit: modelsMax, timeoutMs });
+    ready: async (repository) => {
+      const models = await client.models({
+        readyOn: worker,
+        limit: modelsMax,
+        timeoutMs,
+        ...(repository && { path: repository }),
+      });
       return models.map(({ path, version, bytes, places: [place] }) => {
         const selections = place?.selections ?? [];
         return { path, version, selections, isPartial: selections.length > 0 && place?.bytes !== bytes };

@@ -348,8 +348,11 @@ export class VersionedTree implements Tree {
     }
     const named = leaf === "main" ? model : (`${model}@${leaf}` as Path);
     const isModel = mayHaveAlias(named) || (await this.lookup(named, new AbortController().signal)).kind === "symlink";
-    if (!isModel) throw new FuseError("ENOENT");
-    return this.#currentCommit(named);
+    if (isModel) return this.#currentCommit(named);
+    // The `main` of a directory of versions may be one of them.
+    const found = await this.#find(this.#hubName(model)?.name ?? "", leaf);
+    if (found === undefined || found.path === found.repository) throw new FuseError("ENOENT");
+    return this.#currentCommit(`${model}@${leaf}` as Path);
   }
 }
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
+import { Compile } from "typebox/schema";
 import type { ErrorDocument } from "../../base/errors.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -113,6 +114,36 @@ describe("a master over HTTP", () => {
       ].includes(name);
       assert.equal(Object.hasOwn(document.paths, `/api/v1/rpc/${name}`), !isWorkers, name);
     }
+  });
+
+  it("describes every route fully, and answers as it describes", async () => {
+    type Content = Record<string, { readonly schema: object }>;
+    type Operation = {
+      readonly operationId: string;
+      readonly summary: string;
+      readonly parameters: readonly { readonly required: boolean }[];
+      readonly requestBody?: { readonly content: Content };
+      readonly responses: Record<string, { readonly content: Content }>;
+    };
+    const { paths } = (await (await get("/api/v1/openapi.json")).json()) as {
+      readonly paths: Record<string, Record<string, Operation>>;
+    };
+    const ids = new Set<string>();
+    for (const [path, operations] of Object.entries(paths)) {
+      for (const [method, { operationId, summary, parameters, requestBody, responses }] of Object.entries(operations)) {
+        assert.match(summary, /^[A-Z][^\n]{5,120}\.$/, path);
+        assert.ok(!ids.has(operationId), `${operationId} names two operations`);
+        ids.add(operationId);
+        assert.equal(requestBody?.content["application/json"]?.schema !== undefined, method === "post", path);
+        const [[type, { schema }] = ["", { schema: undefined }]] = Object.entries(responses["200"]?.content ?? {});
+        assert.ok(schema !== undefined && responses["default"] !== undefined, path);
+        if (method !== "get" || type !== "application/json" || parameters.some(({ required }) => required)) continue;
+        const response = await get(path);
+        if (response.status !== 501) assert.ok(Compile(schema).Check(await response.json()), path);
+      }
+    }
+    const others = ["/healthz", "/readyz", "/metrics", "/hooks/{name}", "/api/v1/resolve", "/api/v1/leases/acquire"];
+    for (const path of others) assert.ok(Object.hasOwn(paths, path), path);
   });
 
   it("shows a page that escapes what it shows and needs nothing from elsewhere", async () => {

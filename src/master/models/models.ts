@@ -76,8 +76,8 @@ export type ModelsDependencies = {
   /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
   readonly hubRoot?: Path | undefined;
   readonly isSeries: IsSeries;
-  /** Takes a snapshot of the selections that apply to each model. */
-  readonly selections: () => (model: Path) => readonly FileSelection[];
+  /** The selections that apply to each model. `isForMany` reads all of them at once. */
+  readonly selections: (isForMany: boolean) => (model: Path) => readonly FileSelection[];
   /** Changes when a load adds a selection. */
   readonly selectionsTag: () => string;
   readonly limits?: Partial<ModelLimits>;
@@ -145,7 +145,7 @@ export class Models {
 
   /** Status of a given commit, which may have been overwritten since. */
   statusOf(version: Pick<Model, "path" | "commit" | "files">, selection?: FileSelection): ModelStatus {
-    const model = withSubsets(version, this.#deps.selections()(version.path));
+    const model = withSubsets(version, this.#deps.selections(false)(version.path));
     return this.#statusOf(narrowed([model], selection)[0] ?? model);
   }
 
@@ -159,14 +159,14 @@ export class Models {
 
   /** At least the models within `path`. Those of a repository are current, however many other models there are. */
   async #around(path: Path): Promise<Found> {
-    const { leadership, hubRoot, selectionsTag } = this.#deps;
-    const found = this.#found;
-    if (found?.version === leadership.namespace.version && found.selectionsTag === selectionsTag()) return found;
-    const repository = repositoryOf(joinPath(path, "file"), hubRoot);
-    if (repository === undefined) return this.#all();
-    // Weights in a directory above a repository make it a part of that model.
-    const above = modelAbove((found ?? (await this.#all())).byPath, repository);
-    return above === undefined || above.path === repository ? this.#find(repository) : this.#all();
+    const repository = repositoryOf(joinPath(path, "file"), this.#deps.hubRoot);
+    return repository === undefined || this.#isPartOfModel(repository) ? this.#all() : this.#find(repository);
+  }
+
+  /** Weights in a directory above a repository make it a part of that model. The last scan of all knows them. */
+  #isPartOfModel(repository: Path): boolean {
+    const above = this.#found && modelAbove(this.#found.byPath, repository);
+    return above !== undefined && above.path !== repository;
   }
 
   async #all(): Promise<Found> {
@@ -205,7 +205,7 @@ export class Models {
       if (!(error instanceof TooMany) && !isHeadpondError(error, "not-found", "not-a-directory")) throw error;
     }
     const selectionsTag = this.#deps.selectionsTag();
-    const selectionsOf = this.#deps.selections();
+    const selectionsOf = this.#deps.selections(path === rootPath);
     const models = groupByModel(files, {
       max: this.#limits.modelsMax,
       roots: this.rootsOf(files),

@@ -31,6 +31,7 @@ export type Followed = {
 export class AliasStore {
   readonly #stored: StoredDocuments<Alias>;
   #tag: string | undefined;
+  #byTarget: ReadonlyMap<Path, readonly Alias[]> | undefined;
 
   constructor(parts: StoredDocumentsParts) {
     this.#stored = new StoredDocuments(parts, "alias/", aliasesMax);
@@ -45,9 +46,18 @@ export class AliasStore {
     return this.#tag;
   }
 
+  /** All aliases by their target. Only the leader sees every change, so other masters must pass `isFresh`. */
+  byTarget(isFresh: boolean): ReadonlyMap<Path, readonly Alias[]> {
+    const group = () => Map.groupBy(this.all(), ({ target }) => target.path);
+    if (isFresh) return group();
+    this.#byTarget ??= group();
+    return this.#byTarget;
+  }
+
   /** Another leader may have changed some. */
   forget(): void {
     this.#tag = undefined;
+    this.#byTarget = undefined;
     this.#stored.forget();
   }
 
@@ -142,6 +152,7 @@ export class AliasStore {
       return await this.#stored.change(path, step);
     } finally {
       this.#tag = undefined;
+      this.#byTarget = undefined;
     }
   }
 }

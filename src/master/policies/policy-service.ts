@@ -151,7 +151,7 @@ export class PolicyService {
     await leadership.barrier({});
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const rules = automation.policies.rules();
-    const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
+    const named = aliases.byTarget(onAnyMaster);
     const decisions = await automation.decide(rules, signal);
     const keyOf = (version: Version): string => `${version.commit} ${version.path}`;
     const governed = new Set(
@@ -194,7 +194,7 @@ export class PolicyService {
   }
 
   /** Adds each model's aliases and its governing policy, or else the first one with an owner. */
-  labelled(models: readonly ModelStatus[]): ModelStatus[] {
+  labelled(models: readonly ModelStatus[], { onAnyMaster = false } = {}): ModelStatus[] {
     const { aliases, automation } = this.#deps;
     const rules = automation.policies.rules();
     const named = Map.groupBy(aliases.all(), ({ target }) => target.path);

@@ -53,7 +53,8 @@ export class ModelSummaries {
     const found = (await models.recent()).models
       .filter(({ path }) => wanted.has(path))
       .sort((a, b) => paths.indexOf(a.path) - paths.indexOf(b.path));
-    return policies.labelled(found.map((model) => models.statusOf(model))).map(({ places, ...model }, i) => {
+    const statuses = found.map((model) => models.statusOf(model));
+    return policies.labelled(statuses, { onAnyMaster: true }).map(({ places, ...model }, i) => {
       const loading = jobs.workersLoading(found[i]?.files ?? []);
       const regions = new Map<string, ModelSummary["regions"][number]>();
       const behind: NonNullable<ModelSummary["behind"]> = [];

@@ -15,8 +15,8 @@ import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
-import { linkOfRef } from "../../base/models/hub-layout.ts";
-import { repositoryName } from "../../base/models/model-roots.ts";
+import { linkOfRef, versionOfPath } from "../../base/models/hub-layout.ts";
+import { repositoryName, repositoryOf } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
@@ -55,6 +55,10 @@ export const modelFilesLimits: ModelFilesLimits = {
 };
 
 const treesNotifiedPerMs = 10;
+/** From this many trees on, a new model is exported by itself, and all are compared at most once per millisecond and tree. */
+const manyTrees = 200;
+/** Repositories that are exported one by one. For more, one comparison of all is cheaper. */
+const completedMax = 32;
 
 export type ModelFilesDependencies = {
   readonly cache: BlockCache;
@@ -88,7 +92,12 @@ export class ModelFiles implements CacheExports {
   readonly #damaged = new Map<string, Lease>();
   /** Verified trees whose model has no name yet. They are reported once the masters were asked what the name means. */
   readonly #awaitingName = new Set<Tree>();
+  /** Repositories of which a file has become complete since the last reconciliation. */
+  readonly #completed = new Set<Path>();
+  /** When all models were last compared with the masters'. */
+  #followedMs = Number.NEGATIVE_INFINITY;
   #shown: ShownModel[] | undefined;
+  #notifiedMs = Number.NEGATIVE_INFINITY;
   #onShown: () => void = () => {};
   #notifyTimer: Timer | undefined;
   #catalogue: { readonly of: ModelCatalogue; readonly reported: () => Promise<void> } | undefined;
@@ -113,7 +122,7 @@ export class ModelFiles implements CacheExports {
     this.#deps = dependencies;
     this.leases = leases;
     leases.onChange = () => {
-      this.#notifyShown();
+      this.#onShown();
       dependencies.cache.freeAgain();
     };
   }
@@ -188,6 +197,9 @@ export class ModelFiles implements CacheExports {
   /** A cached file became complete, incomplete or suspect, or was removed. */
   noteFile(id: FileVersionId): void {
     for (const tree of this.#byFile.get(id) ?? []) this.#checks?.checkSoon(tree);
+    const file = this.#deps.cache.get(id);
+    const repository = file?.isComplete === true ? repositoryOf(file.descriptor.path, this.#deps.hubRoot) : undefined;
+    if (repository !== undefined && this.#completed.size <= completedMax) this.#completed.add(repository);
   }
 
   /** `reported` resolves when the masters know the cache's contents. `onShown` is called when `shown` changes. */
@@ -351,8 +363,14 @@ export class ModelFiles implements CacheExports {
         this.#followMs =
           clock.monotonicMs() + Math.min(limits.followMs, hasChanged ? 2 * limits.settleMsMax : Infinity);
         // The masters need the latest holdings to decide what is READY.
+        const completed = [...this.#completed];
+        this.#completed.clear();
         await this.#catalogue?.reported();
-        await this.#follow();
+        const isFew = this.#trees.size >= manyTrees && completed.length <= completedMax && awaiting.length === 0;
+        if (isFew) await this.#exportCompleted(completed);
+        const dueMs = this.#followedMs + this.#trees.size;
+        if (!isFew || clock.monotonicMs() >= dueMs) await this.#follow();
+        else if (this.#followMs !== 0) this.#followMs = dueMs;
       }
     } catch (error) {
       this.#followMs = 0;
@@ -372,28 +390,43 @@ export class ModelFiles implements CacheExports {
       });
   }
 
+  /** Hub refs and aliases follow with the next comparison of all models. */
+  async #exportCompleted(repositories: readonly Path[]): Promise<void> {
+    for (const repository of repositories) {
+      for (const model of (await this.#catalogue?.of.ready(repository)) ?? []) await this.#exportReady(model);
+    }
+  }
+
+  /** Also points a directory's name at it. Undefined if it has no name for Hub clients, or cannot be exported. */
+  async #exportReady(model: ReadyModel) {
+    const known = repositoryName(model.path, this.#deps.hubRoot);
+    if (known === undefined || `/${known.name}`.includes("/.")) return undefined;
+    const { name, commit = model.version } = known;
+    const trees = await this.#exportAll({ name, commit }, model);
+    const [tree] = trees;
+    if (tree === undefined) return undefined;
+    const isSnapshot = known.commit !== undefined;
+    if (!isSnapshot && this.#names.get(name) !== tree) await this.#work.run(() => this.#point(tree));
+    return { name, isSnapshot, tree, trees };
+  }
+
   async #follow(): Promise<void> {
     if (this.#catalogue === undefined || this.#isClosed) return;
     const { of: catalogue } = this.#catalogue;
-    const { clock, hubRoot } = this.#deps;
+    const { clock } = this.#deps;
     const current = new Set<Tree>();
     const mounted = new Set<string>();
     const fromHub = new Map<string, { readonly path: Path; readonly trees: Tree[] }>();
     const byPath = new Map<Path, Tree>();
     for (const model of await catalogue.ready()) {
-      const { path, version } = model;
-      const known = repositoryName(path, hubRoot);
-      if (known === undefined || `/${known.name}`.includes("/.")) continue;
-      const { name, commit = version } = known;
-      const trees = await this.#exportAll({ name, commit }, model);
-      const [tree] = trees;
-      if (tree === undefined) continue;
+      const exported = await this.#exportReady(model);
+      if (exported === undefined) continue;
+      const { path } = model;
+      const { name, isSnapshot, tree, trees } = exported;
       for (const each of trees) current.add(each);
       byPath.set(path, tree);
-      if (known.commit === undefined) {
-        mounted.add(name);
-        if (this.#names.get(name) !== tree) await this.#work.run(() => this.#point(tree));
-      } else if (fromHub.has(name)) fromHub.get(name)?.trees.push(tree);
+      if (!isSnapshot) mounted.add(name);
+      else if (fromHub.has(name)) fromHub.get(name)?.trees.push(tree);
       else fromHub.set(name, { path, trees: [tree] });
     }
     const tagged = new Map<string, Tree>();
@@ -414,6 +447,7 @@ export class ModelFiles implements CacheExports {
       if (current.has(tree)) tree.replacedMs = undefined;
       else tree.replacedMs ??= clock.monotonicMs();
     }
+    this.#followedMs = clock.monotonicMs();
   }
 
   /** Returns the trees of a READY model. Its names lead to the first: the whole model, if that is complete. */
@@ -524,7 +558,9 @@ export class ModelFiles implements CacheExports {
   }
 
   #treeAt(directory: string): Tree | undefined {
-    return [...this.#trees.values()].find(({ trees, record }) => trees.pathOf(record) === directory);
+    const name = versionOfPath(directory);
+    const tree = name && this.#trees.get(keyOf(name));
+    return tree?.trees.pathOf(tree.record) === directory ? tree : undefined;
   }
 
   /**
@@ -535,11 +571,10 @@ export class ModelFiles implements CacheExports {
     if (this.#isClosed) return;
     if (this.leases.all.length === 0 && this.#damaged.size === 0) return;
     await this.#work.run(async () => {
-      const exported = new Map(Array.from(this.#trees.values(), (tree) => [tree.trees.pathOf(tree.record), tree]));
       const leased = new Map([...this.#damaged, ...this.leases.all.map((lease) => [lease.directory, lease] as const)]);
       for (const [directory, lease] of leased) {
         const { cacheDirectory, tree: record, clusterId } = lease;
-        const [tree, trees] = [exported.get(directory), this.#roots.get(cacheDirectory)];
+        const [tree, trees] = [this.#treeAt(directory), this.#roots.get(cacheDirectory)];
         if (!this.leases.hasDirectory(directory)) {
           if (tree === undefined)
             await trees?.remove(record, new Map()).catch((error) => this.#fail(record.root, error));
@@ -810,10 +845,13 @@ export class ModelFiles implements CacheExports {
   }
 
   #notifyShown(): void {
+    const { clock } = this.#deps;
     this.#shown = undefined;
-    // Each notification lists all models, so the batching delay grows with their number.
-    this.#notifyTimer ??= this.#deps.clock.timer(this.#trees.size / treesNotifiedPerMs, () => {
+    // Each notification lists all models, so the interval between two grows with their number.
+    const delayMs = Math.max(0, this.#notifiedMs + this.#trees.size / treesNotifiedPerMs - clock.monotonicMs());
+    this.#notifyTimer ??= clock.timer(delayMs, () => {
       this.#notifyTimer = undefined;
+      this.#notifiedMs = clock.monotonicMs();
       this.#onShown();
     });
   }
