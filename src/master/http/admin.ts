@@ -10,7 +10,7 @@
  */
 
 import type { TSchema } from "typebox";
-import { Compile } from "typebox/schema";
+import { Compile, type Validator } from "typebox/schema";
 import { mayDo } from "../../base/auth/access.ts";
 import { redactMetrics } from "../../base/auth/metric-redaction.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -61,11 +61,9 @@ export type AdminDependencies = {
   readonly stateAgeMs: ConsoleDependencies["stateAgeMs"];
 };
 
-type Checker = { Check(value: unknown): boolean };
-
 export class Admin {
   readonly #deps: AdminDependencies;
-  readonly #checkers = new Map<TSchema, Checker>();
+  readonly #checkers = new Map<TSchema, Validator>();
   readonly #routes: ReadonlyMap<string, Route>;
   readonly #sessions: PageSessions;
   readonly #pages: WebConsole;
@@ -184,8 +182,11 @@ export class Admin {
   }
 
   #check(name: string, schema: TSchema, message: unknown): void {
-    if (getOrCreate(this.#checkers, schema, () => Compile(schema)).Check(message)) return;
-    throw new HeadpondError("invalid", `the request does not fit ${name}: see /api/v1/openapi.json`);
+    const checker = getOrCreate(this.#checkers, schema, () => Compile(schema));
+    if (checker.Check(message)) return;
+    const [, [first]] = checker.Errors(message);
+    const why = first === undefined ? "" : ` (${first.instancePath.slice(0, 64) || "it"} ${first.message})`;
+    throw new HeadpondError("invalid", `the request does not fit ${name}${why}: see /api/v1/openapi.json`);
   }
 }
 

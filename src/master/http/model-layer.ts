@@ -3,11 +3,13 @@
  * SDK, so the server supplies a client whose calls go to this master's handlers, with the HTTP caller's permissions.
  */
 
+import type { TObject, TSchema } from "typebox";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { LeaseKind, LeaseStatus } from "../../base/models/leases.ts";
 import type { NameUse } from "../../base/models/name.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { PathText } from "../../rpc/master/fields.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { AnyMethod } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
@@ -87,6 +89,19 @@ const withSelection: ReadonlySet<string> = new Set(["planLoad", "load", "estimat
 export function fieldsWithNames(method: string): readonly string[] {
   if (method === "setPolicy" || method === "planPolicies") return ["match"];
   return Object.keys(namedFields[method as keyof MasterMethods] ?? {});
+}
+
+/** The schema of a method's request over HTTP. The RPC schemas allow only absolute patterns in a policy. */
+export function requestWithNames({ name, request }: AnyMethod): TSchema {
+  const withNames = (policy: TSchema): TSchema => {
+    const { properties } = policy as TObject;
+    const match = { ...properties["match"], items: PathText };
+    return { ...policy, properties: { ...properties, match } };
+  };
+  if (name === "setPolicy") return withNames(request);
+  if (name !== "planPolicies") return request;
+  const { properties } = request as TObject;
+  return { ...request, properties: { ...properties, policy: withNames(properties["policy"] as TSchema) } };
 }
 
 /** Requests with absolute paths pass unchanged. */

@@ -4,6 +4,7 @@ import type { HttpResponse } from "../../io/http/response.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { AnyMethod } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
+import { requestWithNames } from "./model-layer.ts";
 import type { Route } from "./route.ts";
 
 export const rpcPath = "/api/v1/rpc/";
@@ -137,7 +138,13 @@ export const rpcRoutes: readonly Route[] = Object.entries(summaries).flatMap(([k
   const name = key as keyof MasterMethods;
   const method = masterService.methods[name] as AnyMethod;
   if (summary === notOverHttp) return [];
-  const route = { method: "POST", path: rpcPath + name, operationId: name, summary, body: method.request } as const;
+  const route = {
+    method: "POST",
+    path: rpcPath + name,
+    operationId: name,
+    summary,
+    body: requestWithNames(method),
+  } as const;
   const call: Route["serve"] = ({ handlers, body, context }) => (handlers[name] as Handler)(body, context);
   if (method.kind === "unary") return { ...route, reply: method.reply, serve: call };
   const serve: Route["serve"] = (exchange) => sendLines(call(exchange) as AsyncIterable<unknown>, exchange.response);

@@ -151,7 +151,7 @@ export class PolicyService {
     await leadership.barrier({});
     const path = request.path === undefined ? rootPath : parsePath(request.path);
     const rules = automation.policies.rules();
-    const named = aliases.byTarget(onAnyMaster);
+    const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
     const decisions = await automation.decide(rules, signal);
     const keyOf = (version: Version): string => `${version.commit} ${version.path}`;
     const governed = new Set(
@@ -197,7 +197,7 @@ export class PolicyService {
   labelled(models: readonly ModelStatus[], { onAnyMaster = false } = {}): ModelStatus[] {
     const { aliases, automation } = this.#deps;
     const rules = automation.policies.rules();
-    const named = Map.groupBy(aliases.all(), ({ target }) => target.path);
+    const named = aliases.byTarget(onAnyMaster);
     return models.map((model) => {
       const policy = (governing(model.path, rules)?.rule ?? ownedRules(model.path, rules)[0])?.policy.name;
       const names = (named.get(model.path) ?? [])
