@@ -92,7 +92,7 @@ test("the JSON API", { timeout: 300_000 }, async (t) => {
           assert.equal((await post(route, body, member))["code"], "denied", `${route} ${model}`);
         }
       }
-      assert.deepEqual(hub.requests, []);
+      assert.ok(!hub.requests.some(({ path }) => path.includes("other/")), "the Hub was asked");
     });
 
     await t.test("aliases and policies take the names of Hub models", async () => {

@@ -68,7 +68,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
     ...["verify", "masters", "loads", "writes", "bench", "waits", "serve"],
   ],
-  client: ["models", "api"],
+  client: ["api", "models"],
   gateway: ["hub", "s3", "fuse"],
   kubernetes: ["controller", "csi"],
   cli: [
