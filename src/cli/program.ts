@@ -56,6 +56,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["logs"], load: async () => (await import("./diagnostics/logs.ts")).addLogs },
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/credentials.ts")).addKubernetesCredentials },
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/controller.ts")).addKubernetesController },
+  { names: ["kubernetes"], load: async () => (await import("./kubernetes/prepare.ts")).addKubernetesPrepare },
   { names: ["version"], load: async () => (await import("./version.ts")).addVersion },
   { names: ["completion"], load: async () => (await import("./completion.ts")).addCompletion },
 ];

@@ -29,14 +29,16 @@ export function addRoles({ program, signal }: Commands): void {
         "For a StatefulSet: bootstrap, restart or replace a lost disk as needed. Takes the host:port of all masters",
       ).conflicts(["join", "replace", "learner"]),
     )
+    .option("--restore-request <file>", "With --auto-join: carry out the restore that this file asks for, if it exists")
     .serve(signal, async (context, flags) =>
       serveRole(context, "master", flags["join"], async (config, runtime, masters) => {
         if (flags["autoJoin"] !== undefined) {
           const { serveAutoJoining } = await import("../server/auto-join.ts");
+          const seeds = parseMasterAddresses(String(flags["autoJoin"])).map(formatAddress);
           return serveAutoJoining(
             config,
             runtime,
-            parseMasterAddresses(String(flags["autoJoin"])).map(formatAddress),
+            { seeds, restoreFile: flags["restoreRequest"] as string | undefined },
             signal,
           );
         }

@@ -176,6 +176,11 @@ export type ConnectOptions = {
    */
   readonly onWait?: (reason: HeadpondError, remainingMs: number) => void;
   /**
+   * Called when one of `masters` belongs to another cluster than before, as after a restore. A client never changes
+   * its cluster, so a long-running program should close it and connect again.
+   */
+  readonly onClusterReplaced?: (error: HeadpondError) => void;
+  /**
    * Whether a call that turns on a feature, such as `mount` or `policies.set`, may raise the cluster's feature level if
    * the feature needs it. If false, the call fails with `unsupported`. Default true.
    */
@@ -225,6 +230,7 @@ function connectParts(options: ConnectOptions): ClientParts {
         network,
         addresses,
         follow: options.follow ?? true,
+        onClusterReplaced: options.onClusterReplaced,
         ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
         ...(options.timeoutMs === undefined ? {} : { limits: { timeoutMs: options.timeoutMs } }),
         service: masterService,

@@ -1,17 +1,26 @@
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
-import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { chmodSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { after, before, describe, test } from "node:test";
 import type { V1Pod, V1PodList, V1Secret, V1SecretList } from "@kubernetes/client-node";
 import type { ClusterStatus } from "../base/cluster.ts";
-import { eventually, gpuNodes, openCluster, type TestCluster } from "../testing/kubernetes/cluster.ts";
+import { eventually, gpuNodes, openCluster, systemNode, type TestCluster } from "../testing/kubernetes/cluster.ts";
 import { ClusterHub } from "../testing/kubernetes/hub.ts";
-import { cacheDisk, createNamespace, idlePod, Release } from "../testing/kubernetes/release.ts";
+import {
+  cacheDisk,
+  chartDirectory,
+  createNamespace,
+  idlePod,
+  newVolume,
+  podWithModel,
+  Release,
+} from "../testing/kubernetes/release.ts";
 import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
 import { pythonClient } from "../testing/processes/hf-clients.ts";
 
 const weights = randomBytes(8 << 20);
 const weightsDigest = createHash("sha256").update(weights).digest("hex");
+const backupDisk = `${cacheDisk}/backups`;
 const teamGrant = { namespace: "team", right: "load", path: "/" };
 
 describe("the Helm chart", { skip: whyNoCluster() }, () => {
@@ -77,6 +86,9 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
       hub: { endpoint: origin.hub.endpoint },
       grants: [teamGrant],
       mounts: [{ path: "/runs", uri: "workers://", options: { copies: 2 } }],
+      backup: { uri: "file:///backups", schedule: "0 0 29 2 *" },
+      volumes: [{ name: "backups", hostPath: { path: backupDisk, type: "DirectoryOrCreate" } }],
+      volumeMounts: [{ name: "backups", mountPath: "/backups" }],
     });
     await Promise.all(["team", "others"].map(startClient));
   });
@@ -157,7 +169,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     await eventually("the label is gone", async () => (await pool()) === undefined);
   });
 
-  test("an upgrade and a rollback restart every pod, and lose no change, cache or credential", async () => {
+  test("an upgrade to five masters and a rollback to three restart every pod, and lose no change, cache or credential", async () => {
     const uids = async (): Promise<string[]> => {
       const selector = "app.kubernetes.io/component in (master,worker)";
       const { items } = await cluster.get<V1PodList>("pods", "-n", "headpond", "-l", selector);
@@ -191,7 +203,13 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     await cluster.apply([clientSecret, writer], "-n", "others");
 
     const grants = [{ namespace: "others", serviceAccount: "default", right: "read", path: "/hub/models--acme--tiny" }];
-    await release.upgrade({ grants, podAnnotations: { revision: "2" } });
+    const mounts = [{ path: "/runs", uri: "workers://", options: { copies: 3 } }];
+    await release.upgrade({ grants, mounts, masters: { replicas: 5 }, workers: { hostNetwork: false } });
+    await eventually(
+      "there are five voters",
+      async () => (await status()).masters.filter(({ voter }) => voter).length === 5,
+    );
+    assert.match(await release.headpond("mounts"), /copies=3/);
     assert.deepEqual(
       (await uids()).filter((uid) => earlier.uids.includes(uid)),
       [],
@@ -226,7 +244,41 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     });
     assert.deepEqual(await secrets(), earlier.secrets);
     assert.equal(origin.cdnBytes, earlier.cdnBytes);
-    assert.match(await release.headpond("mounts"), /^\/runs +workers:/m);
+    assert.match(await release.headpond("mounts"), /^\/runs +workers:.*copies=2/m);
+  });
+
+  test("an upgrade with a misspelled setting is refused before it changes anything", async () => {
+    const generations = () =>
+      cluster.kubectl("get", "statefulsets,daemonsets", "-n", "headpond", "-o", "jsonpath={..metadata.generation}");
+    const before = await generations();
+    await assert.rejects(release.upgrade({ config: { worker: { threds: 2 } } }), /Correct the value config.*threds/);
+    assert.equal(await generations(), before);
+    await release.headpond("status");
+  });
+
+  test("the API server accepts the chart with many combinations of values", async () => {
+    const marked = { podLabels: { a: "b" }, podAnnotations: { c: "d" }, podSecurityContext: { fsGroup: 7 } };
+    const choices = [
+      { openShift: true },
+      { csi: { mirrorPort: 7088, lazy: { enabled: true, ...marked } } },
+      { workers: { hostNetwork: false, image: { tag: "arm64" }, nodeSelector: { a: "b" }, ...marked } },
+      { masters: { replicas: 7, antiAffinity: "preferred", avoidGpuNodes: false, ...marked } },
+      { commonLabels: { a: "1" }, commonAnnotations: { b: "true" }, jobs: marked, ...marked },
+      { controller: { startupTaint: "example.com/wait", ...marked }, metrics: { dashboards: true } },
+      { backup: { uri: "s3://b", options: { pathStyle: true } }, restore: { id: "1" } },
+      { mounts: [{ path: "/m", uri: "s3://b" }], tracing: { endpoint: "http://c:4318" }, hub: { tokenSecret: "t" } },
+    ];
+    // Every two choices meet in each of their four states.
+    for (const chosen of [
+      0b11111111, 0b00000000, 0b11110000, 0b00001111, 0b11001100, 0b00110011, 0b10101010, 0b01010101,
+    ]) {
+      const values = Object.assign({ image: { repository: "x" } }, ...choices.filter((_, i) => (chosen >> i) & 1));
+      const manifests = await cluster.helm(
+        ["template", "dry", chartDirectory, "-n", "headpond", "-f", "-"],
+        JSON.stringify(values),
+      );
+      await cluster.apply(manifests, "--server-side", "--force-conflicts", "--dry-run=server");
+    }
   });
 
   test("a master whose disk is lost replaces itself", async () => {
@@ -250,5 +302,30 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.notEqual(renewed?.["tls.key"], old?.["tls.key"]);
     await cluster.kubectl("delete", "pod", await release.workerPod(2), "-n", "headpond");
     await eventually("the worker serves", async () => (await download("team")).digest === weightsDigest);
+  });
+
+  test("after the loss of all masters' disks, one upgrade restores the cluster, and new pods start from the caches", async () => {
+    chmodSync(cluster.pathOnNode(systemNode, backupDisk), 0o777);
+    await cluster.kubectl("create", "job", "backup", "--from=cronjob/headpond-backup", "-n", "headpond");
+    await cluster.kubectl("wait", "job/backup", "-n", "headpond", "--for=condition=Complete", "--timeout=2m");
+    const [{ clusterId }, { cdnBytes }] = [await status(), origin];
+    const workerPods = (): Promise<string[]> => Promise.all(gpuNodes.map((node) => release.workerPod(node)));
+    const pods = await workerPods();
+    await cluster.apply([0, 1, 2].map(() => newVolume(cluster, systemNode)));
+    const lost = [0, 1, 2].flatMap((i) => [`pvc/data-headpond-master-${i}`, `pod/headpond-master-${i}`]);
+    await cluster.kubectl("delete", ...lost, "-n", "headpond");
+
+    await release.upgrade({ restore: { id: "first" } });
+    await cluster.apply([podWithModel(cluster, "after-restore", 3, { model: "hf://acme/tiny" })], "-n", "team");
+    await cluster.kubectl("wait", "pod/after-restore", "-n", "team", "--for=condition=Ready", "--timeout=4m");
+    const digest = await cluster.exec("team", "after-restore", "sha256sum", "/model/model.safetensors");
+    assert.equal(digest.split(" ")[0], weightsDigest);
+    const restored = await eventually("there are three voters", async () => {
+      const now = await status();
+      return now.masters.filter(({ voter, reachable }) => voter && reachable).length === 3 && now;
+    });
+    assert.notEqual(restored.clusterId, clusterId);
+    await release.headpond("fs", "stat", "/before-the-loss");
+    assert.deepEqual([await workerPods(), origin.cdnBytes], [pods, cdnBytes]);
   });
 });

@@ -152,6 +152,43 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     }
   });
 
+  test("put the common labels and annotations on every object, and the pod values on every pod", async () => {
+    const text = await template({
+      ...{ commonLabels: { team: "ml" }, commonAnnotations: { owner: "ml" } },
+      ...{ podLabels: { mesh: "on" }, podAnnotations: { mesh: "on" }, jobs: { podAnnotations: { mesh: "off" } } },
+      ...{ mounts: [{ path: "/m", uri: "s3://b" }], backup: { uri: "s3://c" }, csi: { lazy: { enabled: true } } },
+      metrics: { podMonitor: true, alerts: true, dashboards: true, labels: { release: "prometheus" } },
+    });
+    const pods: string[] = [];
+    for (const { kind, metadata, spec } of parseAllDocuments(text).flatMap((each) => each.toJS() ?? [])) {
+      assert.deepEqual([metadata.labels.team, metadata.annotations.owner], ["ml", "ml"], `${kind} ${metadata.name}`);
+      assert.equal(metadata.labels.release !== undefined, metadata.labels["app.kubernetes.io/component"] === "metrics");
+      const pod = (spec?.jobTemplate?.spec ?? spec)?.template?.metadata;
+      if (pod !== undefined) pods.push(`${kind} ${pod.labels.team} ${pod.labels.mesh} ${pod.annotations.mesh}`);
+    }
+    const expected = [
+      "CronJob ml on off",
+      "DaemonSet ml on on",
+      "Deployment ml on on",
+      "Job ml on off",
+      "StatefulSet ml on on",
+    ];
+    assert.deepEqual(new Set(pods), new Set(expected));
+  });
+
+  test("leave the masters' ids to OpenShift, and give workers their own image and network if asked", async () => {
+    const { master, worker } = await render({
+      openShift: true,
+      workers: { hostNetwork: false, image: { tag: "arm64" }, podSecurityContext: { runAsUser: 1000660000 } },
+    });
+    assert.deepEqual([master?.securityContext?.runAsUser, master?.securityContext?.fsGroup], [undefined, undefined]);
+    assert.deepEqual([worker?.securityContext?.seLinuxOptions, worker?.hostNetwork], [{ type: "spc_t" }, undefined]);
+    assert.match(worker?.initContainers?.[0]?.command?.[2] ?? "", /chown -h 1000660000:1000 /);
+    const images = [master, worker].map((pod) => pod?.containers[0]?.image?.split(":")[1]);
+    const advertised = worker?.containers[0]?.env?.find(({ name }) => name === "HEADPOND_WORKER_ADVERTISE");
+    assert.deepEqual([images, advertised?.valueFrom?.fieldRef?.fieldPath], [["new", "arm64"], "status.podIP"]);
+  });
+
   test("leave certificates to cert-manager or to the operator if asked", async () => {
     const managed = await render({ tls: { issuerRef: { name: "ca" } } });
     assert.deepEqual(

@@ -84,6 +84,8 @@ export type ClusterClientOptions = {
   readonly limits?: Partial<ClusterClientLimits>;
   /** False: use only the first address, and return `not-leader` to the caller. */
   readonly follow?: boolean;
+  /** Called when a configured master belongs to another cluster than the one that this client is bound to. */
+  readonly onClusterReplaced?: ((error: HeadpondError) => void) | undefined;
   /** Called before each wait between attempts. The call is retried for at most `remainingMs`. */
   readonly onWait?: (reason: HeadpondError, remainingMs: number) => void;
   /** The method that streams the master list. Without it, only configured addresses and redirects are known. */
@@ -123,6 +125,7 @@ export class ClusterClient {
       limits: this.#limits,
       clientLimits: { backoffMaxMs: this.#limits.retryMaxMs, ...this.#limits },
       mastersMethod: this.#follow ? options.mastersMethod : undefined,
+      onClusterReplaced: options.onClusterReplaced,
     });
   }
 

@@ -41,6 +41,7 @@ export type MasterClientsOptions = {
   readonly clientLimits: Partial<ClientLimits>;
   /** The method that streams the master list. Without it, the masters are not watched. */
   readonly mastersMethod: StreamMethod<object, MasterList> | undefined;
+  readonly onClusterReplaced?: ((error: HeadpondError) => void) | undefined;
 };
 
 export class MasterClients {
@@ -70,7 +71,7 @@ export class MasterClients {
     this.#options = options;
     this.#clock = clock;
     this.known = new KnownMasters(seeds);
-    this.cluster = new OneCluster(mastersMethod === undefined ? [] : seeds);
+    this.cluster = new OneCluster(mastersMethod === undefined ? [] : seeds, options.onClusterReplaced);
     this.#target = seeds[0];
     this.#rotation = Math.floor(random.float() * 1024);
     if (mastersMethod === undefined) return;

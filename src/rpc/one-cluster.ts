@@ -13,9 +13,11 @@ export class OneCluster {
   #mixed: HeadpondError | undefined;
   readonly #answered = new Set<string>();
   #isSettled: boolean;
+  readonly #onReplaced: ((error: HeadpondError) => void) | undefined;
 
-  /** `given` are the configured addresses. */
-  constructor(given: readonly string[]) {
+  /** `given` are the configured addresses. `onReplaced` is called if another cluster answers later, as after a restore. */
+  constructor(given: readonly string[], onReplaced?: (error: HeadpondError) => void) {
+    this.#onReplaced = onReplaced;
     this.#given = given;
     this.#isSettled = given.length < 2;
   }
@@ -45,6 +47,8 @@ export class OneCluster {
         `the addresses of the masters lead to two clusters: ${both}. Nothing was changed: name the masters of one cluster`,
       );
     }
+    if (this.#isSettled && this.#given.includes(address))
+      this.#onReplaced?.(new HeadpondError("unavailable", `the masters now belong to another cluster: ${both}`));
     return `it is a master of another cluster: ${both}`;
   }
 

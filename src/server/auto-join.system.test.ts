@@ -1,8 +1,8 @@
 /** `master --auto-join` with real processes, each started with the same command line every time, as in a StatefulSet. */
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
-import { mkdtemp, rename, rm } from "node:fs/promises";
+import { existsSync, readdirSync, writeFileSync } from "node:fs";
+import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
@@ -20,7 +20,8 @@ async function statefulSet(context: TestContext) {
   const masters = all.map((seat) => at(seat, 0));
   const directory = (seat: number): string => join(home, `m${seat}`);
   const running = new Map<number, ServerProcess>();
-  let client = connect({ masters, timeoutMs: 60_000 });
+  const replaced: string[] = [];
+  let client = connect({ masters, timeoutMs: 60_000, onClusterReplaced: ({ message }) => replaced.push(message) });
   const kill = async (...seats: readonly number[]): Promise<void> => {
     for (const seat of seats) await running.get(seat)?.stop("SIGKILL");
   };
@@ -38,7 +39,10 @@ async function statefulSet(context: TestContext) {
     }
   };
   return {
-    ...{ directory, at, home, kill },
+    ...{ directory, at, home, kill, masters, replaced, until },
+    /** All masters must be stopped. */
+    requestRestore: (request: object): void =>
+      writeFileSync(join(home, "request"), JSON.stringify({ untilMs: Date.now() + 600_000, ...request })),
     get client() {
       return client;
     },
@@ -60,7 +64,15 @@ async function statefulSet(context: TestContext) {
           HEADPOND_MASTER_HTTP: at(seat, 1),
           ...more,
         };
-        const args = [headpondBin, "master", "--json", "--auto-join", masters.join(",")];
+        const args = [
+          headpondBin,
+          "master",
+          "--json",
+          "--auto-join",
+          masters.join(","),
+          "--restore-request",
+          join(home, "request"),
+        ];
         running.set(seat, new ServerProcess(`m${seat}`, process.execPath, args, environment));
       }
     },
@@ -129,22 +141,23 @@ test("an empty majority neither bootstraps nor joins beside a survivor, until th
   await set.logged(0, /has no leader that could add this master/);
   assert.deepEqual([set.isFormatted(0), set.isFormatted(1)], [false, false]);
 
-  await set.kill(2);
-  const old = join(set.home, "old");
-  await rename(set.directory(2), old);
-  const target = ["--dir", set.directory(2), "--id", "m2", "--listen", set.at(2, 2)];
-  const restored = await runCli(["journal", "restore", old, "--force-new-cluster", ...target], set.home);
-  assert.equal(restored.code, 0, restored.stderr);
+  await set.kill(...all);
+  set.requestRestore({ id: "a", seat: "m2" });
   await set.reconnect();
-  set.start([2]);
+  set.start(all);
   await set.voters(/^m0-\w{6} m1-\w{6} m2$/);
   assert.equal((await set.client.stat("/kept")).kind, "directory");
 });
 
-test("after the loss of all disks, the old cluster id is never used again", async (context) => {
+test("after the loss of all disks, the old cluster id is never used again, and a restore gives one cluster", async (context) => {
   const set = await statefulSet(context);
+  const series = join(set.home, "backups");
+  const backUp = () => runCli(["journal", "backup", series, "--keep", "1", "--masters", set.masters.join()], set.home);
   set.start(all);
   const { clusterId } = await set.client.cluster();
+  await set.client.mkdir("/kept");
+  assert.equal((await backUp()).code, 0);
+  const [name] = readdirSync(series);
   await set.wipe(...all);
 
   set.start(all, { HEADPOND_CLUSTER_ID: clusterId });
@@ -153,6 +166,28 @@ test("after the loss of all disks, the old cluster id is never used again", asyn
 
   await set.kill(...all);
   set.start(all);
+  await set.until("the client notices the other cluster", async () => {
+    await set.client.cluster({ timeoutMs: 500 }).catch(() => {});
+    return set.replaced.length > 0;
+  });
   await set.reconnect();
   assert.notEqual((await set.client.cluster()).clusterId, clusterId);
+  await set.voters(/^m0 m1 m2$/);
+  assert.match((await backUp()).stderr, /has the backups of cluster/, "the empty cluster does not push the backup out");
+
+  await set.kill(...all);
+  set.requestRestore({ id: "a", seat: "m0", backup: { uri: `file://${series}`, options: {}, name } });
+  set.start(all);
+  await set.reconnect();
+  const voters = await set.voters(/^m0 m1-\w{6} m2-\w{6}$/);
+  await set.client.mkdir("/kept/later");
+  assert.ok(existsSync(`${set.directory(1)}.before-a`));
+  assert.equal((await backUp()).code, 0);
+  assert.equal(readdirSync(series).filter((each) => each !== name).length, readdirSync(series).length);
+
+  // The request stays, and must not make its seat restore again beside the others.
+  await set.wipe(0);
+  set.start([0]);
+  await set.voters(new RegExp(`^m0-\\w{6} ${voters.slice("m0 ".length)}$`));
+  assert.equal((await set.client.stat("/kept/later")).kind, "directory");
 });

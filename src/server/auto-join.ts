@@ -7,6 +7,7 @@
  *   ordinary membership change, so it needs a majority and never reuses the votes of a lost disk.
  * - Empty directories bootstrap a cluster only if every other seat reports that it has not started either. Silence is
  *   never enough. The cluster id is random, so workers cannot mistake the new cluster for one whose disks were all lost.
+ * - After a restore request, one seat restores where they would bootstrap (restore-request.ts), and the others join it.
  */
 
 import { randomBytes, randomUUID } from "node:crypto";
@@ -30,6 +31,7 @@ import {
   type NewJournal,
   secretsFile,
 } from "./master-directory.ts";
+import { type RestoreRequest, readRestoreRequest, restoreSeat, setAside } from "./restore-request.ts";
 import type { Runtime, Served } from "./serve.ts";
 import { serveMaster } from "./serve-master.ts";
 
@@ -45,10 +47,15 @@ const seatLengthMax = 56;
 export async function serveAutoJoining(
   config: Config,
   runtime: Runtime,
-  seeds: readonly string[],
+  { seeds, restoreFile }: { readonly seeds: readonly string[]; readonly restoreFile?: string | undefined },
   signal: AbortSignal,
 ): Promise<Served> {
-  const seat = new Seat(config, runtime, seeds);
+  const seat = new Seat(
+    config,
+    runtime,
+    seeds,
+    restoreFile === undefined ? undefined : readRestoreRequest(restoreFile),
+  );
   const identity = await seat.prepare(signal);
   const served = await serveMaster(identity === undefined ? config : seat.configOf(identity.id), runtime);
   if (identity === undefined || identity.founders !== undefined) return served;
@@ -69,8 +76,10 @@ class Seat {
   readonly #seeds: readonly string[];
   readonly #name: string;
   readonly #directory: string;
+  readonly #restore: RestoreRequest | undefined;
 
-  constructor(config: Config, runtime: Runtime, seeds: readonly string[]) {
+  constructor(config: Config, runtime: Runtime, seeds: readonly string[], restore: RestoreRequest | undefined) {
+    this.#restore = restore;
     this.#config = config;
     this.#runtime = runtime;
     this.#seeds = seeds;
@@ -93,6 +102,9 @@ class Seat {
   async prepare(signal: AbortSignal): Promise<RaftIdentityFile | undefined> {
     const { privateDisk: disk } = this.#runtime;
     const identity = (): Promise<RaftIdentityFile | undefined> => readIdentity(disk, journalDirectory(this.#directory));
+    if (this.#restore !== undefined && (await setAside(this.#directory, this.#restore, this.#runtime))) {
+      this.#runtime.logger.warn("set the directory aside for a restore", { restore: this.#restore.id });
+    }
     const lock = await lockMaster(disk, this.#directory);
     try {
       if (await isEmpty(disk, this.#directory)) await this.#wait(undefined, signal);
@@ -135,6 +147,7 @@ class Seat {
         // An initial member that is running has seen all seats formatted.
         return clusterId === undefined ? this.#formatToJoin(cluster, signal) : undefined;
       }
+      if (this.#restore !== undefined) return this.#restoreIfAsked(this.#restore, signal);
       const waiting = others.filter((other) => other !== undefined);
       clusterId ??= await this.#formatToBootstrap(waiting);
       const isComplete = clusterId !== undefined && waiting.every((other) => other.clusterId !== undefined);
@@ -145,6 +158,14 @@ class Seat {
     } finally {
       await listener.close();
     }
+  }
+
+  /** All seats are empty. Returns the reason if this one has to wait. */
+  async #restoreIfAsked(request: RestoreRequest, signal: AbortSignal): Promise<string | undefined> {
+    if (request.seat !== this.#name) return `${request.seat} is to restore the cluster: its log has the progress`;
+    const address = journalAddress(this.#config);
+    await restoreSeat(this.#directory, request, { runtime: this.#runtime, address, signal });
+    return undefined;
   }
 
   /** The first seat chooses the cluster id, and the others adopt it. Undefined if it has not been chosen yet. */

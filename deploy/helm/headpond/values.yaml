@@ -47,9 +47,25 @@ hub:
 grants: []
 
 # Under stores to mount: { path: /models, uri: "s3://bucket/models", options: { region: eu-west-1 }, readOnly: true }.
-# Write a secret option as "env:NAME" or "file:/path". The chart only adds mounts: to change or remove one,
-# run `headpond unmount`.
+# Write a secret option as "env:NAME" or "file:/path". An upgrade applies changed options in place. To remove a mount or
+# change its URI, run `headpond unmount`.
 mounts: []
+
+# Scheduled backups of the masters' metadata. Empty: none.
+backup:
+  # A bucket or directory that only this cluster writes backups to, e.g. s3://bucket/headpond-backups.
+  uri: ""
+  # As for a mount.
+  options: {}
+  schedule: "7 * * * *"
+  # The number of backups that are kept.
+  keep: 48
+
+# A new id stops all masters, sets their data aside and restores the cluster. Each id does so once, so it can stay here.
+restore:
+  id: ""
+  # latest, the name of a backup, or the pod of a master whose disk has survived.
+  from: latest
 
 tls:
   # By default, the chart creates a CA and renews the certificates on this schedule when they are due.
@@ -80,6 +96,12 @@ masters:
   priorityClassName: ""
   # How long an updated master must be ready before the next one restarts.
   minReadySeconds: 10
+  # If set, these replace what the chart derives from avoidGpuNodes and antiAffinity, and its spread over zones.
+  affinity: {}
+  topologySpreadConstraints: []
+  podLabels: {}
+  podAnnotations: {}
+  podSecurityContext: {}
 
 workers:
   # If set, selects the workers' nodes instead of gpuNodeLabels.
@@ -91,6 +113,15 @@ workers:
   # Default: a class that the chart creates, above ordinary workloads.
   priorityClassName: ""
   maxUnavailable: 10%
+  # Set to false for GKE's workload identity, or where the host network is forbidden. Blocks then cross the pod network.
+  hostNetwork: true
+  # Overrides `image` on the workers' nodes, e.g. { tag: 0.7.0-arm64 }.
+  image: {}
+  # If set, replaces the affinity for gpuNodeLabels.
+  affinity: {}
+  podLabels: {}
+  podAnnotations: {}
+  podSecurityContext: {}
 
 # The CSI driver, which gives pods models as volumes. It is a privileged container in each worker's pod. Only one
 # release in a cluster can enable it.
@@ -119,6 +150,11 @@ controller:
   enabled: true
   # A node's startup taint is removed after this long, even if the node is not ready.
   startupTimeout: 10m
+  # A taint key to treat like headpond.dev/not-ready. On GKE and AKS: startup-taint.cluster-autoscaler.kubernetes.io/headpond.
+  startupTaint: ""
+  podLabels: {}
+  podAnnotations: {}
+  podSecurityContext: {}
   resources:
     requests: { cpu: 50m, memory: 256Mi }
 
@@ -127,9 +163,32 @@ env: []
 envFrom: []
 volumes: []
 volumeMounts: []
+serviceAccountAnnotations: {}
+
+# Added to all pods, including those of hooks and CronJobs. The values of the same name under masters, workers, csi.lazy,
+# controller and jobs take precedence.
 podAnnotations: {}
 podLabels: {}
-serviceAccountAnnotations: {}
+podSecurityContext: {}
+# Added to the security context of all containers that are not privileged.
+securityContext: {}
+# Lets OpenShift choose user ids, and grants the workers its `privileged` security context constraint.
+openShift: false
+
+# The pods of hooks and CronJobs. In a service mesh, turn sidecar injection off here.
+jobs:
+  podLabels: {}
+  podAnnotations: {}
+  podSecurityContext: {}
+  resources: {}
+
+# Added to all objects. Pods get only the labels.
+commonLabels: {}
+commonAnnotations: {}
+# Replaces the prefix of all names, and the name of the cache directory. Never change it for an installed release.
+fullnameOverride: ""
+# Further manifests, such as a NetworkPolicy. They are rendered as templates.
+extraObjects: []
 
 metrics:
   # Creates a PodMonitor for the Prometheus Operator.
@@ -138,6 +197,12 @@ metrics:
   alerts: false
   # Creates a ConfigMap with the dashboards, labelled for Grafana's sidecar.
   dashboards: false
+  # Labels of these three. kube-prometheus-stack selects { release: NAME_OF_ITS_RELEASE } by default.
+  labels: {}
+  # Added to every alert, for routing.
+  alertLabels: {}
+  # Where you publish a copy of the repository's docs/ directory, without that name. Gives alerts a runbook_url.
+  runbookUrl: ""
 
 # OpenTelemetry traces of masters and workers. Set other OTEL_* variables in `env`.
 tracing:

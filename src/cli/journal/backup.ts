@@ -24,6 +24,7 @@ import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { parseCount } from "../fs/list.ts";
+import { addToSeries, type Fetch, openSeries } from "./backup-series.ts";
 import { reachableAddress } from "./migrate.ts";
 import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log.ts";
 
@@ -46,18 +47,35 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
     details:
       "The cluster keeps serving. The backup contains the secrets of mounts, encrypted if the masters have a key.",
   })
-    .argument("<directory>", "Local directory for the backup")
+    .argument("<directory>", "Local directory for the backup. With --keep: a directory or a store's URI, for a series")
+    .option("--keep <n>", "Add the backup to a series, named by its time, and remove all but the newest n")
+    .option("--option <key=value...>", "With --keep: option of the store, as for a mount")
     .option("--from <id>", "Master to copy from (default: a standby, or the leader if there is none)")
     .option("--history", "Start at the oldest checkpoint, so that earlier states can be restored too")
     .option("--local", "Copy that master's own log even if there is no leader; it may lack recent changes")
-    .run(signal, async (context, flags, directory: string) => {
+    .run(signal, async (context, flags, word: string) => {
       const from = flags["from"] === undefined ? await standby(context) : parseMasterId(flags["from"]);
       const request = { history: flags["history"] === true, local: flags["local"] === true };
-      const { about, bytes } = await fetchBackup(context, resolve(directory), request, from).catch((error: unknown) => {
-        throw request.local ? error : withLocalAdvice(error);
-      });
+      const fetch: Fetch = (to) =>
+        fetchBackup(context, to, request, from).catch((error: unknown) => {
+          throw request.local ? error : withLocalAdvice(error);
+        });
+      if (flags["keep"] === undefined && isStoreUri(word))
+        throw new HeadpondError("invalid", "a store holds a series of backups: add --keep N");
+      const { about, bytes, directory, ...pruned } =
+        flags["keep"] === undefined
+          ? { ...(await fetch(resolve(word))), directory: word }
+          : await addToSeries(context, word, flags, fetch);
       const { checkpoint, toIndex, clusterId, master } = about;
-      const result = { directory, clusterId, master, fromIndex: checkpoint?.index ?? 0, toIndex, bytes };
+      const result = {
+        directory,
+        clusterId,
+        master,
+        fromIndex: checkpoint?.index ?? 0,
+        toIndex,
+        bytes,
+        ...("removed" in pruned && { removed: pruned.removed }),
+      };
       context.output.result(result, () => {
         context.output.facts([
           ["backup", `${directory}, ${formatBytes(bytes)}`],
@@ -69,6 +87,16 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
         );
       });
     });
+  leaf(parent, "backups", "List a series of backups", "headpond journal backups s3://bucket/backups")
+    .argument("<location>", "Directory or URI that `journal backup --keep` writes to")
+    .option("--option <key=value...>", "Option of the store, as for a mount")
+    .run(signal, async (context, flags, word: string) => {
+      await using series = await openSeries(context, word, flags["option"]);
+      context.output.list(await series.list(), [
+        { title: "NAME", value: ({ name }) => name },
+        { title: "SIZE", value: ({ bytes }) => formatBytes(bytes) },
+      ]);
+    });
   leaf(
     parent,
     "restore",
@@ -77,6 +105,7 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
     { details: "Give the destination with --dir or --store. The restored cluster gets a new cluster id." },
   )
     .argument("<source>", "Backup directory, or URI of a shared journal store")
+    .option("--backup <name>", "The source is a series of backups: restore this one, or `latest`")
     .option("--dir <directory>", "Empty master.dir of the new master")
     .option("--store <uri>", "Restore to this empty shared store instead, for a ZooKeeper journal")
     .option("--store-option <key=value...>", "Options of --store, as in journal.zookeeper.storeOptions")
@@ -100,6 +129,10 @@ export function addBackup({ signal }: Commands, parent: Commands["program"]): vo
         flags["store"] === undefined
           ? restoreToDirectory(context, flags, from, forced)
           : restoreToStore(context, flags, from, forced);
+      if (flags["backup"] !== undefined) {
+        await using series = await openSeries(context, source, flags["sourceOption"]);
+        return await series.withBackup(String(flags["backup"]), scratchFor(flags), restore);
+      }
       if (isStoreUri(source)) return withStoreSource(context, source, flags, restore);
       return restore(await sourceOf(resolve(source), forced));
     });
@@ -157,14 +190,19 @@ async function restoreToDirectory(
   }
 }
 
-/** Only reads the store. Its checkpoint is staged beside the new directory, where there is space for it. */
+/** A source is staged beside the new directory, where there is space for it. */
+function scratchFor(flags: Readonly<Record<string, unknown>>): string {
+  return flags["dir"] === undefined ? tmpdir() : dirname(resolve(String(flags["dir"])));
+}
+
+/** Only reads the store. */
 async function withStoreSource(
   context: Context,
   uri: string,
   flags: Readonly<Record<string, unknown>>,
   restore: (source: RestoreSource) => Promise<number>,
 ): Promise<number> {
-  const beside = flags["dir"] === undefined ? tmpdir() : dirname(resolve(String(flags["dir"])));
+  const beside = scratchFor(flags);
   await mkdir(beside, { recursive: true });
   const scratch = await mkdtemp(join(beside, "headpond-restore-"));
   try {

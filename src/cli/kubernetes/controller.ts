@@ -15,11 +15,13 @@ export function addKubernetesController({ program, signal }: Commands): void {
       "Remove a node's startup taint after this long, even if it is not ready",
       "10m",
     )
+    .option("--startup-taint <key>", "Key of a startup taint to remove besides headpond.dev/not-ready")
     .option("--csi-driver <name>", "Keep a node's startup taint until this CSI driver is registered there")
     .option("--http <address>", "Listen address for health checks and metrics", "0.0.0.0:7086")
     .serve(signal, async (context, flags) => {
       const options = {
         startupTimeoutMs: parseDurationMs(String(flags["startupTimeout"])),
+        startupTaints: flags["startupTaint"] === undefined ? [] : [String(flags["startupTaint"])],
         csiDriver: flags["csiDriver"] as string | undefined,
         http: parseAddress(String(flags["http"])),
       };

@@ -11,9 +11,17 @@ import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { makeMetrics, makeRuntime } from "../../server/serve.ts";
 import type { Context } from "../core/context.ts";
 
-type Options = { readonly startupTimeoutMs: number; readonly csiDriver: string | undefined; readonly http: Address };
+type Options = {
+  readonly startupTimeoutMs: number;
+  readonly startupTaints: readonly string[];
+  readonly csiDriver: string | undefined;
+  readonly http: Address;
+};
 
-export async function runController(context: Context, { startupTimeoutMs, csiDriver, http }: Options): Promise<void> {
+export async function runController(
+  context: Context,
+  { startupTimeoutMs, startupTaints, csiDriver, http }: Options,
+): Promise<void> {
   const api = connectToKubernetes();
   const runtime = makeRuntime(context.loadConfig().config);
   const { clock, logger, network, partToken } = runtime;
@@ -24,6 +32,8 @@ export async function runController(context: Context, { startupTimeoutMs, csiDri
     ...(partToken === undefined ? {} : { token: partToken }),
     // Creating a resource must not end an upgrade's rollback.
     raiseFeatureLevel: false,
+    // The kubelet starts the controller again.
+    onClusterReplaced: runtime.onFatal,
   });
   const objects = new ApiObjects({
     ...{ api, clock, logger, csiDriver },
@@ -31,7 +41,16 @@ export async function runController(context: Context, { startupTimeoutMs, csiDri
     onNodeDeleted: (name): void => controller.nodeDeleted(name),
   });
   const metrics = new ControllerMetrics(registry);
-  const controller = new Controller({ objects, client, startupTimeoutMs, metrics, clock, logger, signal });
+  const controller = new Controller({
+    objects,
+    client,
+    startupTimeoutMs,
+    startupTaints,
+    metrics,
+    clock,
+    logger,
+    signal,
+  });
   const handler: HttpHandler = async ({ path }, response) => {
     if (path === "/metrics") return response.text(200, await registry.text(), { "content-type": registry.contentType });
     if (path === "/healthz") return response.text(200, "ok\n");

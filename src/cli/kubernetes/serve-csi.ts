@@ -62,6 +62,8 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
       timeoutMs: context.timeoutMs,
       // A pod's first use of the Hub mounts it, which must not end an upgrade's rollback.
       raiseFeatureLevel: false,
+      // The kubelet starts the driver again, and volumes outlive it.
+      onClusterReplaced: runtime.onFatal,
     });
   const node = connectAs(runtime.partToken);
   const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, ...options });

@@ -15,7 +15,7 @@ import { readCheckedJson, writeCheckedJson } from "../directory.ts";
 import type { Entry, SavedCheckpoint } from "../journal.ts";
 import { decodeRecord, encodeRecord, type RecordBuffer, recordBuffer, recordBytes, recordType } from "../log/record.ts";
 
-const aboutName = "backup.json";
+export const aboutName = "backup.json";
 const formatVersion = 1;
 /** Read at once; a record is never larger (journals take commands up to 1 MiB). */
 const readBytes = 4 * MiB;

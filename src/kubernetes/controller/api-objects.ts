@@ -14,7 +14,7 @@ import { kubernetesError } from "../api.ts";
 import { Informer, type InformerParts } from "../informer.ts";
 import type { CachedModel, CachedModelStatus } from "./cached-model.ts";
 import type { ControlledObjects } from "./controller.ts";
-import { nameOf, startupTaint } from "./nodes.ts";
+import { nameOf } from "./nodes.ts";
 
 const kind = { group: "headpond.dev", version: "v1alpha1", plural: "cachedmodels" };
 /** The client library has no timeout, and one stalled request would stop the controller. */
@@ -85,8 +85,8 @@ export class ApiObjects implements ControlledObjects {
     return this.#patchNode(node, { metadata: { labels } });
   }
 
-  removeStartupTaint(node: V1Node): Promise<void> {
-    const taints = node.spec?.taints?.filter(({ key }) => key !== startupTaint);
+  removeStartupTaint(node: V1Node, keys: readonly string[]): Promise<void> {
+    const taints = node.spec?.taints?.filter(({ key }) => !keys.includes(key));
     // The patch replaces the whole list, so it must not undo a change by another controller.
     return this.#patchNode(node, { metadata: { resourceVersion: node.metadata?.resourceVersion }, spec: { taints } });
   }

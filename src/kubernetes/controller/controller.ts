@@ -14,7 +14,7 @@ import type { Logger } from "../../io/logger.ts";
 import { type CachedModel, type CachedModelStatus, nodeLabelOf, policyNameOf } from "./cached-model.ts";
 import type { ControllerMetrics } from "./metrics.ts";
 import { applyPolicies } from "./model-policies.ts";
-import { Departures, labelPatch, nameOf, startupGoal } from "./nodes.ts";
+import { Departures, labelPatch, nameOf, startupGoal, startupTaint } from "./nodes.ts";
 import { Resolutions } from "./resolutions.ts";
 import { type Observation, observe } from "./status.ts";
 
@@ -38,7 +38,7 @@ export interface ControlledObjects {
   writeStatus(resource: CachedModel, status: CachedModelStatus): Promise<void>;
   patchLabels(node: V1Node, labels: Readonly<Record<string, string | null>>): Promise<void>;
   /** Throws `already-exists` if the Node has changed since it was read. */
-  removeStartupTaint(node: V1Node): Promise<void>;
+  removeStartupTaint(node: V1Node, keys: readonly string[]): Promise<void>;
   /** Whether the kubelet has registered the CSI driver, or none is expected. */
   hasDriver(node: V1Node): Promise<boolean>;
 }
@@ -49,6 +49,8 @@ export type ControllerDependencies = {
   readonly client: HeadpondClient;
   /** A startup taint is removed after this long, even if the node is not ready. */
   readonly startupTimeoutMs: number;
+  /** Keys of further startup taints. Some autoscalers recognize one only by its prefix. */
+  readonly startupTaints?: readonly string[];
   readonly metrics: ControllerMetrics;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -187,16 +189,19 @@ export class Controller {
   async #removeTaints(observed: Observed | undefined): Promise<void> {
     const { objects, clock, logger, metrics, startupTimeoutMs } = this.#deps;
     const nowMs = clock.monotonicMs();
-    const tainted = (objects.nodes ?? []).filter((node) => startupGoal(node) !== undefined);
+    const keys = [startupTaint, ...(this.#deps.startupTaints ?? [])];
+    const tainted = (objects.nodes ?? []).filter((node) => startupGoal(node, keys) !== undefined);
     const uidOf = ({ metadata }: V1Node): string => metadata?.uid ?? "";
     this.#taintedMs = new Map(tainted.map((node) => [uidOf(node), this.#taintedMs.get(uidOf(node)) ?? nowMs]));
     metrics.taintedNodes = tainted.length;
     if (tainted.length > 0) this.wake();
     await this.#forEach(tainted, async (node) => {
       const isReady =
-        observed !== undefined && hasStarted(node, observed) && (await this.#attempt(objects.hasDriver(node))) === true;
+        observed !== undefined &&
+        hasStarted(node, keys, observed) &&
+        (await this.#attempt(objects.hasDriver(node))) === true;
       if (!isReady && nowMs - (this.#taintedMs.get(uidOf(node)) ?? nowMs) < startupTimeoutMs) return;
-      await objects.removeStartupTaint(node);
+      await objects.removeStartupTaint(node, keys);
       metrics.taintRemoved(isReady ? "ready" : "timeout");
       if (isReady) logger.info("removed a startup taint", { node: nameOf(node) });
       else logger.warn("removed a startup taint after the timeout", { node: nameOf(node) });
@@ -222,10 +227,12 @@ export class Controller {
   }
 }
 
-function hasStarted(node: V1Node, { workers, resources }: Observed): boolean {
+function hasStarted(node: V1Node, keys: readonly string[], { workers, resources }: Observed): boolean {
   const name = nameOf(node);
   if (!workers.some(({ id, state }) => id === name && (state === "live" || state === "draining"))) return false;
-  return startupGoal(node) === "worker" || [...resources.values()].every((seen) => seen?.awaited.has(name) === false);
+  return (
+    startupGoal(node, keys) === "worker" || [...resources.values()].every((seen) => seen?.awaited.has(name) === false)
+  );
 }
 
 function stateOf({ conditions }: CachedModelStatus): string {

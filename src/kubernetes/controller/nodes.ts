@@ -33,9 +33,9 @@ export function labelPatch(node: V1Node, wanted: WantedLabels): Record<string, s
   return Object.keys(patch).length === 0 ? undefined : patch;
 }
 
-/** What the Node's startup taint waits for, if it has one. */
-export function startupGoal({ spec }: V1Node): "worker" | "models" | undefined {
-  const taints = spec?.taints?.filter(({ key }) => key === startupTaint) ?? [];
+/** What the Node's startup taint waits for, if it has one. `keys` are those that count as such. */
+export function startupGoal({ spec }: V1Node, keys: readonly string[]): "worker" | "models" | undefined {
+  const taints = spec?.taints?.filter(({ key }) => keys.includes(key)) ?? [];
   if (taints.length === 0) return undefined;
   return taints.some(({ value }) => value?.toLowerCase() === "models") ? "models" : "worker";
 }

@@ -115,7 +115,11 @@ export function addRolloutMetrics(
     "Model versions that a policy cannot roll out, by cause (leader only)",
     ["cause"],
     () => {
-      const byCause = Map.groupBy(automation.obstacles, ({ cause }) => cause);
+      // An owner's pool may be scaled to zero, which is normal.
+      const blocked = automation.obstacles.filter(
+        ({ cause, version }) => cause !== "no-workers" || version.ownedPolicy === undefined,
+      );
+      const byCause = Map.groupBy(blocked, ({ cause }) => cause);
       return blockingCauses.map((cause) => ({ labels: { cause }, value: byCause.get(cause)?.length ?? 0 }));
     },
   );

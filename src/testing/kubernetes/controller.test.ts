@@ -30,6 +30,8 @@ import {
   TestMaster,
 } from "../../master/master.test-support.ts";
 
+const otherTaint = "startup-taint.cluster-autoscaler.kubernetes.io/headpond";
+
 const team = "group:pod:system:serviceaccounts:team";
 const limits = {
   settleMs: 10,
@@ -88,7 +90,7 @@ async function start(context: TestContext) {
   const create = (startupTimeoutMs = 600_000) => {
     const metrics = new ControllerMetrics(new Metrics());
     const shared = { clock: master.clock, logger: silentLogger, signal: stopping.signal };
-    return new Controller({ objects, client, startupTimeoutMs, metrics, ...shared });
+    return new Controller({ objects, client, startupTimeoutMs, startupTaints: [otherTaint], metrics, ...shared });
   };
   const controller = create();
   const pass = async (): Promise<void> => assert.equal(await controller.reconcile(), undefined);
@@ -223,7 +225,7 @@ test("a startup taint waits for the worker, the driver and optionally the models
       .join();
   const slow = gate();
   objects.isDriverRegistered = false;
-  objects.nodes.push({ metadata: { name: "empty" }, spec: { taints: [{ key: startupTaint, effect: "NoSchedule" }] } });
+  objects.nodes.push({ metadata: { name: "empty" }, spec: { taints: [{ key: otherTaint, effect: "NoSchedule" }] } });
   await addNode("worker", slow, "");
   await addNode("models", slow, "models");
   objects.cachedModels = [resourceOf("chat")];

@@ -470,3 +470,78 @@ tests:
     input_series:
       - { series: 'headpond_worker_directory_state{state="failed"}', values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCacheDirectoryFailed }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_ready', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMastersDown
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "No master is scraped: all are down, or Prometheus does not select them."
+              runbook: docs/operations/troubleshooting.md#there-is-no-leader
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_leader', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMastersDown }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_csi_requests_total{method="NodePublishVolume",code="DEADLINE_EXCEEDED"}', values: "0+1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondVolumesFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, code: DEADLINE_EXCEEDED }
+            exp_annotations:
+              summary: Pods have waited 20 minutes for model volumes. headpond why names them.
+              runbook: docs/operations/troubleshooting.md#a-pod-with-a-model-volume-does-not-start
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_csi_requests_total{method="NodePublishVolume",code="OK"}', values: "0+1x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondVolumesFailing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_csi_lazy_mounts{state="failing"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondLazyMountFailing
+        exp_alerts:
+          - exp_labels: { severity: critical, state: failing }
+            exp_annotations:
+              summary: Reads of a lazy volume fail, because its node has had no worker for too long.
+              runbook: docs/operations/troubleshooting.md#an-engine-on-a-lazy-volume-hangs-or-crashes
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_csi_lazy_mounts{state="failing"}', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondLazyMountFailing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_controller_cached_models{state="degraded"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondCachedModelDegraded
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A CachedModel is degraded. Its conditions say why.
+              runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_controller_cached_models{state="degraded"}', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCachedModelDegraded }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_controller_passes_total{outcome="failed"}', values: "0+1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondControllerFailing
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: The controller keeps failing, so CachedModel resources and startup taints wait.
+              runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_controller_passes_total{outcome="failed"}', values: "3x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondControllerFailing }]

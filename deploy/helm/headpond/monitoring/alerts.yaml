@@ -202,3 +202,38 @@ groups:
         annotations:
           summary: A master cannot record everything that workers cache.
           runbook: docs/operations/troubleshooting.md#the-block-map-is-full
+      - alert: HeadpondMastersDown
+        expr: absent(headpond_master_leader)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "No master is scraped: all are down, or Prometheus does not select them."
+          runbook: docs/operations/troubleshooting.md#there-is-no-leader
+      - alert: HeadpondVolumesFailing
+        expr: sum by (code) (increase(headpond_csi_requests_total{method="NodePublishVolume",code!="OK"}[10m])) > 0
+        for: 20m
+        labels: { severity: warning }
+        annotations:
+          summary: Pods have waited 20 minutes for model volumes. headpond why names them.
+          runbook: docs/operations/troubleshooting.md#a-pod-with-a-model-volume-does-not-start
+      - alert: HeadpondLazyMountFailing
+        expr: headpond_csi_lazy_mounts{state="failing"} > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Reads of a lazy volume fail, because its node has had no worker for too long.
+          runbook: docs/operations/troubleshooting.md#an-engine-on-a-lazy-volume-hangs-or-crashes
+      - alert: HeadpondCachedModelDegraded
+        expr: max(headpond_controller_cached_models{state="degraded"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A CachedModel is degraded. Its conditions say why.
+          runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready
+      - alert: HeadpondControllerFailing
+        expr: sum(increase(headpond_controller_passes_total{outcome="failed"}[5m])) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The controller keeps failing, so CachedModel resources and startup taints wait.
+          runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready

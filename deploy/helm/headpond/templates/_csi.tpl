@@ -2,7 +2,7 @@
 {{- define "headpond.csiContainer" -}}
 {{- $kubelet := clean .Values.csi.kubeletDir -}}
 - name: csi
-  {{- include "headpond.image" . | nindent 2 }}
+  {{- include "headpond.image" (list . "worker") | nindent 2 }}
   args:
     - kubernetes
     - csi
@@ -24,6 +24,10 @@
   envFrom: {{ toJson .Values.envFrom }}
   ports:
     - { name: csi-http, containerPort: {{ .Values.csi.port }} }
+    {{- if and .Values.csi.mirrorPort (not (include "headpond.usesHostNetwork" .)) }}
+    # Pods reach their mirror at the node's address.
+    - { name: csi-mirror, containerPort: {{ .Values.csi.mirrorPort }}, hostPort: {{ .Values.csi.mirrorPort }} }
+    {{- end }}
   # Succeeds once the kubelet has registered the driver.
   startupProbe:
     httpGet: { path: /healthz, port: csi-http }

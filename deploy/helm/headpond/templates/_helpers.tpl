@@ -4,7 +4,9 @@ Service's cannot contain a dot or start with a digit.
 */}}
 {{- define "headpond.name" -}}
 {{- $name := .Release.Name | replace "." "-" -}}
-{{- if regexMatch "^[0-9]" $name -}}
+{{- if .Values.fullnameOverride -}}
+{{- $name = .Values.fullnameOverride -}}
+{{- else if regexMatch "^[0-9]" $name -}}
 {{- $name = printf "headpond-%s" $name -}}
 {{- else if not (contains "headpond" $name) -}}
 {{- $name = printf "%s-headpond" $name -}}
@@ -30,6 +32,27 @@ app.kubernetes.io/component: {{ last . }}
 {{ include "headpond.selector" . }}
 app.kubernetes.io/version: {{ (first .).Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end -}}
+
+{{/*
+The labels and annotations of any object. Takes (list $ COMPONENT), optionally followed by the object's own labels and
+its own annotations.
+*/}}
+{{- define "headpond.metadata" -}}
+{{- $ := first . -}}
+{{- $own := concat (slice . 2) (list dict dict) -}}
+{{- $labels := include "headpond.labels" (slice . 0 2) | fromYaml -}}
+labels: {{- mergeOverwrite (dict) ($.Values.commonLabels | default dict) (index $own 0 | default dict) $labels | toYaml | nindent 2 }}
+{{- with mergeOverwrite (dict) ($.Values.commonAnnotations | default dict) (index $own 1 | default dict) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end -}}
+
+{{/* The values of one kind of pod, as JSON. Takes (list $ COMPONENT). */}}
+{{- define "headpond.podValues" -}}
+{{- $values := (first .).Values -}}
+{{- $own := dict "master" $values.masters "worker" $values.workers "controller" $values.controller "keeper" $values.csi.lazy -}}
+{{- ternary (get $own (last .)) $values.jobs (hasKey $own (last .)) | default dict | toJson -}}
 {{- end -}}
 
 {{/* The name that all certificates share. It is also the mirror's host name. */}}
@@ -67,58 +90,95 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{- toJson (uniq $directories) -}}
 {{- end -}}
 
-{{/* A container's image. */}}
+{{/* A container's image. Takes (list $ COMPONENT). */}}
 {{- define "headpond.image" -}}
-{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
-image: "{{ required "set image.repository to where you pushed the image built from deploy/Containerfile" .Values.image.repository }}{{ ternary "@" ":" (hasPrefix "sha256:" $tag) }}{{ $tag }}"
-imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- $ := first . -}}
+{{- $image := deepCopy $.Values.image -}}
+{{- if has (last .) (list "master" "controller") -}}
+{{- $image = merge (dict "tag" $.Values.masters.imageTag) $image -}}
+{{- else if has (last .) (list "worker" "keeper") -}}
+{{- $image = merge (deepCopy ($.Values.workers.image | default dict)) $image -}}
+{{- end -}}
+{{- $tag := $image.tag | default $.Chart.AppVersion -}}
+image: "{{ required "set image.repository to where you pushed the image built from deploy/Containerfile" $image.repository }}{{ ternary "@" ":" (hasPrefix "sha256:" $tag) }}{{ $tag }}"
+imagePullPolicy: {{ $image.pullPolicy }}
 {{- end -}}
 
-{{/* The fields that all pods share. With "headpond.containerSecurity", they satisfy Pod Security `restricted`. */}}
+{{/*
+A pod's `securityContext`, as JSON. Takes (list $ COMPONENT). OpenShift chooses the ids of ordinary pods itself, and its
+SELinux policy lets only the type spc_t use a node's directories.
+*/}}
+{{- define "headpond.podSecurity" -}}
+{{- $ := first . -}}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- $isOnNode := has (last .) (list "worker" "keeper") -}}
+{{- if or $isOnNode (not $.Values.openShift) -}}
+{{- $context = merge $context (dict "runAsUser" 1000 "runAsGroup" 1000 "fsGroup" 1000) -}}
+{{- end -}}
+{{- if and $isOnNode $.Values.openShift -}}
+{{- $_ := set $context "seLinuxOptions" (dict "type" "spc_t") -}}
+{{- end -}}
+{{- $own := (include "headpond.podValues" . | fromJson).podSecurityContext -}}
+{{- mergeOverwrite $context (deepCopy ($.Values.podSecurityContext | default dict)) ($own | default dict) | toJson -}}
+{{- end -}}
+
+{{/*
+The fields that all pods share. With "headpond.containerSecurity", they satisfy Pod Security `restricted`. Takes
+(list $ COMPONENT).
+*/}}
 {{- define "headpond.podSpec" -}}
 enableServiceLinks: false
-{{- with .Values.image.pullSecrets }}
+{{- with (first .).Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
   - name: {{ . | quote }}
   {{- end }}
 {{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 1000
-  runAsGroup: 1000
-  fsGroup: 1000
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: { type: RuntimeDefault }
+securityContext: {{ include "headpond.podSecurity" . }}
 {{- end -}}
 
 {{- define "headpond.containerSecurity" -}}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: { drop: [ALL] }
+{{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
+securityContext: {{ mergeOverwrite $context (deepCopy (.Values.securityContext | default dict)) | toJson }}
 {{- end -}}
 
-{{/* The labels and annotations of a pod that uses a role's settings. Takes (list $ COMPONENT ROLE). */}}
+{{/*
+The labels and annotations of any pod. Takes (list $ COMPONENT ROLE...). The settings of each ROLE become an annotation,
+which "headpond.volumes" shows as a file. So a pod keeps the settings of its own revision, whatever an upgrade does.
+*/}}
 {{- define "headpond.podMetadata" -}}
 {{- $ := first . -}}
-{{- $labels := $.Values.podLabels | default dict -}}
-{{- range $key, $_ := include "headpond.selector" (initial .) | fromYaml -}}
+{{- $component := slice . 0 2 -}}
+{{- $own := include "headpond.podValues" $component | fromJson -}}
+{{- $labels := mergeOverwrite (dict) ($.Values.podLabels | default dict) ($own.podLabels | default dict) -}}
+{{- range $key, $_ := include "headpond.selector" $component | fromYaml -}}
 {{- if hasKey $labels $key -}}
 {{- fail (printf "remove %s from podLabels: the chart selects its pods by this label" $key) -}}
 {{- end -}}
 {{- end -}}
-{{- $checksum := include (printf "headpond.%sConfig" (last .)) $ | sha256sum -}}
-{{- $annotations := dict "checksum/config" $checksum "kubectl.kubernetes.io/default-container" (index . 1) -}}
-labels: {{- mergeOverwrite (include "headpond.labels" (initial .) | fromYaml) $labels | toYaml | nindent 2 }}
-annotations: {{- mergeOverwrite $annotations ($.Values.podAnnotations | default dict) | toYaml | nindent 2 }}
+{{- $annotations := dict -}}
+{{- if has (index . 1) (list "master" "worker" "controller") -}}
+{{- $_ := set $annotations "kubectl.kubernetes.io/default-container" (index . 1) -}}
+{{- end -}}
+{{- range $role := slice . 2 -}}
+{{- $_ := set $annotations (printf "headpond.dev/%s-config" $role) (include (printf "headpond.%sConfig" $role) $) -}}
+{{- end -}}
+labels: {{- mergeOverwrite (dict) ($.Values.commonLabels | default dict) (include "headpond.labels" $component | fromYaml) $labels | toYaml | nindent 2 }}
+annotations: {{- mergeOverwrite $annotations ($.Values.podAnnotations | default dict) ($own.podAnnotations | default dict) | toYaml | nindent 2 }}
+{{- end -}}
+
+{{/* An item of a `downwardAPI` volume with a role's settings. Takes (list ROLE FILE). */}}
+{{- define "headpond.configItem" -}}
+- path: {{ last . }}
+  fieldRef: { fieldPath: "metadata.annotations['headpond.dev/{{ first . }}-config']" }
 {{- end -}}
 
 {{/* The volumes with a role's settings and certificate. Takes (list $ ROLE). */}}
 {{- define "headpond.volumes" -}}
 {{- $ := first . -}}
 - name: config
-  configMap: { name: {{ include "headpond.name" $ }}-{{ last . }} }
+  downwardAPI:
+    items: {{- include "headpond.configItem" (list (last .) "headpond.yaml") | nindent 6 }}
 - name: tls
   secret: { secretName: {{ include "headpond.tlsSecret" . }}, defaultMode: 0440 }
 - name: home
@@ -210,4 +270,16 @@ preferredDuringSchedulingIgnoredDuringExecution:
 {{- define "headpond.systemNodes" -}}
 nodeSelector: {{ toJson .Values.masters.nodeSelector }}
 tolerations: {{ toJson .Values.masters.tolerations }}
+{{- end -}}
+
+{{/* The `resources` of a job's container. Takes (list $ CPU MEMORY), the requests unless the values have others. */}}
+{{- define "headpond.jobResources" -}}
+{{- ((first .).Values.jobs).resources | default (dict "requests" (dict "cpu" (index . 1) "memory" (index . 2))) | toJson -}}
+{{- end -}}
+
+{{/* `args` items with the options of an under store. */}}
+{{- define "headpond.storeOptions" -}}
+{{- range $key, $value := . }}
+- {{ printf "--option=%s=%s" $key (ternary $value (toJson $value) (kindIs "string" $value)) | quote }}
+{{- end }}
 {{- end -}}

@@ -1,9 +1,14 @@
+{{/* Empty if workers are on the pod network. Values of earlier releases lack the key. */}}
+{{- define "headpond.usesHostNetwork" -}}
+{{- if ne (toString .Values.workers.hostNetwork) "false" }}true{{ end -}}
+{{- end -}}
+
 {{/* The `env` items of containers in a worker's pod. */}}
 {{- define "headpond.workerEnv" -}}
 - name: HEADPOND_WORKER_NODE
   valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
 - name: HEADPOND_WORKER_ADVERTISE
-  valueFrom: { fieldRef: { fieldPath: status.hostIP } }
+  valueFrom: { fieldRef: { fieldPath: {{ include "headpond.usesHostNetwork" . | empty | ternary "status.podIP" "status.hostIP" }} } }
 {{- include "headpond.tracingEnv" . }}
 {{ include "headpond.env" . }}
 {{- end -}}
@@ -21,7 +26,10 @@ priorityClassName: {{ .Values.workers.priorityClassName | default (printf "%s-wo
 tolerations: {{ toJson .Values.workers.tolerations }}
 {{- if .Values.workers.nodeSelector }}
 nodeSelector: {{ toJson .Values.workers.nodeSelector }}
-{{- else }}
+{{- end }}
+{{- if .Values.workers.affinity }}
+affinity: {{ toJson .Values.workers.affinity }}
+{{- else if not .Values.workers.nodeSelector }}
 affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:

@@ -4,9 +4,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: cachedmodels.headpond.dev
-  labels: {{- include "headpond.labels" (list . "controller") | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
+  {{- include "headpond.metadata" (list . "controller" dict (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec:
   group: headpond.dev
   scope: Namespaced

@@ -7,13 +7,13 @@ kind: ServiceAccount
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $globalName }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 rules:
   - { apiGroups: [headpond.dev], resources: [cachedmodels], verbs: [list, watch] }
   - { apiGroups: [headpond.dev], resources: [cachedmodels/status], verbs: [patch] }
@@ -25,7 +25,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: {{ $globalName }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $globalName }} }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }} }
@@ -36,9 +36,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ include "headpond.globalName" $ }}-cachedmodels-{{ $role }}
-  labels:
-    {{- include "headpond.labels" $component | nindent 4 }}
-    rbac.authorization.k8s.io/aggregate-to-{{ $role }}: "true"
+  {{- include "headpond.metadata" (list $ "controller" (dict (printf "rbac.authorization.k8s.io/aggregate-to-%s" $role) "true")) | nindent 2 }}
 rules:
   - { apiGroups: [headpond.dev], resources: [cachedmodels], verbs: [{{ $verbs }}] }
 {{- end }}
@@ -48,7 +46,7 @@ kind: Deployment
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   # The masters do the loading, so one controller without leader election is enough.
   replicas: 1
@@ -59,20 +57,22 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       priorityClassName: {{ .Values.masters.priorityClassName | quote }}
-      {{- include "headpond.podSpec" . | nindent 6 }}
+      {{- include "headpond.podSpec" $component | nindent 6 }}
       {{- include "headpond.systemNodes" . | nindent 6 }}
       affinity:
         nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 10 }}
       containers:
         - name: controller
-          {{- $image := merge (dict "tag" .Values.masters.imageTag) .Values.image }}
-          {{- include "headpond.image" (dict "Chart" .Chart "Values" (dict "image" $image)) | nindent 10 }}
+          {{- include "headpond.image" $component | nindent 10 }}
           args:
             - kubernetes
             - controller
             - --json
             - --http=[::]:7086
             - --startup-timeout={{ .Values.controller.startupTimeout }}
+            {{- with .Values.controller.startupTaint }}
+            - {{ printf "--startup-taint=%s" . | quote }}
+            {{- end }}
             {{- if .Values.csi.enabled }}
             - --csi-driver=csi.headpond.dev
             {{- end }}

@@ -23,7 +23,7 @@ kind: Certificate
 metadata:
   name: {{ $name }}-{{ $role }}
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   secretName: {{ $secret }}
   issuerRef: {{ toJson $.Values.tls.issuerRef }}
@@ -41,10 +41,8 @@ spec:
 {{- /* Hooks run before the release's other objects exist, so the hook has its own account. */ -}}
 {{- range $job := ternary (list "credentials" "renewal") (list "credentials") $hasOwnCa }}
 {{- $isHook := eq $job "credentials" }}
-{{- $metadata := dict "name" (printf "%s-%s" $name $job) "namespace" $.Release.Namespace "labels" (include "headpond.labels" $component | fromYaml) }}
-{{- if $isHook }}
-{{- $_ := set $metadata "annotations" (dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-weight" "-1") }}
-{{- end }}
+{{- $hook := ternary (dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-weight" "-1") (dict) $isHook }}
+{{- $metadata := merge (dict "name" (printf "%s-%s" $name $job) "namespace" $.Release.Namespace) (include "headpond.metadata" (list $ "credentials" dict $hook) | fromYaml) }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -87,17 +85,16 @@ spec:
 
 {{- define "headpond.credentialsJob" -}}
 template:
-  metadata:
-    labels: {{- include "headpond.labels" (list .root "credentials") | nindent 6 }}
+  metadata: {{- include "headpond.podMetadata" (list .root "credentials") | nindent 4 }}
   spec:
     serviceAccountName: {{ .account }}
     restartPolicy: OnFailure
-    {{- include "headpond.podSpec" .root | nindent 4 }}
+    {{- include "headpond.podSpec" (list .root "credentials") | nindent 4 }}
     {{- include "headpond.systemNodes" .root | nindent 4 }}
     containers:
       - name: credentials
-        {{- include "headpond.image" .root | nindent 8 }}
+        {{- include "headpond.image" (list .root "credentials") | nindent 8 }}
         args: {{ toJson .args }}
-        resources: { requests: { cpu: 50m, memory: 128Mi } }
+        resources: {{ include "headpond.jobResources" (list .root "50m" "128Mi") }}
         {{- include "headpond.containerSecurity" .root | nindent 8 }}
 {{- end }}

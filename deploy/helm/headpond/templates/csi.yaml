@@ -6,7 +6,7 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.headpond.dev
-  labels: {{- include "headpond.labels" (list . "csi") | nindent 4 }}
+  {{- include "headpond.metadata" (list . "csi") | nindent 2 }}
 spec:
   attachRequired: false
   podInfoOnMount: true

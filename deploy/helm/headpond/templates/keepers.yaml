@@ -10,7 +10,7 @@ kind: DaemonSet
 metadata:
   name: {{ include "headpond.name" . }}-keeper
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- include "headpond.selector" $component | nindent 6 }}
@@ -19,12 +19,14 @@ spec:
     type: RollingUpdate
     rollingUpdate: { maxSurge: {{ toJson .Values.workers.maxUnavailable }}, maxUnavailable: 0 }
   template:
-    metadata:
-      labels: {{- mergeOverwrite (include "headpond.labels" $component | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
-      annotations: {{ toJson (.Values.podAnnotations | default dict) }}
+    metadata: {{- include "headpond.podMetadata" $component | nindent 6 }}
     spec:
       automountServiceAccountToken: false
-      {{- include "headpond.podSpec" . | nindent 6 }}
+      {{- if .Values.openShift }}
+      # Admission checks the account's security context constraints.
+      serviceAccountName: {{ include "headpond.name" . }}-worker
+      {{- end }}
+      {{- include "headpond.podSpec" $component | nindent 6 }}
       {{- include "headpond.workerNodes" . | nindent 6 }}
       # The kernel names callers by their ids in the PID namespace that made the mount. Without them, any signal to an
       # engine could fail its read.
@@ -33,7 +35,7 @@ spec:
       terminationGracePeriodSeconds: 300
       containers:
         - name: keeper
-          {{- include "headpond.image" . | nindent 10 }}
+          {{- include "headpond.image" $component | nindent 10 }}
           args:
             - kubernetes
             - keeper

@@ -1,19 +1,20 @@
 {{- $name := printf "%s-master" (include "headpond.name" .) -}}
 {{- $component := list . "master" -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "headpond.selector" $component | fromYaml)) -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
-  annotations: {{ toJson .Values.serviceAccountAnnotations }}
+  {{- include "headpond.metadata" (list . "master" dict .Values.serviceAccountAnnotations) | nindent 2 }}
 ---
+# For inspection, and for pods of releases before 0.7.0 during an upgrade. Pods have their settings in an annotation.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 data:
   headpond.yaml: |
     {{- include "headpond.masterConfig" . | nindent 4 }}
@@ -23,7 +24,7 @@ kind: Service
 metadata:
   name: {{ $name }}s
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   clusterIP: None
   selector: {{- include "headpond.selector" $component | nindent 4 }}
@@ -38,7 +39,7 @@ kind: Service
 metadata:
   name: {{ $name }}-{{ $i }}
   namespace: {{ $.Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   # Masters must reach each other before any of them is ready.
   publishNotReadyAddresses: true
@@ -55,7 +56,7 @@ kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -67,7 +68,7 @@ kind: StatefulSet
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   serviceName: {{ $name }}s
   replicas: {{ .Values.masters.replicas }}
@@ -80,14 +81,16 @@ spec:
     metadata: {{- include "headpond.podMetadata" (list . "master" "master") | nindent 6 }}
     spec:
       serviceAccountName: {{ $name }}
-      {{- include "headpond.podSpec" . | nindent 6 }}
+      {{- include "headpond.podSpec" $component | nindent 6 }}
       {{- include "headpond.systemNodes" . | nindent 6 }}
       {{- with .Values.masters.priorityClassName }}
       priorityClassName: {{ . | quote }}
       {{- end }}
+      {{- if .Values.masters.affinity }}
+      affinity: {{ toJson .Values.masters.affinity }}
+      {{- else }}
       affinity:
         nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 10 }}
-        {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "headpond.selector" $component | fromYaml)) }}
         podAntiAffinity:
           {{- if eq .Values.masters.antiAffinity "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -97,16 +100,21 @@ spec:
             - weight: 100
               podAffinityTerm: {{ toJson $term }}
           {{- end }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector: {{ toJson $term.labelSelector }}
+      {{- end }}
+      {{- $byZone := dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" "labelSelector" $term.labelSelector }}
+      topologySpreadConstraints: {{ .Values.masters.topologySpreadConstraints | default (list $byZone) | toJson }}
       containers:
         - name: master
-          {{- $image := merge (dict "tag" .Values.masters.imageTag) .Values.image }}
-          {{- include "headpond.image" (dict "Chart" .Chart "Values" (dict "image" $image)) | nindent 10 }}
-          args: [master, --json, --auto-join, {{ include "headpond.masters" . | quote }}]
+          {{- include "headpond.image" $component | nindent 10 }}
+          args:
+            - master
+            - --json
+            - --auto-join
+            - {{ include "headpond.masters" . | quote }}
+            {{- /* An earlier release, which masters.imageTag selects during an upgrade, lacks the option. */}}
+            {{- if not .Values.masters.imageTag }}
+            - --restore-request=/run/headpond/restore/request.json
+            {{- end }}
           env:
             - name: HEADPOND_MASTER_ID
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
@@ -136,8 +144,12 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/headpond }
             - { name: keys, mountPath: /run/headpond/keys, readOnly: true }
+            - { name: restore, mountPath: /run/headpond/restore, readOnly: true }
             {{- include "headpond.volumeMounts" . | nindent 12 }}
       volumes:
+        # Written by the hook in prepare.yaml, once a restore has been requested.
+        - name: restore
+          configMap: { name: {{ $name }}-restore, optional: true }
         - name: keys
           projected:
             defaultMode: 0440

@@ -4,7 +4,7 @@ kind: PodMonitor
 metadata:
   name: {{ include "headpond.name" . }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" (list . "metrics") | nindent 4 }}
+  {{- include "headpond.metadata" (list . "metrics" .Values.metrics.labels) | nindent 2 }}
 spec:
   selector:
     matchLabels:
@@ -26,8 +26,18 @@ kind: PrometheusRule
 metadata:
   name: {{ include "headpond.name" . }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" (list . "metrics") | nindent 4 }}
-spec: {{- .Files.Get "monitoring/alerts.yaml" | nindent 2 }}
+  {{- include "headpond.metadata" (list . "metrics" .Values.metrics.labels) | nindent 2 }}
+{{- /* Alertmanager routes and inhibits by `namespace`, which most expressions aggregate away. */}}
+{{- $alerts := .Files.Get "monitoring/alerts.yaml" | fromYaml }}
+{{- range $group := $alerts.groups }}
+{{- range $rule := $group.rules }}
+{{- $_ := mergeOverwrite $rule.labels (dict "namespace" $.Release.Namespace) ($.Values.metrics.alertLabels | default dict) }}
+{{- with $.Values.metrics.runbookUrl }}
+{{- $_ := set $rule.annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" .) $rule.annotations.runbook) }}
+{{- end }}
+{{- end }}
+{{- end }}
+spec: {{- toYaml $alerts | nindent 2 }}
 {{- end }}
 {{- if .Values.metrics.dashboards }}
 ---
@@ -36,7 +46,6 @@ kind: ConfigMap
 metadata:
   name: {{ include "headpond.name" . }}-dashboards
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" (list . "metrics") | nindent 4 }}
-    grafana_dashboard: "1"
+  {{- include "headpond.metadata" (list . "metrics" (merge (dict "grafana_dashboard" "1") (.Values.metrics.labels | default dict))) | nindent 2 }}
 data: {{- (.Files.Glob "monitoring/dashboards/*.json").AsConfig | nindent 2 }}
 {{- end }}

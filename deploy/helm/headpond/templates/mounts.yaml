@@ -5,38 +5,33 @@ kind: Job
 metadata:
   name: {{ $name }}-mounts
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" (list . "mounts") | nindent 4 }}
-  annotations:
-    helm.sh/hook: post-install,post-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- $hook := dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-output-log-policy" "hook-failed" }}
+  {{- include "headpond.metadata" (list . "mounts" dict $hook) | nindent 2 }}
 spec:
   backoffLimit: 1
   template:
-    metadata:
-      labels: {{- include "headpond.labels" (list . "mounts") | nindent 8 }}
+    metadata: {{- include "headpond.podMetadata" (list . "mounts" "master") | nindent 6 }}
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
-      {{- include "headpond.podSpec" . | nindent 6 }}
+      {{- include "headpond.podSpec" (list . "mounts") | nindent 6 }}
       {{- include "headpond.systemNodes" . | nindent 6 }}
       containers:
         {{- range $i, $mount := .Values.mounts }}
         - name: mount-{{ $i }}
-          {{- include "headpond.image" $ | nindent 10 }}
+          {{- include "headpond.image" (list $ "mounts") | nindent 10 }}
           args:
             - mount
             - {{ .path | quote }}
             - {{ .uri | quote }}
-            - --if-absent
+            - --update
             - --timeout=4m
             {{- if .readOnly }}
             - --read-only
             {{- end }}
-            {{- range $key, $value := .options }}
-            - {{ printf "--option=%s=%s" $key (ternary $value (toJson $value) (kindIs "string" $value)) | quote }}
-            {{- end }}
+            {{- include "headpond.storeOptions" .options | trim | nindent 12 }}
           env: {{- include "headpond.env" $ | nindent 12 }}
-          resources: { requests: { cpu: 10m, memory: 64Mi } }
+          resources: {{ include "headpond.jobResources" (list $ "10m" "64Mi") }}
           {{- include "headpond.containerSecurity" $ | nindent 10 }}
           volumeMounts: {{- include "headpond.volumeMounts" $ | nindent 12 }}
         {{- end }}

@@ -2,19 +2,19 @@
 {{- $globalName := printf "%s-worker" (include "headpond.globalName" .) -}}
 {{- $component := list . "worker" -}}
 {{- $directories := include "headpond.cacheDirectories" . | fromJsonArray -}}
+{{- $ids := include "headpond.podSecurity" $component | fromJson -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
-  annotations: {{ toJson .Values.serviceAccountAnnotations }}
+  {{- include "headpond.metadata" (list . "worker" dict .Values.serviceAccountAnnotations) | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $globalName }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 rules:
   # A worker takes its location and labels from its Node.
   - { apiGroups: [""], resources: [nodes], verbs: [list, watch] }
@@ -22,12 +22,15 @@ rules:
   # The CSI driver reports a volume's progress on its pod.
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   {{- end }}
+  {{- if .Values.openShift }}
+  - { apiGroups: [security.openshift.io], resources: [securitycontextconstraints], resourceNames: [privileged], verbs: [use] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: {{ $globalName }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $globalName }} }
 subjects:
   - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }} }
@@ -37,17 +40,18 @@ apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: {{ $globalName }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 description: Headpond workers, which the other pods of a GPU node depend on.
 value: 1000000000
 {{- end }}
 ---
+# For inspection, and for pods of releases before 0.7.0 during an upgrade. Pods have their settings in an annotation.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 data:
   headpond.yaml: |
     {{- include "headpond.workerConfig" . | nindent 4 }}
@@ -58,7 +62,7 @@ kind: Service
 metadata:
   name: {{ include "headpond.name" . }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   internalTrafficPolicy: Local
   # A node has no other worker, and one that is not ready may still serve its cache.
@@ -76,7 +80,7 @@ kind: DaemonSet
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace | quote }}
-  labels: {{- include "headpond.labels" $component | nindent 4 }}
+  {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- include "headpond.selector" $component | nindent 6 }}
@@ -87,19 +91,21 @@ spec:
     metadata: {{- include "headpond.podMetadata" (list . "worker" "worker") | nindent 6 }}
     spec:
       serviceAccountName: {{ $name }}
-      {{- include "headpond.podSpec" . | nindent 6 }}
+      {{- include "headpond.podSpec" $component | nindent 6 }}
       {{- include "headpond.workerNodes" . | nindent 6 }}
+      {{- if include "headpond.usesHostNetwork" . }}
       # Peers connect to the node's address, without the overlay network.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
+      {{- end }}
       initContainers:
         # The kubelet creates the cache directories for root. The directory itself comes last, so an interrupted run repeats.
         - name: own-cache
-          {{- include "headpond.image" . | nindent 10 }}
+          {{- include "headpond.image" $component | nindent 10 }}
           command:
             - sh
             - -ec
-            - for d; do [ "$(stat -c %u "$d")" = 1000 ] || find "$d" -xdev -depth -exec chown -h 1000:1000 {} +; done
+            - for d; do [ "$(stat -c %u "$d")" = {{ int64 $ids.runAsUser }} ] || find "$d" -xdev -depth -exec chown -h {{ int64 $ids.runAsUser }}:{{ int64 $ids.runAsGroup }} {} +; done
             - own-cache
           args: {{ toJson $directories }}
           resources: { requests: { cpu: 10m, memory: 16Mi } }
@@ -112,7 +118,7 @@ spec:
           volumeMounts: {{- include "headpond.cacheMounts" . | trim | nindent 12 }}
       containers:
         - name: worker
-          {{- include "headpond.image" . | nindent 10 }}
+          {{- include "headpond.image" $component | nindent 10 }}
           args: [worker, --json]
           env: {{- include "headpond.workerEnv" . | nindent 12 }}
           envFrom: {{ toJson .Values.envFrom }}

@@ -1,0 +1,114 @@
+{{- /*
+Runs before Helm changes anything: refuses settings with which no pod could start, removes masters from the cluster
+before their pods go, and stops all masters for a restore. Its pod needs the values' `env` and `volumes` only for a
+restore, because they may name objects that the release has yet to create.
+*/ -}}
+{{- $masters := printf "%s-master" (include "headpond.name" .) -}}
+{{- $name := printf "%s-prepare" (include "headpond.name" .) -}}
+{{- $component := list . "prepare" -}}
+{{- $restore := .Values.restore | default dict -}}
+{{- $backup := .Values.backup | default dict -}}
+{{- if and $restore.id .Values.masters.imageTag -}}
+{{- fail "a restore needs masters of the chart's own release: remove masters.imageTag" -}}
+{{- end -}}
+{{- $events := printf "%spre-upgrade,pre-rollback" (ternary "" "pre-install," (empty $restore.id)) -}}
+{{- $hook := dict "helm.sh/hook" $events "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" "helm.sh/hook-weight" "-1" -}}
+{{- $claims := list -}}
+{{- range $i := untilStep (int .Values.masters.replicas) 7 1 -}}
+{{- $claims = append $claims (printf "data-%s-%d" $masters $i) -}}
+{{- end -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  {{- include "headpond.metadata" (list . "prepare" dict (merge (dict) $hook (.Values.serviceAccountAnnotations | default dict))) | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  {{- include "headpond.metadata" (list . "prepare" dict $hook) | nindent 2 }}
+rules:
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get{{ if $restore.id }}, delete{{ end }}], resourceNames: [{{ $masters }}] }
+  {{- with $claims }}
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [delete], resourceNames: {{ toJson . }} }
+  {{- end }}
+  {{- if $restore.id }}
+  - { apiGroups: [""], resources: [configmaps], verbs: [create] }
+  - { apiGroups: [""], resources: [configmaps], verbs: [get, update], resourceNames: [{{ $masters }}-restore] }
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  {{- include "headpond.metadata" (list . "prepare" dict $hook) | nindent 2 }}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace | quote }} }
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  {{- include "headpond.metadata" (list . "prepare" dict (merge (dict "helm.sh/hook-weight" "1" "helm.sh/hook-output-log-policy" "hook-failed") $hook)) | nindent 2 }}
+spec:
+  backoffLimit: 0
+  template:
+    metadata: {{- include "headpond.podMetadata" (list . "prepare" "master" "worker") | nindent 6 }}
+    spec:
+      serviceAccountName: {{ $name }}
+      restartPolicy: Never
+      {{- include "headpond.podSpec" $component | nindent 6 }}
+      {{- include "headpond.systemNodes" . | nindent 6 }}
+      containers:
+        - name: prepare
+          {{- include "headpond.image" $component | nindent 10 }}
+          args:
+            - kubernetes
+            - prepare
+            - {{ $masters }}
+            - --replicas={{ .Values.masters.replicas }}
+            - --check=master=/etc/headpond/headpond.yaml
+            - --check=worker=/etc/headpond/worker.yaml
+            {{- if $restore.id }}
+            - {{ printf "--restore=%s" $restore.id | quote }}
+            - {{ printf "--from=%s" ($restore.from | default "latest") | quote }}
+            {{- with $backup.uri }}
+            - {{ printf "--backups=%s" . | quote }}
+            {{- include "headpond.storeOptions" $backup.options | trim | nindent 12 }}
+            {{- end }}
+            {{- end }}
+          {{- if $restore.id }}
+          env: {{- include "headpond.env" . | nindent 12 }}
+          envFrom: {{ toJson .Values.envFrom }}
+          {{- else }}
+          env: [{ name: HOME, value: /tmp }]
+          {{- end }}
+          resources: {{ include "headpond.jobResources" (list . "50m" "128Mi") }}
+          {{- include "headpond.containerSecurity" . | nindent 10 }}
+          volumeMounts:
+            - { name: config, mountPath: /etc/headpond, readOnly: true }
+            - { name: tls, mountPath: /run/headpond/tls, readOnly: true }
+            - { name: home, mountPath: /tmp }
+            {{- with and $restore.id .Values.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - name: config
+          downwardAPI:
+            items:
+              {{- include "headpond.configItem" (list "master" "headpond.yaml") | nindent 14 }}
+              {{- include "headpond.configItem" (list "worker" "worker.yaml") | nindent 14 }}
+        # cert-manager has not issued it yet if this hook runs before the first installation.
+        - name: tls
+          secret: { secretName: {{ include "headpond.tlsSecret" (list . "master") }}, defaultMode: 0440, optional: true }
+        - name: home
+          emptyDir: {}
+        {{- with and $restore.id .Values.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}

@@ -1,0 +1,103 @@
+/** `kubernetes prepare`: the chart's hook, which checks a release and prepares the masters before Helm changes anything. */
+
+import { tmpdir } from "node:os";
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { BackupLocation } from "../../server/backup-store.ts";
+import type { RestoreRequest } from "../../server/restore-request.ts";
+import { type Commands, leaf } from "../core/command.ts";
+import { readConfigFile } from "../core/config-file.ts";
+import type { Context } from "../core/context.ts";
+import { parsePairs } from "../fs/change.ts";
+import { parseCount } from "../fs/list.ts";
+import { kubernetesGroup } from "./group.ts";
+
+/** How long after its request a restore may begin. */
+const restoreWithinMs = 3_600_000;
+
+export function addKubernetesPrepare({ program, signal }: Commands): void {
+  leaf(
+    kubernetesGroup(program),
+    "prepare",
+    "Check a release's settings, and prepare the masters for it",
+    "headpond kubernetes prepare headpond-master --replicas 3 --check master=/etc/headpond/headpond.yaml",
+    {
+      details:
+        "Runs before a Helm upgrade or rollback. With fewer replicas than the StatefulSet has, it removes the other masters from the cluster and deletes their claims. With a new --restore id, it stops all masters, which then restore when they start.",
+    },
+  )
+    .argument("<name>", "Name of the masters' StatefulSet")
+    .requiredOption("--replicas <n>", "Number of masters in the release")
+    .option("--check <role=file...>", "Configuration file of the master or the worker to validate")
+    .option("--restore <id>", "Restore the cluster, unless this id has been used before")
+    .option("--from <source>", "With --restore: latest, the name of a backup, or the name of a master's pod", "latest")
+    .option("--backups <uri>", "Location of the backups")
+    .option("--option <key=value...>", "Option of that location, as for a mount")
+    .run(signal, async (context, flags, name: string) => {
+      const list = (flag: string): readonly string[] => (flags[flag] as readonly string[] | undefined) ?? [];
+      const replicas = parseCount(String(flags["replicas"]), "--replicas");
+      await checkSettings(parsePairs(list("check"), "master=FILE or worker=FILE"));
+      const api = (await import("../../kubernetes/api.ts")).connectToKubernetes();
+      const { masterSet } = await import("../../kubernetes/master-set.ts");
+      const { configMapStore } = await import("../../kubernetes/object-stores.ts");
+      const { requestRestore, shrinkMasters } = await import("../../kubernetes/release-changes.ts");
+      const note = (text: string): void => context.output.note(text);
+      const parts = { name, set: masterSet(api, name), clock: context.clock, signal: context.signal, note };
+      const id = flags["restore"] as string | undefined;
+      const uri = flags["backups"] as string | undefined;
+      const location = uri === undefined ? undefined : { uri, options: parsePairs(list("option")) };
+      const prepare = () =>
+        planRestore(context, { id: id ?? "", from: String(flags["from"]), name, replicas, location });
+      const isRestoring = id !== undefined && (await requestRestore(id, prepare, configMapStore(api), parts));
+      if (!isRestoring) await shrinkMasters(replicas, () => context.client().membership, parts);
+      context.output.message({ isRestoring }, isRestoring ? "the masters will restore" : "the release can be applied");
+    });
+}
+
+async function checkSettings(files: Readonly<Record<string, string>>): Promise<void> {
+  const { loadRoleConfig } = await import("../core/role-config.ts");
+  for (const [role, path] of Object.entries(files)) {
+    if (role !== "master" && role !== "worker")
+      throw new HeadpondError("invalid", `--check ${role}=…: write master=FILE or worker=FILE`);
+    try {
+      loadRoleConfig({ file: readConfigFile(path)?.content, environment: process.env }, role);
+    } catch (error) {
+      const { message } = toHeadpondError(error);
+      throw new HeadpondError(
+        "invalid",
+        `no ${role} could start, so nothing was changed. Correct the value config: ${message}`,
+      );
+    }
+  }
+}
+
+type Wanted = {
+  readonly id: string;
+  readonly from: string;
+  readonly name: string;
+  readonly replicas: number;
+  readonly location: BackupLocation | undefined;
+};
+
+/** Reads the whole backup, so that a damaged one is found while the masters still run. */
+async function planRestore(context: Context, wanted: Wanted): Promise<() => RestoreRequest> {
+  const { id, from, name, replicas, location } = wanted;
+  const { restoreIdPattern } = await import("../../server/restore-request.ts");
+  if (!restoreIdPattern.test(id))
+    throw new HeadpondError("invalid", `${JSON.stringify(id)} cannot be a restore's id: use letters, digits, . _ -`);
+  const request = (fields: Pick<RestoreRequest, "seat" | "backup">) => (): RestoreRequest => ({
+    ...{ id, ...fields },
+    untilMs: context.clock.wallMs() + restoreWithinMs,
+  });
+  if (Array.from({ length: replicas }, (_, i) => `${name}-${i}`).includes(from)) return request({ seat: from });
+  if (location === undefined) {
+    const remedy = `set backup.uri, or name the pod of a master whose disk has survived, such as ${name}-0`;
+    throw new HeadpondError("invalid", `there is no backup to restore ${JSON.stringify(from)} from: ${remedy}`);
+  }
+  const { BackupStore } = await import("../../server/backup-store.ts");
+  await using store = await BackupStore.open(location, context.signal);
+  return await store.withBackup(from, tmpdir(), async (source, found) => {
+    for await (const _ of source.entries());
+    context.output.note(`the backup ${found} of cluster ${source.clusterId} is complete`);
+    return request({ seat: `${name}-0`, backup: { ...location, name: found } });
+  });
+}

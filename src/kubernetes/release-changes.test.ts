@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Clock } from "../io/clock.ts";
+import type { Entries } from "./credentials.ts";
+import { requestRestore, shrinkMasters } from "./release-changes.ts";
+
+/** A StatefulSet `m` whose pods take `stopMs` to end, and the steps that are taken on it. */
+function world(replicas: number, stopMs = 0) {
+  const steps: string[] = [];
+  let nowMs = 0;
+  let goneMs = Number.POSITIVE_INFINITY;
+  const clock = { monotonicMs: () => nowMs, wallMs: () => nowMs, sleep: async (ms: number) => void (nowMs += ms) };
+  const set = {
+    replicas: async () => (nowMs < goneMs ? replicas : undefined),
+    remove: async () => void (steps.push("stop") && (goneMs = nowMs + stopMs)),
+    removeClaim: async (ordinal: number) => void steps.push(`claim ${ordinal}`),
+  };
+  const parts = {
+    name: "m",
+    set,
+    clock: clock as unknown as Clock,
+    signal: new AbortController().signal,
+    note: () => {},
+  };
+  const cluster =
+    (leader: string, ids: string, down = "") =>
+    () =>
+      ({
+        members: async () => ({
+          members: ids
+            .split(" ")
+            .map((id) => ({ id, voter: true, reachable: id !== down, role: id === leader ? "leader" : "follower" })),
+        }),
+        remove: async (id: string) => steps.push(`remove ${id}`),
+        transfer: async (id: string) => steps.push(`lead ${id}`),
+      }) as never;
+  return { steps, parts, cluster };
+}
+
+const five = "m-0 m-1-3fa9c2 m-2 m-3-46dda3 m-4-123456";
+
+test("fewer replicas move the leader, remove the silent members first, and then their claims", async () => {
+  const { steps, parts, cluster } = world(5);
+  await shrinkMasters(3, cluster("m-3-46dda3", five, "m-4-123456"), parts);
+  assert.deepEqual(steps, ["lead m-0", "remove m-4-123456", "remove m-3-46dda3", "claim 3", "claim 4"]);
+});
+
+test("fewer replicas are refused without a leader, or if a master that stays is down", async () => {
+  const { steps, parts, cluster } = world(5);
+  await assert.rejects(shrinkMasters(3, cluster("", five), parts), /no master leads/);
+  await assert.rejects(shrinkMasters(3, cluster("m-0", five, "m-2"), parts), /only 2 of those that stay/);
+  assert.deepEqual(steps, []);
+});
+
+test("an upgrade that keeps or adds replicas does not depend on the cluster", async () => {
+  for (const replicas of [3, 5]) await shrinkMasters(replicas, () => assert.fail("asked"), world(3).parts);
+});
+
+test("a restore is requested once, after its backup is checked and the last pod is gone", async () => {
+  let stored: Entries | undefined;
+  const configMaps = {
+    read: async () => stored,
+    write: async (_: string, entries: Entries) => void (stored = entries),
+  };
+  const restore = (id: string, { parts }: ReturnType<typeof world>, isSound = true) =>
+    requestRestore(id, async () => (isSound ? () => ({ id }) : assert.fail("damaged")), configMaps, parts);
+  const running = world(3, 30_000);
+  await assert.rejects(restore("a", running, false), /damaged/);
+  await assert.rejects(restore("a", world(3, 3_600_000)), /still there/);
+  assert.deepEqual([running.steps, stored], [[], undefined]);
+  assert.deepEqual([await restore("a", running), await restore("b", world(3))], [true, true]);
+  const rolledBack = world(3);
+  assert.equal(await restore("a", rolledBack), false);
+  assert.deepEqual([rolledBack.steps, stored?.["request.json"]], [[], '{"id":"b"}']);
+});

@@ -1,0 +1,104 @@
+/**
+ * What must happen to the masters before Helm applies a release: fewer replicas need a change of membership, and a
+ * restore needs all masters stopped. Both are idempotent, because hooks are repeated and GitOps tools run them at every sync.
+ */
+
+import type { MasterStatus } from "../base/cluster.ts";
+import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import type { Membership } from "../client/membership.ts";
+import type { Clock } from "../io/clock.ts";
+import type { ObjectStore } from "./credentials.ts";
+import type { MasterSet } from "./master-set.ts";
+
+export type ReleaseParts = {
+  /** The StatefulSet's name. */
+  readonly name: string;
+  readonly set: MasterSet;
+  readonly clock: Clock;
+  readonly signal: AbortSignal;
+  readonly note: (text: string) => void;
+};
+
+/** How long the pods of a deleted StatefulSet may take to end. */
+const stopMs = 180_000;
+const checkMs = 1000;
+/** The key of the ConfigMap that masters read. Its other keys are the ids of all restores so far. */
+const requestKey = "request.json";
+
+/**
+ * Removes the members whose pods a smaller StatefulSet will delete. They would otherwise count as voters that never
+ * answer. Throws, before any change, unless all that stay are voters and reachable.
+ */
+export async function shrinkMasters(
+  replicas: number,
+  membership: () => Pick<Membership, "members" | "remove" | "transfer">,
+  { name, set, signal, note }: ReleaseParts,
+): Promise<void> {
+  const present = (await set.replicas()) ?? 0;
+  // The cluster is not asked otherwise: an upgrade may be meant to repair it.
+  if (present <= replicas) return;
+  const refusal = (reason: string): HeadpondError =>
+    new HeadpondError(
+      "unavailable",
+      `cannot go from ${present} masters to ${replicas}: ${reason}. Repair the masters first, or keep masters.replicas at ${present}`,
+    );
+  const { members } = await membership()
+    .members({ signal })
+    .catch((error: unknown) => {
+      throw refusal(toHeadpondError(error).message);
+    });
+  const ordinalOf = (member: MasterStatus): number => ordinalIn(name, member) ?? 0;
+  const [staying, leaving] = [true, false].map((stays) =>
+    members.filter((each) => ordinalOf(each) < replicas === stays),
+  );
+  const healthy = staying?.filter(({ voter, reachable }) => voter === true && reachable !== false) ?? [];
+  const leader = members.find(({ role }) => role === "leader");
+  if (leader === undefined) throw refusal("no master leads");
+  if (healthy.length < replicas) throw refusal(`only ${healthy.length} of those that stay are voters and reachable`);
+  if (ordinalOf(leader) >= replicas) await membership().transfer(healthy[0]?.id, { signal });
+  // Those that do not answer go first, so that each step keeps a majority.
+  for (const { id } of leaving?.toSorted((a, b) => Number(a.reachable !== false) - Number(b.reachable !== false)) ??
+    []) {
+    await membership().remove(id, { signal });
+    note(`removed ${id} from the cluster`);
+  }
+  // A removed member's directory could not join again if the StatefulSet grows later.
+  for (let ordinal = replicas; ordinal < present; ordinal++) await set.removeClaim(ordinal);
+}
+
+/** A master that has replaced a lost disk has a suffix in its id. */
+function ordinalIn(name: string, { id }: MasterStatus): number | undefined {
+  const ordinal = id.startsWith(`${name}-`) ? /^(\d+)(?:-|$)/.exec(id.slice(name.length + 1))?.[1] : undefined;
+  return ordinal === undefined ? undefined : Number(ordinal);
+}
+
+/**
+ * Stops all masters, and leaves them the request that `prepare` returns. Helm then creates the StatefulSet again.
+ * `prepare` runs first, so a backup that cannot be used stops nothing. Returns false if this id was requested before.
+ */
+export async function requestRestore(
+  id: string,
+  prepare: () => Promise<() => object>,
+  configMaps: ObjectStore,
+  { name, set, clock, signal, note }: ReleaseParts,
+): Promise<boolean> {
+  const record = `${name}-restore`;
+  const entries = (await configMaps.read(record)) ?? {};
+  if (entries[`id.${id}`] !== undefined) return false;
+  const request = await prepare();
+  note("stopping all masters");
+  await set.remove();
+  const untilMs = clock.monotonicMs() + stopMs;
+  while ((await set.replicas()) !== undefined) {
+    if (clock.monotonicMs() >= untilMs) {
+      throw new HeadpondError(
+        "timeout",
+        `pods of ${name} are still there, so nothing was restored. If their nodes are gone for good, delete those Nodes, and upgrade again`,
+      );
+    }
+    await clock.sleep(checkMs, signal);
+  }
+  const requested = new Date(clock.wallMs()).toISOString();
+  await configMaps.write(record, { ...entries, [`id.${id}`]: requested, [requestKey]: JSON.stringify(request()) });
+  return true;
+}
