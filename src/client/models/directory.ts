@@ -89,7 +89,8 @@ export class ModelDirectories {
   async wait(wanted: WantedModel, worker: WorkerId): Promise<ModelDirectory> {
     const { client, clock, signal } = this.#parts;
     const deadline = new Deadline(this.#parts);
-    let askedMs = Number.NEGATIVE_INFINITY;
+    // The cluster's status covers all workers and models, so only a long wait asks for it.
+    let askedMs = clock.monotonicMs();
     for (;;) {
       const model = await this.model(wanted.path, wanted.selection);
       const found = directoryOf(wanted, model, worker);

@@ -7,6 +7,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
+import { refPath } from "../../base/models/hub-layout.ts";
 import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { belongsToModel, isModelWeights, unfinishedFile, uploadMarker } from "../../base/models/model-files.ts";
 import {
@@ -168,7 +169,7 @@ export class ModelLines {
     const { leadership, namespace } = this.#deps;
     const mountId = versions[0]?.files[0]?.mountId;
     if (mountId === undefined || leadership.mountById(mountId as MountId)?.uri !== wholeHubUri) return versions;
-    const main = namespace.find(`${series}/refs/main` as Path)?.etag;
+    const main = namespace.find(refPath(series, "main") as Path)?.etag;
     return versions.map((version): Version => {
       if (version.commit === main) return { ...version, isMain: true };
       if (version.readyMs !== undefined || rule.patterns.some(({ base }) => base === version.path)) return version;

@@ -41,6 +41,26 @@ const needsLeases = { skip: !hasLeases && "needs Linux and koffi" };
 const largeBytes = wholePages(sizeBytes);
 const modelBytes = largeBytes + wholePages(100);
 
+test("among many models, a new one is exported without the list of all", async () => {
+  await withCluster(async (cluster) => {
+    const limits = { files: { ...modelFilesLimits, settleMs: 1, manyTrees: 0 } };
+    const worker = await cluster.addWorker("w1", { ...quick, limits });
+    const catalogue = new Catalogue();
+    const model = addModel(cluster, "/models/org/name");
+    catalogue.ready = async (repository?: Path) => {
+      if (repository === undefined) throw new Error("the list of all models is not available");
+      const isReady = repository === model.path && idsOf(model).every((id) => worker.cache.get(id)?.isComplete);
+      return isReady ? [{ path: repository, version: model.version }] : [];
+    };
+    catalogue.models.push(model);
+    worker.showModels(catalogue);
+    await load(cluster, worker, model);
+    const name = join(cluster.directory, "w1/files/org/name");
+    await cluster.until("it is there", () => existsSync(name));
+    assert.deepEqual(contentOf(name), rightContent(cluster, model));
+  });
+});
+
 test("what is freed leaves the disk at once, with all names that it had", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);

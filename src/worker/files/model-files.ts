@@ -43,6 +43,8 @@ export type ModelFilesLimits = ExportCheckLimits & {
   readonly followMs: number;
   /** How long a commit stays after it was replaced. */
   readonly replacedKeptMs: number;
+  /** From this many trees on, a new model is exported by itself, and a comparison of all waits 1 ms per tree. */
+  readonly manyTrees: number;
 };
 
 export const modelFilesLimits: ModelFilesLimits = {
@@ -52,11 +54,10 @@ export const modelFilesLimits: ModelFilesLimits = {
   lookMs: 10_000,
   followMs: 30_000,
   replacedKeptMs: 600_000,
+  manyTrees: 200,
 };
 
 const treesNotifiedPerMs = 10;
-/** From this many trees on, a new model is exported by itself, and all are compared at most once per millisecond and tree. */
-const manyTrees = 200;
 /** Repositories that are exported one by one. For more, one comparison of all is cheaper. */
 const completedMax = 32;
 
@@ -366,7 +367,7 @@ export class ModelFiles implements CacheExports {
         const completed = [...this.#completed];
         this.#completed.clear();
         await this.#catalogue?.reported();
-        const isFew = this.#trees.size >= manyTrees && completed.length <= completedMax && awaiting.length === 0;
+        const isFew = this.#trees.size >= limits.manyTrees && completed.length <= completedMax && awaiting.length === 0;
         if (isFew) await this.#exportCompleted(completed);
         const dueMs = this.#followedMs + this.#trees.size;
         if (!isFew || clock.monotonicMs() >= dueMs) await this.#follow();
