@@ -30,7 +30,7 @@ const recordedCommit = "d".repeat(40);
 
 /** Stores the models, and returns the table. */
 async function tableOf({ origin, client }: MountStage, hub: FakeHub): Promise<readonly Row[]> {
-  const put = (path: string, text: string): void => void origin.put(path, Buffer.from(text));
+  const put = (path: string, text: string): void => origin.put(path, Buffer.from(text));
   const putModel = async (directory: string): Promise<string> => {
     put(`${directory}/model.onnx`, directory);
     return (await client.revision(`/models/${directory}`)).commit;
