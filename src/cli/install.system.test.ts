@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { cp, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
+import { cp, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
@@ -13,6 +13,7 @@ import { after, before, test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
+import { startFakeHub } from "../testing/hub/fake-hub.ts";
 import { writeModel } from "../testing/processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run } from "../testing/processes/hf-clients.ts";
 import { copySources, installedPackage, succeed, userEnvironment } from "../testing/processes/installed-package.ts";
@@ -41,12 +42,14 @@ before(async () => {
 
 after(() => rm(directory, { recursive: true, force: true }));
 
-test("from a git URL the program runs, and its SDK compiles, in a folder outside the checkout", {
-  timeout: timeoutMs,
+test("packed from a git URL, the program runs, and its SDK compiles, in a folder outside the checkout", {
+  timeout: 2 * timeoutMs,
 }, async (t) => {
+  await t.test("the README's first commands lead from a clone to a running engine", followReadme);
+  const tarball = (await readdir(checkout)).find((name) => name.endsWith(".tgz")) ?? assert.fail("nothing was packed");
   const project = join(directory, "project");
   await mkdir(project);
-  await succeed(project, "npm", "install", ...quiet, `git+file://${checkout}`);
+  await succeed(project, "npm", "install", ...quiet, join(checkout, tarball));
   await t.test("the command line starts, and completes itself", async () => {
     assert.match(await succeed(project, "npx", "headpond", "version"), versionLine);
     assert.match(await succeed(project, "npx", "headpond", "completion", "bash"), /complete .*headpond/);
@@ -112,6 +115,42 @@ async function leaveOutGates(): Promise<void> {
   const ofGates = /^(?:@biomejs\/biome|@huggingface\/hub|fast-check|knip|node|oxlint|oxlint-tsgolint)$/;
   const wanted = Object.entries(manifest.devDependencies).filter(([name]) => !ofGates.test(name));
   await writeFile(path, JSON.stringify({ ...manifest, devDependencies: Object.fromEntries(wanted) }));
+}
+
+/** Stands in for vLLM: it prints the weights that the Hub client finds under the model's name. */
+const engineScript = `#!/bin/sh
+if command -v hf >/dev/null; then snapshot=$(hf download --quiet "$2"); else snapshot=$HEADPOND_MODEL_DIR; fi
+echo "$1 $(cat "$snapshot/model.safetensors") from $(realpath "$snapshot/model.safetensors")"
+`;
+
+/** Runs the block as it is printed, without a pause. Only the environment differs: the prefix, the ports and the Hub. */
+async function followReadme(): Promise<void> {
+  const readme = await readFile(join(root, "README.md"), "utf8");
+  const [, block = ""] = /^## Install[^]*?```sh\n([^`]*)```/m.exec(readme) ?? [];
+  assert.equal(block.trim().split("\n").length, 3, block);
+  const hub = await startFakeHub();
+  await using _closing = { [Symbol.asyncDispose]: () => hub.close() };
+  hub.addCommit(/headpond run (\S+)/.exec(block)?.[1] ?? "", { "config.json": "{}", "model.safetensors": "weights" });
+  const home = join(directory, "home");
+  await mkdir(join(home, "bin"), { recursive: true });
+  await writeFile(join(home, "bin/vllm"), engineScript, { mode: 0o755 });
+  const client = await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"]);
+  const base = await freePortBlock(40);
+  const script = `set -e
+    headpond() {
+      if [ "$1" = up ]; then HOME=${home} exec headpond "$@" --port-base ${base}; fi
+      HOME=${home} HEADPOND_MASTERS=127.0.0.1:${base} command headpond "$@"
+    }
+    trap 'kill $! 2>/dev/null && wait' EXIT
+    ${block}`;
+  const variables = [
+    `PATH=${[join(home, "bin"), ...("bin" in client ? [client.bin] : []), userEnvironment()["PATH"]].join(":")}`,
+    `npm_config_prefix=${home}`,
+    `HEADPOND_HUB_ENDPOINT=${hub.endpoint}`,
+    "HF_HUB_DISABLE_UPDATE_CHECK=1",
+  ];
+  const output = await succeed(checkout, "env", ...variables, "bash", "-c", script);
+  assert.match(output, /^serve weights from \S+\/\.local\/share\/headpond\//m);
 }
 
 async function useCluster(project: string): Promise<void> {
