@@ -15,7 +15,6 @@ import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { refPath, snapshotPath } from "../../base/models/hub-layout.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { type Path, parsePath, relativePath } from "../../base/path.ts";
-import { Digest } from "../../io/hash/hash.ts";
 import type { FilesApi } from "../api/files.ts";
 import type { HeadpondFile } from "../file.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -99,6 +98,8 @@ export class NamedCommits {
 
   /** Returns the file's SHA-256 (64 digits) or its Git blob id (40 digits). */
   async #hash(file: FileDescriptor, digits: number): Promise<string> {
+    // That module has a top-level await, with which `require` could not load the SDK.
+    const { Digest } = await import("../../io/hash/hash.ts");
     const digest = new Digest(digits === 64 ? "sha256" : "sha1");
     if (digits !== 64) digest.update(Buffer.from(`blob ${file.sizeBytes}\0`));
     const signal = this.#signal();
