@@ -129,6 +129,10 @@ test("run gives an offline engine the selected files by name, leases them for it
     const signals = `for name in PIPE XFSZ; do sh -c "ulimit -c 0; kill -$name \\$\\$; echo $name is ignored"; done; echo end`;
     const inherited = await runCli(["run", "acme/m@prod", ...flags, "--", "sh", "-c", signals], directory);
     assert.equal(inherited.stdout, "end\n", inherited.stderr);
+    assert.match(
+      inherited.stderr,
+      /skipping 6(\.0)? MiB of acme\/m .*pytorch_model\.bin\): --include or --weights all/,
+    );
 
     const run = (script: string, ...more: readonly string[]) =>
       runCli(["run", "acme/m@prod", ...more, ...flags, "--", "sh", "-c", script], directory);

@@ -2,7 +2,7 @@
 
 import { randomUUID } from "node:crypto";
 import { access } from "node:fs/promises";
-import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
+import type { JobStatus } from "../../base/cluster.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
@@ -13,6 +13,7 @@ import type { LoadJob, ModelDirectory, ResolvedModel } from "../../client/connec
 import type { Context } from "../core/context.ts";
 import { holderHere, waitOptions } from "../core/model-directory.ts";
 import { follow } from "../models/load.ts";
+import { sizeOf } from "./copied-repository.ts";
 import type { HandedLease } from "./lease-holder.ts";
 
 type LeasedModel = ModelDirectory & {
@@ -23,8 +24,12 @@ type LeasedModel = ModelDirectory & {
 type Wanted = { readonly worker: WorkerId; readonly holder: string; readonly selection?: FileSelection };
 
 const namedFilesMax = 4;
+/** A slow store must not hold up a cached model for the sake of a note. */
+const listingTimeoutMs = 3000;
 
 export async function loadAndLease(context: Context, model: ResolvedModel, wanted: Wanted): Promise<LeasedModel> {
+  // The load's own errors say more.
+  if (wanted.selection !== undefined) await noteSkipped(context, model, wanted.selection).catch(() => {});
   const key = randomUUID();
   const holder = holderHere(wanted.holder);
   const acquired = await context.client().acquireModel(model, {
@@ -32,7 +37,7 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
     ...wanted,
     holder,
     key,
-    follow: (job) => followLoad(context, job, wanted.selection),
+    follow: (job) => followLoad(context, job),
     onNote: (message) => context.output.note(`headpond: ${message}`),
   });
   const { worker, path, commit, directory, lease } = acquired;
@@ -49,26 +54,32 @@ export async function loadAndLease(context: Context, model: ResolvedModel, wante
   };
 }
 
-async function followLoad(context: Context, { plan, started }: LoadJob, selection?: FileSelection): Promise<JobStatus> {
-  if (plan.cachedBytes < plan.bytes) {
-    const skipped = await describeSkipped(context, plan, selection);
-    context.output.note(`headpond: loading ${formatBytes(plan.bytes - plan.cachedBytes)} of ${plan.path}${skipped}`);
-  }
+function followLoad(context: Context, { plan, started }: LoadJob): Promise<JobStatus> {
+  const missingBytes = plan.bytes - plan.cachedBytes;
+  if (missingBytes > 0) context.output.note(`headpond: loading ${formatBytes(missingBytes)} of ${plan.path}`);
   return follow(context, started);
 }
 
-/** Names the skipped weights, because an engine that needs one only reports a missing file. */
-async function describeSkipped(context: Context, plan: LoadPlan, selection?: FileSelection): Promise<string> {
-  const { bytes = 0 } = plan.skipped ?? {};
-  if (bytes === 0 || selection === undefined) return "";
-  const listed = context.client().revision(plan.path, "main", { signal: context.signal });
-  // The load's own errors say more.
-  const paths = await listed.then(({ files }) => files.map(({ path }) => path)).catch(() => []);
-  const selected = new Set(paths.length === 0 ? [] : selectFiles(paths, selection));
-  const weights = paths.filter((path) => isModelWeights(path) && !selected.has(path));
-  const more = weights.length > namedFilesMax ? ` and ${weights.length - namedFilesMax} more` : "";
-  const names = weights.length === 0 ? "" : ` (${weights.slice(0, namedFilesMax).join(", ")}${more})`;
-  return `, skipping ${formatBytes(bytes)} that are not selected${names}: --include or --weights all adds them`;
+/** Names the skipped weights on every start, because an engine that needs one only reports a missing file. */
+async function noteSkipped(context: Context, { path, name }: ResolvedModel, selection: FileSelection): Promise<void> {
+  const { files } = await context
+    .client()
+    .revision(path, "main", { signal: context.signal, timeoutMs: listingTimeoutMs });
+  const selected = new Set(
+    selectFiles(
+      files.map((each) => each.path),
+      selection,
+    ),
+  );
+  const skipped = files.filter((each) => isModelWeights(each.path) && !selected.has(each.path));
+  if (skipped.length === 0) return;
+  const names = skipped
+    .slice(0, namedFilesMax)
+    .map((each) => each.path)
+    .join(", ");
+  const more = skipped.length > namedFilesMax ? ` and ${skipped.length - namedFilesMax} more` : "";
+  const what = `${formatBytes(sizeOf(skipped))} of ${name ?? path} that are not selected (${names}${more})`;
+  context.output.note(`headpond: skipping ${what}: --include or --weights all adds them`);
 }
 
 async function requireVisible({ worker, directory }: ModelDirectory): Promise<void> {
