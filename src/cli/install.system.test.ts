@@ -43,7 +43,7 @@ before(async () => {
 after(() => rm(directory, { recursive: true, force: true }));
 
 test("packed from a git URL, the program runs, and its SDK compiles, in a folder outside the checkout", {
-  timeout: 2 * timeoutMs,
+  timeout: 3 * timeoutMs,
 }, async (t) => {
   await t.test("the README's first commands lead from a clone to a running engine", followReadme);
   const tarball = (await readdir(checkout)).find((name) => name.endsWith(".tgz")) ?? assert.fail("nothing was packed");

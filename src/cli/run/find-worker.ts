@@ -10,6 +10,8 @@ import { workerHere } from "../core/model-directory.ts";
 
 const remedy = "if there is no cluster, start one with headpond up, or name yours with --masters";
 const pollMs = 100;
+/** A worker reports that it exports models only with its first heartbeat. */
+const firstHeartbeatMs = 5000;
 
 export async function findWorker(context: Context): Promise<WorkerId> {
   const { clock, output, signal, timeoutMs } = context;
@@ -21,6 +23,7 @@ export async function findWorker(context: Context): Promise<WorkerId> {
     if (!isHeadpondError(error, "unavailable", "timeout")) throw error;
     throw new HeadpondError(error.code, `no master responds: ${remedy} (${error.message})`, { cause: error });
   });
+  const isStarting = isAbsent || workers.length === 0;
   // The masters of a new cluster answer before its first worker has registered.
   for (const untilMs = clock.monotonicMs() + timeoutMs; workers.length === 0; { workers } = await cluster()) {
     if (clock.monotonicMs() >= untilMs) {
@@ -28,7 +31,14 @@ export async function findWorker(context: Context): Promise<WorkerId> {
     }
     await clock.sleep(pollMs, signal);
   }
-  return workerHere(context);
+  for (const untilMs = clock.monotonicMs() + (isStarting ? timeoutMs : firstHeartbeatMs); ; ) {
+    try {
+      return await workerHere(context);
+    } catch (error) {
+      if (!isHeadpondError(error, "unsupported") || clock.monotonicMs() >= untilMs) throw error;
+    }
+    await clock.sleep(pollMs, signal);
+  }
 }
 
 async function isRefusedHere(master: string): Promise<boolean> {
