@@ -12,6 +12,7 @@ import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { Slots } from "../../base/slots.ts";
 import { silentLogger } from "../../io/logger.ts";
+import { claimRelayLimits } from "../../worker/claims/relay.ts";
 import { ClaimService, type ClaimServiceLimits } from "../../worker/claims/service.ts";
 import { ClaimSession, type ClaimSessionLimits, type SessionUser } from "../../worker/claims/session.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
@@ -42,7 +43,7 @@ export type FleetWorkerLimits = {
   readonly service: ClaimServiceLimits;
   readonly session: ClaimSessionLimits;
   readonly peerReadsMax: number;
-  /** Main-thread time for each run that the worker fetches, and for each report that it answers as a coordinator. */
+  /** Main-thread time for each run that the worker fetches, and for each report or relay request that it answers. */
   readonly runCpuMs: number;
   readonly reportCpuMs: number;
 };
@@ -270,6 +271,7 @@ export class FleetWorker {
       limits: { ...network.limits.service.table, ...schedulerLimits },
       claims: {
         areFor: () => true,
+        regionSize: () => this.members.domainSize,
         begin: (file, user) => (file.session = this.#begin(file, user)),
         end: async (file) => {
           const { session } = file;
@@ -440,6 +442,18 @@ export class FleetWorker {
         this.#startRun(file, blocks);
       },
       ask: (worker, request, signal) => this.#report(worker, file, request, signal),
+      askNeighbour: (worker, request, signal) =>
+        network.ask(
+          this,
+          worker,
+          { timeoutMs: claimRelayLimits.pollMs + claimAnswerMs, signal },
+          async (peer, left) => {
+            await peer.#work(network.limits.reportCpuMs);
+            const session = peer.files[file.index]?.session;
+            if (session === undefined) throw new HeadpondError("not-found", "the file is not being loaded");
+            return session.relay.serve(request, left);
+          },
+        ),
       signs: this.#signs,
       holders: () => network.holders(this, file.index),
     });

@@ -63,6 +63,8 @@ export type ClaimUpdate = {
   readonly outside: readonly WorkerId[];
   /** Run length: this many consecutive blocks of one claimant are transferred in sequence. */
   readonly runBlocks: number;
+  /** There are rows, and the workers that were expected have joined them. */
+  readonly isSettled?: boolean | undefined;
   /** The participant whose window applies, and that window. */
   readonly pacer?: (WindowSize & { readonly worker: WorkerId }) | undefined;
 };

@@ -108,7 +108,8 @@ export class ClaimService {
     // A worker that is answered at once gets the update that way, so its other request keeps waiting.
     if (entry.table.version !== before) wakeAll(entry, asked.waitMs === 0 ? asked.by : undefined);
     const knows = asked.table === entry.name ? asked.version : -1;
-    if (knows === entry.table.version && asked.waitMs > 0) await this.#change(entry, asked, signal);
+    if ((knows === entry.table.version || entry.table.isGathering) && asked.waitMs > 0)
+      await this.#change(entry, asked, signal);
     const since = asked.table === entry.name ? asked.claimsVersion : 0;
     const { planVersion } = entry.table;
     const ringSince = asked.keepsRing === true && knows >= planVersion ? planVersion : undefined;
@@ -148,7 +149,7 @@ export class ClaimService {
   async close(): Promise<void> {
     this.#closed = true;
     this.#timer?.clear();
-    for (const entry of this.#tables.values()) wakeAll(entry);
+    for (const entry of this.#tables.values()) for (const wake of [...entry.waiters.keys()]) wake();
     this.#tables.clear();
     await Promise.all(this.#looks);
   }
@@ -256,5 +257,6 @@ export class ClaimService {
 }
 
 function wakeAll(entry: Entry, except?: WorkerId): void {
+  if (entry.table.isGathering) return;
   for (const [wake, worker] of [...entry.waiters]) if (worker !== except) wake();
 }

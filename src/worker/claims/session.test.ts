@@ -16,7 +16,13 @@ test("a claimant does not ask a participant for its claim, wherever that one sta
   const others = ["in-row", "feeder", "slow", "bystander"].map(id);
   const session = new ClaimSession({
     name: "session",
-    file: { id: "1-1" as FileVersionId, has: () => false, bitmap: () => new Uint8Array(1), isFull: false },
+    file: {
+      id: "1-1" as FileVersionId,
+      blockCount: 4,
+      has: () => false,
+      bitmap: () => new Uint8Array(1),
+      isFull: false,
+    },
     members: new Members({ self: id("self"), place: "local/test/a/host" as Place, clock }),
     clock,
     logger: silentLogger,
@@ -28,6 +34,7 @@ test("a claimant does not ask a participant for its claim, wherever that one sta
       ...{ table: "table", version: 1, claimsVersion: 1, claims: [[0, 1, 0]], workers: [id("self")], waits: [] },
       ...{ ring: [id("self"), id("in-row")], rings: 2, feeders: [id("feeder")], outside: [id("slow")], gapMs: 1000 },
     }),
+    askNeighbour: () => assert.fail(),
     signs: new Liveness({ clock, limits: signsOfLifeLimits, probe: async () => "answers" }),
     holders: async () => new Map(others.map((worker) => [worker, BlockBitmap.full(4)])),
   });

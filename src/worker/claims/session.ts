@@ -12,6 +12,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
+import { ClaimRelay, type ClaimRelayDependencies } from "./relay.ts";
 import { coordinatorBlock } from "./service.ts";
 import { ClaimView } from "./view.ts";
 import { type ClaimReply, type ClaimRequest, listedMax, newsOf } from "./wire.ts";
@@ -56,7 +57,7 @@ export type SessionUser = {
 export type ClaimSessionDependencies = Partial<SessionUser> & {
   /** Another one for each session. */
   readonly name: string;
-  readonly file: Pick<CachedFile, "id" | "has" | "bitmap" | "isFull">;
+  readonly file: Pick<CachedFile, "id" | "blockCount" | "has" | "bitmap" | "isFull">;
   readonly members: Members;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -67,6 +68,8 @@ export type ClaimSessionDependencies = Partial<SessionUser> & {
   readonly isStarted: (block: BlockIndex) => boolean;
   /** Asks a coordinator, this worker included. */
   readonly ask: (worker: WorkerId, request: ClaimRequest, signal: AbortSignal) => Promise<ClaimReply>;
+  /** Asks the upstream neighbour in a row for the claims that it knows. */
+  readonly askNeighbour: ClaimRelayDependencies["ask"];
   readonly signs: Liveness;
   /** A query-only session, which ends as soon as the file is not being loaded. */
   readonly asks?: boolean;
@@ -76,6 +79,7 @@ export type ClaimSessionDependencies = Partial<SessionUser> & {
 
 export class ClaimSession {
   readonly view: ClaimView;
+  readonly relay: ClaimRelay;
   readonly #deps: ClaimSessionDependencies;
   readonly #closing = new AbortController();
   readonly #lost = new Map<BlockIndex, WorkerId>();
@@ -96,14 +100,26 @@ export class ClaimSession {
   #hurrying = false;
   #hurryAgain = false;
   #outside: { readonly atMs: number; readonly holders: Promise<ReadonlyMap<WorkerId, BlockBitmap>> } | undefined;
-  readonly #running: Promise<void>;
+  readonly #running: Promise<unknown>;
   readonly #extra = new Set<Promise<void>>();
 
   constructor(dependencies: ClaimSessionDependencies) {
     this.#deps = dependencies;
     this.view = new ClaimView(dependencies.members.self);
     this.#answeredMs = dependencies.clock.monotonicMs();
-    this.#running = this.#run();
+    this.relay = new ClaimRelay({
+      name: dependencies.name,
+      blockCount: dependencies.file.blockCount,
+      view: this.view,
+      clock: dependencies.clock,
+      ask: dependencies.askNeighbour,
+      changed: (signal) => this.changed(signal),
+      onClaims: (isNamed) => {
+        if (isNamed) this.hurry();
+        this.#noteUpdate();
+      },
+    });
+    this.#running = Promise.all([this.#run(), this.relay.follow(this.#closing.signal)]);
   }
 
   /** It is over, or was given up: blocks come from their owners. */
@@ -239,7 +255,7 @@ export class ClaimSession {
       const startedMs = clock.monotonicMs();
       try {
         await this.#report(limits.pollMs);
-        const restMs = this.#gapMs - (clock.monotonicMs() - startedMs);
+        const restMs = this.relay.reportGapMs(this.#gapMs) - (clock.monotonicMs() - startedMs);
         if (restMs > 0) await clock.sleep(restMs, signal);
       } catch {
         if (!signal.aborted) await clock.sleep(limits.retryMs, signal).catch(() => {});
@@ -281,8 +297,7 @@ export class ClaimSession {
       this.#version = reply.version;
       this.view.learn(reply.table, newsOf(reply, this.view));
       this.#startOwn();
-      this.#wake();
-      if (!this.#leaving) this.#deps.onUpdate?.();
+      this.#noteUpdate();
     } catch (thrown) {
       if (!signal.aborted) await this.#afterFailure(asked, toHeadpondError(thrown));
       throw thrown;
@@ -358,9 +373,10 @@ export class ClaimSession {
     };
   }
 
-  #wake(): void {
+  #noteUpdate(): void {
     const { resolve } = this.#change;
     this.#change = Promise.withResolvers();
     resolve();
+    if (!this.#leaving) this.#deps.onUpdate?.();
   }
 }

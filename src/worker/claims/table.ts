@@ -22,7 +22,7 @@ import type { ClaimReport, ClaimUpdate, WindowSize } from "./report.ts";
 import { judge, type LagLimits, leaveLateOnesApart, ringOf, tailedMax } from "./ring.ts";
 import type { RingPlan } from "./route.ts";
 import { ClaimWaits } from "./waits.ts";
-import type { WindowLimits } from "./window.ts";
+import { longRing, type WindowLimits } from "./window.ts";
 
 export type ClaimLimits = LagLimits &
   WindowLimits & {
@@ -178,6 +178,15 @@ export class ClaimTable {
     return Math.max(Math.ceil(run / 4), Math.min(run, Math.floor(left / claims)));
   }
 
+  /**
+   * A large load still waits for participants. They need no update until then, and one that is answered earlier would
+   * pause just when the first claims come.
+   */
+  get isGathering(): boolean {
+    const { size } = this.#participants;
+    return this.#log.length === 0 && size > longRing && size < this.#expected;
+  }
+
   get participantCount(): number {
     return this.#participants.size;
   }
@@ -286,6 +295,7 @@ export class ClaimTable {
       plan: this.#plan,
       outside: this.#outside,
       runBlocks: this.#window().run,
+      ...(this.#isSettled && !this.isGathering && this.#plan.rings > 1 ? { isSettled: true } : {}),
       pacer: this.#pacer === undefined ? undefined : { worker: this.#pacer.worker, ...this.#window() },
     };
   }

@@ -18,6 +18,7 @@ export class ClaimView {
   #outside: readonly WorkerId[] = [];
   #participants: readonly WorkerId[] | undefined;
   #runBlocks = 1;
+  #isSettled = false;
   #version = 0;
   #claimsVersion = 0;
   #table: string | undefined;
@@ -44,9 +45,9 @@ export class ClaimView {
     return this.#plan;
   }
 
-  /** The coordinator has sent claims, which it does only once the rings are complete. */
+  /** The rings are complete: the coordinator has said so, or has sent claims. */
   get isPlaced(): boolean {
-    return this.#claimsVersion > 0;
+    return this.#claimsVersion > 0 || this.#isSettled;
   }
 
   /** Blocks that any participant has or has claimed, oldest claim first. */
@@ -117,13 +118,14 @@ export class ClaimView {
     this.#outside = news.outside;
     this.#runBlocks = news.runBlocks;
     this.pacer = news.pacer;
+    this.#isSettled = news.isSettled === true;
     if (!isSame(news.plan, this.#plan)) this.#plan = news.plan;
     for (const [first, count, claimant] of news.claims) {
       for (let block = first; block < first + count; block++) this.#set(block, claimant);
     }
   }
 
-  /** Records the claimant named in a neighbour's request, which may be newer than this view. */
+  /** Records a claimant that a neighbour has named, which may be newer than this view. */
   hear(block: number, claimant: WorkerId): void {
     if (!this.#claimants.has(block) && claimant !== this.self) this.#set(block, claimant);
   }

@@ -1,5 +1,6 @@
 /**
- * Wire format of `POST /v1/claims/<fileVersionId>`: reports to a coordinator, and its replies (docs/formats/claims.md).
+ * Wire format of `/v1/claims/<fileVersionId>`: reports to a coordinator, its replies, and the claims that neighbours
+ * relay (docs/formats/claims.md).
  */
 
 import type { Static } from "typebox";
@@ -84,15 +85,32 @@ export const ClaimReply = Type.Object({
   pacer: Type.Optional(Type.Object({ worker: WorkerIdSchema, ...windowSize })),
   /** So many blocks that follow each other and have one claimant come one after the other; absent: each by itself. */
   run: Type.Optional(Type.Integer({ minimum: 1 })),
+  /** With several rings: the workers that were expected have joined, although there may be no claim yet. */
+  settled: Type.Optional(Type.Boolean()),
   /** The next report is wanted so much later at the earliest. */
   gapMs: Count,
 });
 export type ClaimReply = Static<typeof ClaimReply>;
 
+/** Asks a neighbour for the claims that its session has learnt after the first `since` blocks. */
+export type RelayRequest = { readonly session: string; readonly since: number };
+
+const RelayReply = Type.Object({
+  session: Type.String({ maxLength: 64 }),
+  /** `since` of the next request. */
+  next: Count,
+  /** Runs of blocks: first, how many, and whose. */
+  claims: Type.Array(Type.Tuple([Count, Type.Integer({ minimum: 1, maximum: listedMax }), WorkerIdSchema]), {
+    maxItems: listedMax,
+  }),
+});
+export type RelayReply = Static<typeof RelayReply>;
+
 const noRing: RingPlan = { ring: [], rings: 1 };
 
 const request = Compile(ClaimRequest);
 const reply = Compile(ClaimReply);
+const relayReply = Compile(RelayReply);
 
 export function parseClaimRequest(document: unknown): ClaimRequest {
   if (request.Check(document)) return document;
@@ -108,6 +126,19 @@ export function parseClaimReply(document: unknown, blockCount: number): ClaimRep
     }
   }
   return document;
+}
+
+export function parseRelayRequest(query: Pick<URLSearchParams, "get">): RelayRequest {
+  const since = query.get("since") ?? "0";
+  if (/^[0-9]{1,9}$/.test(since)) return { session: query.get("session") ?? "", since: Number(since) };
+  throw new HeadpondError("invalid", "the since parameter is not a number of blocks");
+}
+
+/** Throws `corrupt`. */
+export function parseRelayReply(document: unknown, blockCount: number): RelayReply {
+  const isValid = relayReply.Check(document) && document.claims.every(([first, count]) => first + count <= blockCount);
+  if (isValid) return document;
+  throw new HeadpondError("corrupt", "a neighbour relayed invalid claims");
 }
 
 export function reportOf(asked: ClaimRequest, table: string, blockCount: number): ClaimReport {
@@ -153,6 +184,7 @@ export function replyOf(table: string, news: ClaimUpdate, gapMs: number, ringSin
     ...(tail === undefined ? {} : { tail: [...tail] }),
     ...(news.pacer === undefined ? {} : { pacer: news.pacer }),
     ...(news.runBlocks > 1 ? { run: news.runBlocks } : {}),
+    ...(news.isSettled === true ? { settled: true } : {}),
     gapMs,
   };
 }
@@ -170,5 +202,6 @@ export function newsOf(reply: ClaimReply, known: Pick<ClaimUpdate, "plan" | "out
     outside: hasRing ? outside : known.outside,
     runBlocks: run ?? 1,
     pacer,
+    isSettled: reply.settled,
   };
 }

@@ -28,7 +28,16 @@ import {
   workersHeader,
 } from "../../rpc/worker-service.ts";
 import type { CachedFile, SmallContent } from "../cache/cached-file.ts";
-import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimReply } from "../claims/wire.ts";
+import { claimRelayLimits } from "../claims/relay.ts";
+import {
+  type ClaimReply,
+  type ClaimRequest,
+  claimBodyBytesMax,
+  parseClaimReply,
+  parseRelayReply,
+  type RelayReply,
+  type RelayRequest,
+} from "../claims/wire.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Life } from "../peers/liveness.ts";
 import type { OwnPace } from "../peers/pace.ts";
@@ -280,6 +289,26 @@ export class PeerClient {
     });
     if (response.status !== 200) throw await refusal(response);
     return parseClaimReply(JSON.parse(await response.text(claimBodyBytesMax)), file.blockCount);
+  }
+
+  /** Long-polls a neighbour for the claims that it knows. Throws like `claim`. */
+  async relayedClaims(
+    address: string,
+    file: CachedFile,
+    asked: RelayRequest,
+    signal: AbortSignal,
+  ): Promise<RelayReply> {
+    const response = await this.#control.request({
+      method: "GET",
+      url: `http://${address}/v1/claims/${file.id}?session=${encodeURIComponent(asked.session)}&since=${asked.since}`,
+      // Liveness probes must not queue behind these.
+      pool: "relayed claims",
+      signal,
+      connectTimeoutMs: this.#limits.connectTimeoutMs,
+      idleTimeoutMs: claimRelayLimits.pollMs + claimAnswerMs,
+    });
+    if (response.status !== 200) throw await refusal(response);
+    return parseRelayReply(JSON.parse(await response.text(claimBodyBytesMax)), file.blockCount);
   }
 
   /** Tells a peer that its block did not match the checksum, so that it verifies its copy. Never rejects. */

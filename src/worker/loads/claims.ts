@@ -20,7 +20,13 @@ import {
   type ClaimSessionLimits,
   type SessionUser,
 } from "../claims/session.ts";
-import { type ClaimReply, type ClaimRequest, claimBodyBytesMax, parseClaimRequest } from "../claims/wire.ts";
+import {
+  type ClaimReply,
+  type ClaimRequest,
+  claimBodyBytesMax,
+  parseClaimRequest,
+  parseRelayRequest,
+} from "../claims/wire.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
@@ -132,6 +138,15 @@ export class Claims {
     response.json(200, await this.service.report(file, asked, request.signal));
   }
 
+  /** `GET /v1/claims/<fileVersionId>`. */
+  async serveRelay(request: HttpRequest, response: HttpResponse, idText: string): Promise<void> {
+    const { id } = parseFileVersionId(idText);
+    const asked = parseRelayRequest(request.query);
+    const [, session] = [...this.#sessions].find(([file]) => file.id === id) ?? [];
+    if (session === undefined) throw new HeadpondError("not-found", `${id} is not being loaded on this worker`);
+    response.json(200, await session.relay.serve(asked, request.signal));
+  }
+
   async close(): Promise<void> {
     this.#closed = true;
     const sessions = [...this.#sessions.values()];
@@ -144,7 +159,7 @@ export class Claims {
     file: CachedFile,
     part: Pick<ClaimSessionDependencies, "asks" | "underWay" | "isStarted" | "start" | keyof SessionUser>,
   ): ClaimSession {
-    const { members, clock, logger, limits, holders } = this.#deps;
+    const { members, clock, logger, limits, holders, peers } = this.#deps;
     return new ClaimSession({
       name: `${this.#deps.incarnation.slice(0, 40)}/${++this.#begun}`,
       file,
@@ -153,6 +168,8 @@ export class Claims {
       logger,
       limits: limits.session,
       ask: (worker, request, signal) => this.#ask(worker, file, request, signal),
+      askNeighbour: async (worker, request, signal) =>
+        peers.relayedClaims(this.#address(worker), file, request, signal),
       signs: this.#signs,
       holders: () => holders(file),
       ...part,
@@ -162,8 +179,12 @@ export class Claims {
   async #ask(worker: WorkerId, file: CachedFile, request: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
     const { members, peers } = this.#deps;
     if (worker === members.self) return this.service.report(file.descriptor, request, signal);
-    const address = members.address(worker);
+    return peers.claim(this.#address(worker), file, request, signal);
+  }
+
+  #address(worker: WorkerId): string {
+    const address = this.#deps.members.address(worker);
     if (address === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not in the list`);
-    return peers.claim(address, file, request, signal);
+    return address;
   }
 }

@@ -62,6 +62,7 @@ export function makeLoads(
     limits: { ...limits.claims.service.table, ...limits.scheduler },
     claims: {
       areFor: (file) => claims.areFor(file),
+      regionSize: () => members.domainSize,
       begin: (file, user) => claims.begin(file, user, fetcher),
       end: (file) => claims.end(file),
     },

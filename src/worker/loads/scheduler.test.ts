@@ -39,7 +39,7 @@ function setUp() {
   const scheduler = new Scheduler<TestFile>({
     clock,
     limits: { ...claimLimits, ...schedulerLimits, readsPerWorkerMax: 1, directRunsMax: 3, runsMin: 2, runBlocksMax: 4 },
-    claims: { areFor: () => false, begin: () => assert.fail(), end: () => assert.fail() },
+    claims: { areFor: () => false, regionSize: () => 1, begin: () => assert.fail(), end: () => assert.fail() },
     fetcher: {
       hasNoPeers: true,
       underWay: () => [],

@@ -29,6 +29,8 @@ export type SchedulerLimits = {
   readonly runsMin: number;
   /** How long before a file's turn the worker joins its claim table. */
   readonly joinAheadMs: number;
+  /** In a long ring, it also joins the tables of this many files behind the next one that it will receive. */
+  readonly joinAheadFiles: number;
   /** After this long without a byte, the first file of a queue no longer holds up the others. */
   readonly stallMs: number;
   /** Interval between throughput measurements. */
@@ -42,6 +44,7 @@ export const schedulerLimits: SchedulerLimits = {
   directRunsMax: 24,
   runsMin: 48,
   joinAheadMs: 1000,
+  joinAheadFiles: 2,
   stallMs: 3000,
   tickMs: 50,
   rememberMs: 30_000,
@@ -55,6 +58,8 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
   readonly claims: {
     /** Whether the file is shared out by claims. */
     areFor(file: F): boolean;
+    /** The workers that may take part. */
+    regionSize(): number;
     begin(file: F, user: SessionUser): ClaimSession;
     end(file: F): Promise<void>;
   };
@@ -189,26 +194,31 @@ class MountQueue<F extends ScheduledFile> {
   readonly #advance = (): void => {
     const { limits } = this.#deps;
     const { claims, run } = this.#window.size;
-    // Far down a long ring, blocks arrive much later than they are claimed, so the worker goes by the claims.
-    const isLong = (this.#workers ?? 0) > longRing;
+    // Far down a long ring, blocks arrive much later than they are claimed.
+    const isLong = (this.#workers ?? this.#deps.claims.regionSize()) > longRing;
     const rate = Math.max(this.#window.rate, isLong ? (claims * run) / limits.coveredMs : 0);
     // The pacer may double the window at any moment.
     const near = 2 * claims * run + rate * limits.joinAheadMs;
     let unclaimed = 0;
+    let unbegun = 0;
     let runsBefore = 0;
     let before = 0;
     let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
     for (const entry of this.#entries) {
+      // In a long ring, a file may be fully claimed before the worker knows any rate, so it always joins some ahead.
+      // Workers learn of claims almost at once, and would all join at once: most go by what they have received.
+      const isNear = before <= near || (isLong && (unbegun <= limits.joinAheadFiles || unclaimed <= near / 2));
       after -= entry.missing;
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
-      else if (!entry.planned.isFull) this.#plan(entry, (isLong ? Math.min(before, unclaimed) : before) <= near);
+      else if (!entry.planned.isFull) this.#plan(entry, isNear);
       const runsMax = this.#runsMax(entry, claims) - runsBefore;
       while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, entry.pending.shift() ?? []);
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
       before += entry.missing;
       unclaimed += entry.file.blockCount - entry.planned.count;
+      if (entry.received === 0) unbegun++;
       runsBefore += entry.running;
     }
   };

@@ -123,6 +123,11 @@ export class Members {
     return this.#domainIds.length === this.#list.workers.length;
   }
 
+  /** The listed workers of this region. */
+  get domainSize(): number {
+    return this.#domainIds.length;
+  }
+
   /** The other workers of this region. */
   peers(): readonly WorkerId[] {
     return this.#domainIds.filter((worker) => worker !== this.self);

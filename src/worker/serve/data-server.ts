@@ -41,7 +41,7 @@ export type DataServerOptions = {
   readonly peers: PeerRoutes;
   readonly objects: ObjectRoutes;
   readonly copies: CopyRoutes;
-  readonly claims: Pick<Claims, "serve">;
+  readonly claims: Pick<Claims, "serve" | "serveRelay">;
   readonly guard: Pick<ReadGuard, "serveNotice">;
   readonly digests: Pick<FileDigests, "serve">;
   readonly causes: Pick<ReadCauses, "serve">;
@@ -180,6 +180,9 @@ export class DataServer {
     if (kind === "groups" && method === "POST" && first === undefined) return peers.serveGroup(request, response);
     if (kind === "claims" && method === "POST" && first !== undefined && second === undefined) {
       return claims.serve(request, response, first);
+    }
+    if (kind === "claims" && method === "GET" && first !== undefined && second === undefined) {
+      return claims.serveRelay(request, response, first);
     }
     if (kind === "copies" && first !== undefined && second === undefined) {
       if (method === "GET") return copies.give(request, response, first);
