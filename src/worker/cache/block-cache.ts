@@ -24,6 +24,7 @@ import { CachedFile, type CachedFileLimits, type FileChange } from "./cached-fil
 import { bindDirectories, dropSuperseded, type KnowsContent, reconcile, refusalOf } from "./former-cluster.ts";
 import type { IndexFilePosition } from "./index-file.ts";
 import { wholePages } from "./pack-format.ts";
+import { repack } from "./packed-files.ts";
 import type { PackPlace } from "./packs.ts";
 import { type PassingLimits, passingLimits } from "./passing-blocks.ts";
 import { recoverDirectory } from "./recovery.ts";
@@ -383,7 +384,7 @@ export class BlockCache {
       });
       const kept = files.filter((file) => this.#files.get(file.id) === file);
       for (const directory of new Set(kept.map((file) => file.directory))) directory.storeFor(clusterId);
-      await CachedFile.repack(kept);
+      await repack(kept);
     });
   }
 

@@ -3,26 +3,32 @@
  * its verified bytes are written, and durable once the data is synced and the index records it; many blocks share one
  * sync. A block that does not count as verified (verified-blocks.ts) is read back and checked before it is served. A
  * block that fails is dropped and reported, never served.
+ *
+ * Its parts: block-states.ts, file-handles.ts, index-file.ts, and for small files pack-entry.ts and packed-files.ts.
  */
 
 import { assert } from "../../base/assert.ts";
-import { BlockBitmap, blockRange } from "../../base/blocks.ts";
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { blockRange } from "../../base/blocks.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type DiskFile, type FileStat, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
+import { type DiskFile, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { checksumOf, type IndexRecord, type IndexState } from "./block-index.ts";
+import { BlockStates, equalBytes } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
-import { DataFile, type Handles, isAbsent } from "./data-file.ts";
+import { isAbsent } from "./data-file.ts";
+import { FileHandles } from "./file-handles.ts";
 import { IndexFile, type IndexFilePosition, smallBytes } from "./index-file.ts";
-import type { NewPackedFile, PackMarks } from "./pack-format.ts";
+import { PackEntry } from "./pack-entry.ts";
+import type { PackMarks } from "./pack-format.ts";
+import { commitTogether } from "./packed-files.ts";
 import type { PackPlace } from "./packs.ts";
-import { VerifiedBlocks, type VerifiedBlocksLimits } from "./verified-blocks.ts";
+import type { VerifiedBlocksLimits } from "./verified-blocks.ts";
 
 export type CachedFileLimits = VerifiedBlocksLimits & {
   /** With `always`, a verified block is still checked each time that it is read from the disk. */
@@ -36,11 +42,7 @@ export type CachedFileLimits = VerifiedBlocksLimits & {
 /** A change to report to the masters. `complete` is false when the file has become suspect. */
 export type FileChange = { readonly added?: BlockIndex; readonly removed?: BlockIndex; readonly complete?: boolean };
 
-/** The verified content of a small file, with its xxh64. */
 const onlyBlock = 0 as BlockIndex;
-const repackedAtOnce = 512;
-
-export type SmallContent = { readonly file: CachedFile; readonly bytes: Uint8Array; readonly checksum: Uint8Array };
 
 export type CachedFileDependencies = {
   readonly directory: CacheDirectory;
@@ -73,29 +75,16 @@ export class CachedFile {
   readonly #deps: CachedFileDependencies;
   readonly #state: IndexState;
   readonly #index: IndexFile;
-  /** Its location in a pack. A packed file has neither a data file nor an index. */
-  #place: PackPlace | undefined;
-  #wasPacked: boolean;
-  /** Written and servable; a superset of the durable ones. */
-  readonly #present: BlockBitmap;
-  readonly #verified: VerifiedBlocks;
-  /** How often each block was dropped. */
-  readonly #drops = new Map<BlockIndex, number>();
+  readonly #blocks: BlockStates;
+  /** A packed file has neither a data file nor an index. */
+  readonly #pack: PackEntry;
+  /** Created on first use, because most small files of a large cache are never read. */
+  #fileHandles: FileHandles | undefined;
   #unmarked: BlockIndex[] = [];
   #markTimer: Timer | undefined;
-  #complete: boolean;
-  /** Other programs may have links to the complete file, and may write to it while a block is repaired. */
-  #wasComplete: boolean;
-  /** There is reason to doubt the data file, and not every block has been verified since. */
-  #isSuspect = false;
-  /** Created on first use: a packed file needs none. */
-  #dataFile: DataFile | undefined;
-  #users = 0;
   #openCount = 0;
   #protectCount = 0;
   #removed = false;
-  /** Former pack locations that are still being read. */
-  readonly #left: PackPlace[] = [];
 
   constructor(
     dependencies: CachedFileDependencies,
@@ -104,57 +93,54 @@ export class CachedFile {
     place?: PackPlace,
   ) {
     this.#deps = dependencies;
-    this.#place = place;
-    this.#wasPacked = place !== undefined;
+    this.#pack = new PackEntry(place);
     this.#state = state;
     this.descriptor = state.descriptor;
     this.id = state.descriptor.id;
     this.directory = dependencies.directory;
     this.lastAccessMs = dependencies.clock.monotonicMs();
-    this.#present = BlockBitmap.fromBytes(state.durable.toBytes(), state.durable.length);
-    this.#verified = new VerifiedBlocks(state.durable.length, dependencies.clock, dependencies.limits);
+    const isComplete = state.durable.isFull && (indexEnd !== undefined || place !== undefined);
+    this.#blocks = new BlockStates(state.durable, isComplete, dependencies.clock, dependencies.limits);
     this.#index = new IndexFile({
       disk: this.directory.disk,
       path: this.directory.indexPath(this.id),
       end: indexEnd,
       syncNames: () => this.directory.syncNames(),
     });
-    this.#complete = state.durable.isFull && (indexEnd !== undefined || place !== undefined);
-    this.#wasComplete = this.#complete;
   }
 
   /** For a packed file this is the shared pack: use it in messages only, and never link to it. */
   get dataPath(): string {
-    return this.#place?.path ?? this.directory.dataPath(this.id);
+    return this.#pack.place?.path ?? this.directory.dataPath(this.id);
   }
 
   /** Whether `dataPath` holds only this file. */
   get hasDataFile(): boolean {
-    return this.blockCount > 0 && !this.#wasPacked;
+    return this.blockCount > 0 && !this.#pack.wasPacked;
   }
 
   get blockCount(): number {
-    return this.#present.length;
+    return this.#blocks.present.length;
   }
 
   /** Every block is present, verified and durable. */
   get isComplete(): boolean {
-    return this.#complete;
+    return this.#blocks.isComplete;
   }
 
   /** Every block is present and verified, but possibly not yet durable. */
   get isFull(): boolean {
-    return this.#present.isFull;
+    return this.#blocks.present.isFull;
   }
 
   /** It was changed or damaged on disk, and not every block has been verified since. It does not count for READY. */
   get isSuspect(): boolean {
-    return this.#isSuspect;
+    return this.#blocks.isSuspect;
   }
 
   /** Whether it has been complete at some time, so that missing blocks are a loss. */
   get wasComplete(): boolean {
-    return this.#wasComplete;
+    return this.#blocks.wasComplete;
   }
 
   /** A single-block file that is written in a group with others. */
@@ -180,7 +166,7 @@ export class CachedFile {
 
   /** Whether this process has the data file open. */
   get hasOpenHandles(): boolean {
-    return this.#dataFile?.isOpen === true;
+    return this.#fileHandles?.isOpen === true;
   }
 
   get isProtected(): boolean {
@@ -198,11 +184,11 @@ export class CachedFile {
   }
 
   get heldBytes(): number {
-    return this.#present.coveredBytes(this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
+    return this.#blocks.present.coveredBytes(this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
   }
 
   has(block: BlockIndex): boolean {
-    return this.#present.has(block) && !this.isGone;
+    return this.#blocks.present.has(block) && !this.isGone;
   }
 
   /** Whether the block may be read from the disk and served without verifying it first. */
@@ -216,40 +202,39 @@ export class CachedFile {
 
   /** Whether the block counts as verified, by a check after the monotonic time `sinceMs` if that is given. */
   isVerified(block: BlockIndex, sinceMs?: number): boolean {
-    // During a repair, the worker's own writes hide those of other programs that have links to the file.
-    return (this.#complete || !this.#wasComplete) && this.#verified.has(block, sinceMs);
+    return this.#blocks.isVerified(block, sinceMs);
   }
 
   /** Whether the file is complete and `isVerified` holds for every block. */
   isWhollyVerified(sinceMs?: number): boolean {
-    return this.#complete && this.#verified.hasAll(sinceMs);
+    return this.#blocks.isWhollyVerified(sinceMs);
   }
 
   /** Whether a block's verification dates from the monotonic time `atMs` or earlier, and has not expired. */
   hasVerifiedBefore(atMs: number): boolean {
-    return this.#verified.hasBefore(atMs);
+    return this.#blocks.verified.hasBefore(atMs);
   }
 
   /** The block must be verified before it is served again. */
   distrustBlock(block: BlockIndex): void {
-    this.#verified.delete(block);
+    this.#blocks.verified.delete(block);
   }
 
   /** Every block must be verified again, and until then the file does not count for READY. */
   distrust(): void {
-    this.#verified.clear();
+    this.#blocks.verified.clear();
     if (this.blockCount === 0 || this.isGone) return;
-    this.#isSuspect = true;
+    this.#blocks.isSuspect = true;
     this.#deps.onChange(this, { complete: false });
   }
 
   bitmap(): Uint8Array {
-    return this.#present.toBytes();
+    return this.#blocks.present.toBytes();
   }
 
   /** xxh64 of a present block, 8 bytes. */
   checksum(block: BlockIndex): Uint8Array {
-    assert(this.#present.has(block), `${this.id}: block ${block} is not present`);
+    assert(this.#blocks.present.has(block), `${this.id}: block ${block} is not present`);
     return checksumOf(this.#state, block);
   }
 
@@ -287,7 +272,7 @@ export class CachedFile {
 
   /** Reads checked blocks. Returns the byte count: 0 if the disk fails or a block in the range is not checked. */
   async readAt(buffer: Uint8Array, position: number): Promise<number> {
-    if (this.#place !== undefined) return this.#readPacked(buffer, position);
+    if (this.isPacked) return this.#readPacked(buffer, position);
     return this.withSource(async (source) => {
       if (!this.#areChecked(position, buffer.length)) return 0;
       return source.read(buffer, position);
@@ -322,7 +307,7 @@ export class CachedFile {
 
   /** The content of a small file, if it is still in memory from its write. */
   get recentBytes(): Uint8Array | undefined {
-    return this.isGone ? undefined : this.#place?.recent;
+    return this.isGone ? undefined : this.#pack.place?.recent;
   }
 
   /** Lends the data file's descriptor. Undefined if there is none or a block in the range is unverified. */
@@ -330,37 +315,37 @@ export class CachedFile {
     { position, lengthBytes }: { readonly position: number; readonly lengthBytes: number },
     use: (descriptor: number) => Promise<T>,
   ): Promise<T | undefined> {
-    if (this.#place !== undefined) return undefined;
-    return this.#withHandles(async ({ buffered }) => {
+    if (this.isPacked) return undefined;
+    return this.#handles.use(async ({ buffered }) => {
       if (buffered.descriptor === undefined) return undefined;
-      await this.#detectForeignWrite(buffered);
+      await this.#handles.detectForeignWrite(buffered);
       return this.#areChecked(position, lengthBytes) ? await use(buffered.descriptor) : undefined;
     });
   }
 
   /** Like `withDescriptor`, for use within this tick. Also undefined if the file must first be opened or inspected. */
   descriptorNow(position: number, lengthBytes: number): number | undefined {
-    if (this.#place !== undefined || !this.#areChecked(position, lengthBytes)) return undefined;
-    return this.#dataFile?.descriptorNow();
+    if (this.isPacked || !this.#areChecked(position, lengthBytes)) return undefined;
+    return this.#fileHandles?.descriptorNow();
   }
 
   /** Lends the file's bytes after a check for foreign writes. The caller decides which blocks it may read. */
   withSource<T>(use: (source: Pick<DiskFile, "read" | "descriptor">) => Promise<T>): Promise<T> {
-    const place = this.#place;
-    if (place !== undefined) return this.#whileUsed(() => use(place));
+    const place = this.#pack.place;
+    if (place !== undefined) return this.#handles.whileUsed(() => use(place));
     // It has left its pack and has no data file; do not create one.
-    if (this.#wasPacked) return use({ read: async () => 0 });
-    return this.#withHandles(async ({ buffered }) => {
-      await this.#detectForeignWrite(buffered);
+    if (this.#pack.wasPacked) return use({ read: async () => 0 });
+    return this.#handles.use(async ({ buffered }) => {
+      await this.#handles.detectForeignWrite(buffered);
       return use(buffered);
     });
   }
 
   /** Checks whether the data file has vanished, or was replaced or changed. Costs one `stat`. */
   async inspect(): Promise<void> {
-    if (!this.hasDataFile || this.isGone || (this.#present.count === 0 && !this.#data().wasOpened)) return;
+    if (!this.hasDataFile || this.isGone) return;
     try {
-      await this.#restoreLength(await this.#data().checkPath());
+      await this.#handles.inspect();
     } catch (error) {
       if (isAbsent(error)) this.noteLost(error);
       else this.#readFailed(error);
@@ -369,7 +354,7 @@ export class CachedFile {
 
   /** Runs a change to the hard links of the data file, which must not count as a foreign change. */
   relink<T>(change: () => Promise<T>): Promise<T> {
-    return this.hasDataFile && !this.isGone ? this.#data().relink(change) : change();
+    return this.hasDataFile && !this.isGone ? this.#handles.relink(change) : change();
   }
 
   /** Another program has changed the data file or the pack. */
@@ -404,15 +389,15 @@ export class CachedFile {
   ): Promise<BlockIndex | "intact" | "no-descriptor"> {
     if (!this.hasDataFile) return "no-descriptor";
     if (this.isGone) throw this.goneError();
-    return this.#withHandles(async ({ buffered }) => {
+    return this.#handles.use(async ({ buffered }) => {
       if (buffered.descriptor === undefined) return "no-descriptor";
-      await this.#detectForeignWrite(buffered);
-      const { epoch } = this.#verified;
-      const drops = Array.from({ length: count }, (_, i) => this.#drops.get((first + i) as BlockIndex));
+      await this.#handles.detectForeignWrite(buffered);
+      const { epoch } = this.#blocks.verified;
+      const drops = Array.from({ length: count }, (_, i) => this.#blocks.dropCount((first + i) as BlockIndex));
       const checksums = await hash(buffered.descriptor);
       for (const [i, dropCount] of drops.entries()) {
         const block = (first + i) as BlockIndex;
-        const isSame = this.#present.has(block) && this.#drops.get(block) === dropCount;
+        const isSame = this.#blocks.present.has(block) && this.#blocks.dropCount(block) === dropCount;
         if (!isSame || !equalBytes(checksums[i] ?? new Uint8Array(), this.checksum(block))) return block;
         this.#noteVerified(block, epoch);
       }
@@ -429,23 +414,23 @@ export class CachedFile {
     const { position, length } = blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
     const expected = Uint8Array.from(this.checksum(block));
     const bytes = buffer.subarray(0, length);
-    const drops = this.#drops.get(block);
-    let { epoch } = this.#verified;
+    const drops = this.#blocks.dropCount(block);
+    let { epoch } = this.#blocks.verified;
     const count = await this.withSource((source) => {
-      epoch = this.#verified.epoch;
+      epoch = this.#blocks.verified.epoch;
       return readFully(source, bytes, position);
     }).catch((error: unknown) => this.#readFailed(error));
     const isRight = count === length && equalBytes(await sum(bytes), expected);
     if (this.isGone) throw this.goneError();
     if (isRight) {
-      if (this.#present.has(block)) this.#noteVerified(block, epoch);
+      if (this.#blocks.present.has(block)) this.#noteVerified(block, epoch);
       return bytes;
     }
-    if (this.#drops.get(block) !== drops && this.#present.has(block)) {
+    if (this.#blocks.dropCount(block) !== drops && this.#blocks.present.has(block)) {
       // Another reader found the damage and the block was fetched again, so the bytes read here are outdated.
       return this.readBlock(block, buffer, sum);
     }
-    this.#isSuspect = true;
+    this.#blocks.isSuspect = true;
     this.drop(block);
     this.#deps.onDamaged(this, block);
     throw new HeadpondError("corrupt", `${this.descriptor.path} (${this.id}): block ${block} on disk is damaged`);
@@ -459,11 +444,11 @@ export class CachedFile {
     if (this.isGone) throw this.goneError();
     const { position, length } = blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
     if (this.isSmall && !this.#index.exists) {
-      const stored = await CachedFile.commitTogether([{ file: this, bytes: buffer.subarray(0, length), checksum }]);
+      const stored = await commitTogether([{ file: this, bytes: buffer.subarray(0, length), checksum }]);
       if (stored.length > 0) return;
       if (this.isGone) throw this.goneError();
     }
-    await this.#write(async ({ buffered, direct }) => {
+    await this.#handles.write(async ({ buffered, direct }) => {
       try {
         const bytes = buffer.subarray(0, length);
         // The unaligned end of a file goes through the page cache.
@@ -480,125 +465,75 @@ export class CachedFile {
   async withWriteHandle<T>(use: (handle: DiskFile, writes: OwnWrites | undefined) => Promise<T>): Promise<T> {
     if (this.isGone) throw this.goneError();
     const isAligned = this.descriptor.blockSizeBytes % directAlignmentBytes === 0;
-    return this.#whileUsed(() =>
-      this.#data().lend(({ buffered, direct }, writes) => use(isAligned && direct ? direct : buffered, writes)),
-    );
+    return this.#handles.lend(({ buffered, direct }, writes) => use(isAligned && direct ? direct : buffered, writes));
   }
 
   /** Makes a block present whose verified bytes have been written. */
   adopt(block: BlockIndex, checksum: Uint8Array): void {
     if (this.isGone) throw this.goneError();
-    this.#verified.add(block);
     // A file that left its pack and has an index is not packed again.
-    this.#wasPacked = false;
+    this.#pack.wasPacked = false;
     checksumOf(this.#state, block).set(checksum);
-    this.#present.add(block);
+    this.#blocks.add(block);
     this.#unmarked.push(block);
-    if (this.#present.isFull || this.#unmarked.length >= this.#deps.limits.markBlocks) this.#markSoon();
+    if (this.#blocks.present.isFull || this.#unmarked.length >= this.#deps.limits.markBlocks) this.#markSoon();
     else this.#markTimer ??= this.#deps.clock.timer(this.#deps.limits.markDelayMs, () => this.#markSoon());
     this.#deps.onChange(this, { added: block });
   }
 
-  /** Stores small files durably in one write. Returns those that were packed; some disks do not support packs. */
-  static async commitTogether(found: readonly SmallContent[]): Promise<readonly SmallContent[]> {
-    const byDirectory = Map.groupBy(found, ({ file }) => file.directory);
-    const stored = Array.from(byDirectory, async ([directory, contents]) => {
-      const fit = contents.filter(({ file }) => file.isSmall && !file.#index.exists && !file.isGone);
-      let places: readonly PackPlace[] | undefined;
-      try {
-        places = await directory.packs.add(
-          fit.map(({ file, bytes, checksum }) => {
-            return { descriptor: file.descriptor, bytes, checksum, marks: file.#marks };
-          }),
-        );
-      } catch (error) {
-        throw tooManyOpen(directory.path, error) ?? directory.writeFailed(error);
-      }
-      return fit.filter(({ file, checksum }, i) => {
-        const place = places?.[i];
-        return place !== undefined && file.#enterPack(place, checksum);
-      });
-    });
-    return (await Promise.all(stored)).flat();
+  get isPacked(): boolean {
+    return this.#pack.place !== undefined;
   }
 
-  /** Rewrites packed files under the cluster that their directory now stores for. Throws disk errors. */
-  static async repack(files: readonly CachedFile[]): Promise<void> {
-    const packed = files.filter((file) => file.#place !== undefined);
-    for (const [directory, own] of Map.groupBy(packed, (file) => file.directory)) {
-      for (let at = 0; at < own.length; at += repackedAtOnce) {
-        // Reading drops a file that turns out to be damaged.
-        const read = own.slice(at, at + repackedAtOnce).map((file) => file.#packedContent().catch(() => undefined));
-        const contents = (await Promise.all(read)).filter((content) => content !== undefined);
-        if (contents.length === 0) continue;
-        const places = await directory.packs.add(contents).catch((error: unknown) => {
-          throw tooManyOpen(directory.path, error) ?? directory.writeFailed(error);
-        });
-        if (places === undefined) throw new HeadpondError("unavailable", `${directory.path} takes no small files now`);
-        await Promise.all(contents.map(({ file }, i) => file.#moveTo(places[i] as PackPlace)));
-      }
-    }
+  get mayEnterPack(): boolean {
+    return this.isSmall && !this.#index.exists && !this.isGone;
   }
 
-  async #packedContent(): Promise<SmallContent & NewPackedFile> {
-    const checksum = Uint8Array.from(this.checksum(onlyBlock));
-    const bytes = await this.readBlock(onlyBlock, new Uint8Array(this.descriptor.sizeBytes));
-    return { file: this, descriptor: this.descriptor, bytes, checksum, marks: this.#marks };
-  }
-
-  async #moveTo(place: PackPlace): Promise<void> {
-    if (this.#place === undefined) return place.free();
-    this.#left.push(this.#place);
-    this.#place = place;
-    await this.#freeLeft();
-  }
-
-  /** False if the file was dropped meanwhile. */
-  #enterPack(place: PackPlace, checksum: Uint8Array): boolean {
-    const block = 0 as BlockIndex;
-    if (this.isGone || this.#place !== undefined) {
-      place.free().catch((error: unknown) => this.directory.fail(error));
-      return !this.isGone;
-    }
-    this.#place = place;
-    this.#wasPacked = true;
-    checksumOf(this.#state, block).set(checksum);
-    this.#state.durable.add(block);
-    this.#present.add(block);
-    this.#verified.add(block);
-    this.#noteComplete({ added: block });
-    return true;
-  }
-
-  get #marks(): PackMarks {
+  get packMarks(): PackMarks {
     const { digestVerified, pinned, stale } = this.#state;
     return { dropped: false, digestVerified, pinned, stale };
   }
 
+  /** Its verified content has been written to a pack (packed-files.ts). False if the file was dropped meanwhile. */
+  enterPack(place: PackPlace, checksum: Uint8Array): boolean {
+    if (this.isGone || this.isPacked) {
+      place.free().catch((error: unknown) => this.directory.fail(error));
+      return !this.isGone;
+    }
+    this.#pack.moveTo(place);
+    checksumOf(this.#state, onlyBlock).set(checksum);
+    this.#state.durable.add(onlyBlock);
+    this.#blocks.add(onlyBlock);
+    this.#noteComplete({ added: onlyBlock });
+    return true;
+  }
+
+  /** Its content has been copied to another pack. */
+  moveToPack(place: PackPlace): Promise<void> {
+    return this.isPacked ? this.#moveTo(place) : place.free();
+  }
+
   /** Marks a staged or empty file complete; no block commit would do so. */
   async completeWhole(): Promise<void> {
-    if (this.#complete || !this.#state.durable.isFull) return;
+    if (this.#blocks.isComplete || !this.#state.durable.isFull) return;
     await this.#change(async () => [{ kind: "complete" }]);
-    if (this.hasDataFile) await this.#stamp();
+    if (this.hasDataFile) await this.#handles.stamp();
     this.#noteComplete({});
   }
 
   /** Drops a block whose bytes, or whose file's content, cannot be trusted. */
   drop(block: BlockIndex): void {
-    if (!this.#present.delete(block)) return;
-    this.#drops.set(block, (this.#drops.get(block) ?? 0) + 1);
-    this.#verified.delete(block);
-    this.#complete = false;
+    if (!this.#blocks.drop(block)) return;
     this.#state.digestVerified = false;
     this.#deps.onChange(this, { removed: block });
-    if (this.#place !== undefined) {
+    if (this.isPacked) {
       this.#state.durable.delete(block);
-      this.#leavePack().catch((error: unknown) => this.directory.fail(error));
+      this.#moveTo(undefined).catch((error: unknown) => this.directory.fail(error));
       return;
     }
     this.#record(async () => {
       // The block was fetched again, and an earlier queued mark has included it.
-      if (this.#present.has(block) && !this.#unmarked.includes(block)) return [];
+      if (this.#blocks.present.has(block) && !this.#unmarked.includes(block)) return [];
       if (!this.#state.durable.delete(block)) return [];
       return [{ kind: "dropped", blocks: [block] }];
     });
@@ -622,7 +557,7 @@ export class CachedFile {
       this.#state.digestVerified = true;
       return [{ kind: "digest-verified" }];
     });
-    if (this.#complete) this.#deps.onChange(this, { complete: true });
+    if (this.#blocks.isComplete) this.#deps.onChange(this, { complete: true });
   }
 
   setPinned(pinned: boolean): void {
@@ -643,7 +578,7 @@ export class CachedFile {
     // Not recorded: after a restart the under store is tried again anyway.
     if (!isStale) return;
     // Without a block on disk, the record would create an index without data that is never freed.
-    this.#record(async () => (this.#index.exists || this.#place !== undefined ? [{ kind: "stale" }] : []));
+    this.#record(async () => (this.#index.exists || this.isPacked ? [{ kind: "stale" }] : []));
   }
 
   /** Resolves when all present blocks are durable. Throws if the directory failed. */
@@ -655,27 +590,8 @@ export class CachedFile {
 
   /** Closes the handles if they are unused; they reopen on demand. */
   async closeHandles(): Promise<void> {
-    if (this.#users > 0) return;
-    await Promise.all([this.hasOpenHandles && this.#index.close(), this.#dataFile?.close()]);
-  }
-
-  async #detectForeignWrite(file: DiskFile): Promise<void> {
-    await this.#restoreLength(await this.#data().checkHandle(file));
-  }
-
-  /** Programs with a link to a complete file must find its true length. */
-  async #restoreLength(now: FileStat): Promise<void> {
-    const { sizeBytes } = this.descriptor;
-    if (!this.#complete || this.isGone || now.sizeBytes === sizeBytes) return;
-    if (!this.#isSuspect) this.noteTouched();
-    await this.#write(({ buffered }) => buffered.truncate(sizeBytes));
-  }
-
-  #noteVerified(block: BlockIndex, epoch: number): void {
-    this.#verified.add(block, epoch);
-    if (!this.#isSuspect || !this.isWhollyVerified()) return;
-    this.#isSuspect = false;
-    this.#deps.onChange(this, { complete: true });
+    if (this.#isUsed) return;
+    await Promise.all([this.hasOpenHandles && this.#index.close(), this.#fileHandles?.close()]);
   }
 
   /** Makes present blocks durable, at shutdown. */
@@ -694,20 +610,23 @@ export class CachedFile {
     await this.#index.settle();
     await this.closeHandles();
     if (this.directory.state === "failed") return;
-    if (this.#place !== undefined) return this.#leavePack();
+    if (this.isPacked) return this.#moveTo(undefined);
     await this.#index.remove();
     await unlinkIfThere(this.directory.disk, this.directory.dataPath(this.id));
   }
 
-  /** The space in the pack is freed after its last reader. */
-  async #leavePack(): Promise<void> {
-    if (this.#place !== undefined) this.#left.push(this.#place);
-    this.#place = undefined;
-    await this.#freeLeft();
+  async #moveTo(place: PackPlace | undefined): Promise<void> {
+    this.#pack.moveTo(place);
+    if (!this.#isUsed) await this.#pack.freeLeft();
   }
 
-  async #freeLeft(): Promise<void> {
-    if (this.#users === 0) await Promise.all(this.#left.splice(0).map((place) => place.free()));
+  #noteVerified(block: BlockIndex, epoch: number): void {
+    if (this.#blocks.noteVerified(block, epoch)) this.#deps.onChange(this, { complete: true });
+  }
+
+  #noteComplete(change: FileChange): void {
+    this.#blocks.noteComplete();
+    this.#deps.onChange(this, { ...change, complete: true });
   }
 
   #markSoon(): void {
@@ -723,8 +642,8 @@ export class CachedFile {
       batch = this.#unmarked;
       this.#unmarked = [];
       if (batch.length === 0) return [];
-      await this.#withHandles(({ buffered }) => buffered.datasync());
-      const blocks = batch.filter((block) => this.#present.has(block));
+      await this.#handles.use(({ buffered }) => buffered.datasync());
+      const blocks = batch.filter((block) => this.#blocks.present.has(block));
       for (const block of blocks) this.#state.durable.add(block);
       const checksums = new Uint8Array(blocks.length * 8);
       blocks.forEach((block, i) => checksums.set(checksumOf(this.#state, block), i * 8));
@@ -742,26 +661,12 @@ export class CachedFile {
       }
       throw error;
     }
-    if (this.#complete || this.isGone || !this.#state.durable.isFull || !this.#present.isFull) return;
-    await this.#stamp();
-    if (this.#complete || this.isGone || !this.#present.isFull) return;
+    if (this.#blocks.isComplete || this.isGone || !this.#state.durable.isFull || !this.#blocks.present.isFull) return;
+    await this.#handles.stamp();
+    if (this.#blocks.isComplete || this.isGone || !this.#blocks.present.isFull) return;
     // Foreign writes during the repair must not count as verified.
-    if (this.#wasComplete) this.#verified.clear();
+    if (this.#blocks.wasComplete) this.#blocks.verified.clear();
     this.#noteComplete({});
-  }
-
-  #noteComplete(change: FileChange): void {
-    this.#complete = true;
-    this.#wasComplete = true;
-    if (this.#verified.hasAll()) this.#isSuspect = false;
-    this.#deps.onChange(this, { ...change, complete: true });
-  }
-
-  /** Gives the data file the original's mtime, so that copies can be compared by it and later writes show. */
-  async #stamp(): Promise<void> {
-    await this.#withHandles(({ buffered }) =>
-      this.#data().change(buffered, async () => buffered.setModified?.(this.descriptor.modifiedMs)),
-    ).catch(() => {});
   }
 
   #record(prepare: () => Promise<readonly IndexRecord[]>): void {
@@ -771,11 +676,11 @@ export class CachedFile {
 
   async #change(prepare: () => Promise<readonly IndexRecord[]>): Promise<void> {
     try {
-      if (this.#place === undefined) {
+      if (!this.isPacked) {
         await this.#index.change(this.#state, async () => (this.isGone ? [] : await prepare()));
       } else if (!this.isGone && (await prepare()).length > 0) {
         // It may just have left its pack.
-        await this.#place?.mark(this.#marks);
+        await this.#pack.place?.mark(this.packMarks);
       }
     } catch (error) {
       if (error instanceof HeadpondError) throw error;
@@ -784,57 +689,24 @@ export class CachedFile {
     }
   }
 
-  #withHandles<T>(use: (handles: Handles) => Promise<T>): Promise<T> {
-    return this.#whileUsed(async () => use(await this.#data().handles(!this.#complete)));
-  }
-
-  #write<T>(use: (handles: Handles) => Promise<T>): Promise<T> {
-    return this.#whileUsed(() => this.#data().write(use));
-  }
-
-  async #whileUsed<T>(use: () => Promise<T>): Promise<T> {
-    this.#users++;
-    try {
-      return await use();
-    } finally {
-      this.#users--;
-      this.#noteIdle();
-    }
-  }
-
-  #data(): DataFile {
-    this.#dataFile ??= new DataFile({
-      disk: this.directory.disk,
-      path: this.directory.dataPath(this.id),
-      sizeBytes: this.descriptor.sizeBytes,
-      isSmall: this.isSmall,
-      mayCreate: () => this.#present.count === 0,
-      onChange: (change) => {
-        // Running fills would go on writing to the former file.
-        if (change === "replaced" && !this.#complete) this.noteLost(new Error("another program replaced the file"));
-        else this.noteTouched();
-      },
-      onOpenFailed: (error) => this.#openFailed(error),
+  get #handles(): FileHandles {
+    this.#fileHandles ??= new FileHandles(this, this.#blocks, {
+      hasNoUnderStore: () => this.#deps.hasNoUnderStore(this),
+      onReleased: () => this.#noteIdle(),
     });
-    return this.#dataFile;
+    return this.#fileHandles;
   }
 
-  #openFailed(error: unknown): HeadpondError {
-    const overload = tooManyOpen(this.dataPath, error);
-    if (overload !== undefined) return overload;
-    const isRefused = errnoOf(error) === "EACCES" || errnoOf(error) === "EPERM";
-    // Never drop an existing file without an under store: take its directory out of service for an operator to inspect.
-    const isLost = isAbsent(error) ? this.#present.count > 0 : isRefused && !this.#deps.hasNoUnderStore(this);
-    if (!isLost) return this.directory.writeFailed(error);
-    // Only this file is affected; the disk is healthy.
-    this.noteLost(error);
-    return this.goneError();
+  /** Its data file or its location in a pack is being read or written. */
+  get #isUsed(): boolean {
+    return this.#fileHandles?.isUsed === true;
   }
 
   #noteIdle(): void {
-    if (this.#users === 0) this.#dataFile?.closeRetired()?.catch(() => {});
-    if (this.#left.length > 0) this.#freeLeft().catch((error: unknown) => this.directory.fail(error));
-    if (this.#users > 0 || this.#openCount > 0) return;
+    if (this.#isUsed) return;
+    this.#fileHandles?.closeRetired();
+    this.#pack.freeLeft()?.catch((error: unknown) => this.directory.fail(error));
+    if (this.#openCount > 0) return;
     // A version that was removed while its handles were in use must close them here.
     if (this.#removed) this.closeHandles().catch(() => {});
     else this.#deps.onIdle(this);
@@ -844,14 +716,4 @@ export class CachedFile {
     if (this.directory.state === "failed") return this.directory.failure();
     return new HeadpondError("unavailable", `${this.descriptor.path} (${this.id}) was dropped from the cache`);
   }
-}
-
-/** Running out of file descriptors is not a disk fault. Undefined for any other error. */
-function tooManyOpen(path: string, error: unknown): HeadpondError | undefined {
-  if (errnoOf(error) !== "EMFILE" && errnoOf(error) !== "ENFILE") return undefined;
-  return new HeadpondError("overloaded", `${path}: too many open files: raise the limit (ulimit -n)`, { cause: error });
-}
-
-export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
-  return a.length === b.length && a.every((byte, i) => byte === b[i]);
 }

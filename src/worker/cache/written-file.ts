@@ -21,8 +21,8 @@ import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { type BufferPool, directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { checksumBytes, emptyIndexState, type IndexState } from "./block-index.ts";
+import { equalBytes } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
-import { equalBytes } from "./cached-file.ts";
 
 /** The written object, as the under store reported it. A staged object has no `etag` yet, and is matched by its digest. */
 export type WrittenContent = Pick<FileDescriptor, "mountId" | "key" | "etag"> & { readonly sha256: string };

@@ -14,7 +14,9 @@ import type { Clock } from "../../io/clock.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
-import { CachedFile, equalBytes, type SmallContent } from "../cache/cached-file.ts";
+import { equalBytes } from "../cache/block-states.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import { commitTogether, type SmallContent } from "../cache/packed-files.ts";
 import type { Allowances } from "../egress/allowances.ts";
 import type { EgressMeter } from "../egress/meter.ts";
 import type { OriginShares } from "../origin/shares.ts";
@@ -25,7 +27,9 @@ import type { GroupRequest } from "./peer-client.ts";
 export type GroupFetchDependencies = {
   readonly members: Members;
   readonly logger: Logger;
-  readonly peers: { readGroup(request: GroupRequest, signal: AbortSignal): Promise<readonly SmallContent[]> };
+  readonly peers: {
+    readGroup(request: GroupRequest, signal: AbortSignal): Promise<readonly SmallContent<CachedFile>[]>;
+  };
   readonly origin: {
     readonly underStore: (mountId: MountId) => Promise<UnderStore>;
     readonly shares: Pick<OriginShares, "of">;
@@ -201,7 +205,7 @@ export class GroupFetch {
       timer.clear();
       endCount();
     });
-    const found: SmallContent[] = [];
+    const found: SmallContent<CachedFile>[] = [];
     for (const [at, file] of files.entries()) {
       const bytes = read[at];
       if (bytes === undefined) continue;
@@ -242,9 +246,9 @@ export class GroupFetch {
   }
 
   /** Where there are no packs each is stored by itself. Those that the disk does not take are not there afterwards. */
-  async #keep(found: readonly SmallContent[], source: "origin" | "peer" | "region"): Promise<void> {
+  async #keep(found: readonly SmallContent<CachedFile>[], source: "origin" | "peer" | "region"): Promise<void> {
     if (found.length === 0) return;
-    const stored = new Set(await CachedFile.commitTogether(found));
+    const stored = new Set(await commitTogether(found));
     const rest = found.filter((content) => !stored.has(content) && !content.file.isGone);
     await Promise.all(rest.map(({ file, bytes, checksum }) => file.commit(block, bytes, checksum).catch(() => {})));
     for (const { file } of found) if (file.has(block)) this.#deps.onBlock(source, file);

@@ -27,7 +27,8 @@ import {
   waitingParameter,
   workersHeader,
 } from "../../rpc/worker-service.ts";
-import type { CachedFile, SmallContent } from "../cache/cached-file.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+import type { SmallContent } from "../cache/packed-files.ts";
 import { claimRelayLimits } from "../claims/relay.ts";
 import {
   type ClaimReply,
@@ -212,7 +213,7 @@ export class PeerClient {
   }
 
   /** What it gives of the files; their checksums are its word. Throws what it answered, `unavailable`, `timeout` or `corrupt`. */
-  async readGroup(request: GroupRequest, signal: AbortSignal): Promise<readonly SmallContent[]> {
+  async readGroup(request: GroupRequest, signal: AbortSignal): Promise<readonly SmallContent<CachedFile>[]> {
     const { address, files, heldOnly, waiting } = request;
     const query = new URLSearchParams({
       ...(heldOnly ? { held: "1" } : {}),
@@ -240,7 +241,7 @@ export class PeerClient {
       watch.end();
     }
     this.#onBytes(body.length);
-    const answers: SmallContent[] = [];
+    const answers: SmallContent<CachedFile>[] = [];
     let at = 0;
     for (const file of files) {
       const lengthBytes = at + 4 <= body.length ? body.readUInt32LE(at) : 0;

@@ -34,7 +34,8 @@ import { type Disk, readFully } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
-import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
+import { equalBytes } from "../cache/block-states.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
 
 /** A commit of a model, with its file versions by relative path. */
 export type TreeRecord = {

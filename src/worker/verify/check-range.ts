@@ -4,7 +4,8 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type ScannedBlock, type ScanRequest, scanBlocks } from "../../io/hash/scan-blocks.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
-import { type CachedFile, equalBytes } from "../cache/cached-file.ts";
+import { equalBytes } from "../cache/block-states.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
 
 /** Blocks per call to a thread. */
 export const rangeBlocksMax = 16;
