@@ -185,7 +185,7 @@ async function startWorker(
     place: config["worker.place"],
     labels: config["worker.labels"],
     directories: config["worker.dirs"],
-    room,
+    sharedSpace: room,
     links: new NodeLinks(),
     showsModels: config["worker.files"] === "ready",
     hubRoot: parsePath(config["gateways.hubRoot"]),

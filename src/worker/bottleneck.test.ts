@@ -51,7 +51,7 @@ test("the part that is full is named while bytes move, and none of a worker with
   assert.equal(bottleneck.limit(), "disk", "nothing moves, because the disk hangs");
 });
 
-test("the machine tells shares", () => {
+test("the machine reports its utilization as fractions", () => {
   const meter = new MachineMeter();
   const until = performance.now() + 20;
   while (performance.now() < until);

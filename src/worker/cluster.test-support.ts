@@ -115,8 +115,8 @@ export class FakeMaster {
       heartbeat: async ({ pricesVersion }) => {
         check();
         this.heartbeats++;
-        const news = pricesVersion === this.prices.version ? {} : { prices: toldPrices(this.prices) };
-        return { workersVersion: this.#list.version, ...news };
+        const update = pricesVersion === this.prices.version ? {} : { prices: toldPrices(this.prices) };
+        return { workersVersion: this.#list.version, ...update };
       },
       reportLoad: async (report) => {
         check();

@@ -11,7 +11,7 @@ const domains = ["aws/east", "aws/west", "gcp/north"];
 /** All workers share this process: one that gets no turn for a while is not dead. */
 const patient = { ...peerLimits, connectTimeoutMs: 10_000, quietMs: 10_000, probeTimeoutMs: 10_000 };
 
-test("readers and loads of the same files in three regions never stand still, however little room there is", async () => {
+test("readers and loads of the same files in three regions never deadlock, however few slots there are", async () => {
   const seed = Number(process.env["SEED"] ?? Date.now() >>> 0);
   console.log(`SEED=${seed}`);
   const random = new Random(seed);

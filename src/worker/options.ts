@@ -23,8 +23,8 @@ import type { WorkerAdminOptions } from "./admin.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { CacheDirectoryOptions } from "./cache/cache-directory.ts";
 import type { SharedSpace } from "./cache/shared-space.ts";
-import type { EgressStore } from "./egress/book.ts";
 import type { KnownPrices } from "./egress/known-prices.ts";
+import type { EgressStore } from "./egress/store.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { WorkerHistory } from "./history.ts";
 import type { WorkerLimits } from "./limits.ts";
@@ -44,7 +44,7 @@ export type WorkerOptions = {
   readonly place: Place;
   readonly directories: readonly CacheDirectoryOptions[];
   /** Shared by all caches in this process; absent if this is the only one. */
-  readonly room?: SharedSpace;
+  readonly sharedSpace?: SharedSpace;
   /** Link operations, if `disk` is a real file system. */
   readonly links?: Links;
   /** Whether READY models are exported as ordinary files; needs `links`. */
@@ -112,7 +112,7 @@ export type WorkerOptions = {
 /** The options, with everything that the worker opens before it builds its components. */
 export type OpenedWorker = Omit<WorkerOptions, "id" | "limits"> & {
   readonly id: WorkerId;
-  readonly book: EgressStore;
+  readonly egressStore: EgressStore;
   readonly access: AccessState;
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;

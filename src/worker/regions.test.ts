@@ -130,7 +130,7 @@ test("a region that is cut off serves what it holds, and says soon what does not
   });
 });
 
-test("readers of two machines who wait for each other's blocks leave room for what comes from another region", async () => {
+test("readers on two workers that wait for each other's blocks leave slots for blocks from another region", async () => {
   await inRegions(1, async (cluster, [east = []]) => {
     const { file, bytes } = cluster.addFile(160 * testBlockBytes);
     await load(cluster, [file], east);

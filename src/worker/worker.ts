@@ -13,8 +13,8 @@ import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { Logger } from "../io/logger.ts";
 import type { ReadWaits } from "../io/read-waits.ts";
 import { BlockCache } from "./cache/block-cache.ts";
-import { EgressStore } from "./egress/book.ts";
 import type { EgressMeter } from "./egress/meter.ts";
+import { EgressStore } from "./egress/store.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
 import { ModelFiles } from "./files/model-files.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
@@ -59,7 +59,7 @@ export class Worker {
   private constructor(
     options: WorkerOptions,
     id: WorkerId,
-    { cache, files, book, access }: Opened,
+    { cache, files, egressStore, access }: Opened,
     limits: WorkerLimits,
   ) {
     this.id = id;
@@ -72,7 +72,17 @@ export class Worker {
     this.#dataAddress = options.data;
     this.#httpAddress = options.http;
     const address = (): WorkerAddress => this.address();
-    this.#parts = makeWorker({ ...options, id, cache, files, book, access, limits, logger: this.#logger, address });
+    this.#parts = makeWorker({
+      ...options,
+      id,
+      cache,
+      files,
+      egressStore,
+      access,
+      limits,
+      logger: this.#logger,
+      address,
+    });
     this.members = this.#parts.peering.members;
     this.fetcher = this.#parts.fetching.fetcher;
     this.reader = this.#parts.serving.reader;
@@ -90,7 +100,7 @@ export class Worker {
   static async start(options: WorkerOptions): Promise<Worker> {
     const limits = { ...workerLimits, ...options.limits };
     const { files, cache } = await openCache(options, limits);
-    const book = await openBook(options, cache);
+    const egressStore = await openEgressStore(options, cache);
     const access = await AccessState.open({
       ...options,
       directories: cache.directories,
@@ -101,11 +111,11 @@ export class Worker {
     let worker: Worker | undefined;
     try {
       const id = await resolveId(options, cache);
-      worker = new Worker(options, id, { cache, files, book, access }, limits);
+      worker = new Worker(options, id, { cache, files, egressStore, access }, limits);
       await worker.#open();
       return worker;
     } catch (error) {
-      if (worker === undefined) await Promise.all([access.close(), cache.close(), book.close()]);
+      if (worker === undefined) await Promise.all([access.close(), cache.close(), egressStore.close()]);
       else await worker.close();
       throw error;
     }
@@ -261,12 +271,12 @@ export class Worker {
 type Opened = {
   readonly cache: BlockCache;
   readonly files: ModelFiles | undefined;
-  readonly book: EgressStore;
+  readonly egressStore: EgressStore;
   readonly access: AccessState;
 };
 
 /** Opens the egress store in the first working cache directory. */
-function openBook({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
+function openEgressStore({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
   const directory = cache.directories.find(({ state }) => state !== "failed");
   const { path } = directory ?? (directories[0] as { path: string });
   return EgressStore.open(disk, `${path}/headpond-egress`, logger, (error) => directory?.writeFailed(error));

@@ -17,9 +17,9 @@ import { budgetPrefix, EgressBudgets } from "../../master/egress/budgets.ts";
 import { EgressRecorder, type MeterUpdate, type RecorderReply } from "../../master/egress/recorder.ts";
 import type { Command, CommandResult, CommandResults } from "../../namespace/command.ts";
 import { Allowances, allowanceLimits } from "../../worker/egress/allowances.ts";
-import { EgressStore } from "../../worker/egress/book.ts";
 import { EgressMeter } from "../../worker/egress/meter.ts";
 import { EgressReporter, reporterLimits } from "../../worker/egress/reporter.ts";
+import { EgressStore } from "../../worker/egress/store.ts";
 import { loadPriority } from "../../worker/slots.ts";
 import { type MortalDisk, mortalDisk } from "../memory/mortal-disk.ts";
 import { RunningClock } from "../memory/running-clock.ts";
@@ -84,10 +84,10 @@ export class EgressFleet {
     this.#leader = this.#elect();
   }
 
-  async tell(news: MeterUpdate): Promise<RecorderReply> {
+  async send(update: MeterUpdate): Promise<RecorderReply> {
     await this.clock.sleep(this.random.between(1, 20));
     if (this.random.chance(this.faults)) throw new HeadpondError("unavailable", "the report was lost");
-    const reply = await this.#leader.recorder.take(news);
+    const reply = await this.#leader.recorder.take(update);
     if (this.random.chance(this.faults)) throw new HeadpondError("timeout", "the answer was lost");
     return reply;
   }
@@ -109,7 +109,7 @@ export class EgressFleet {
     const { clock } = this;
     const { namespace } = this.#harness;
     const nowMs = (): number => Math.floor(clock.wallMs());
-    const notices = { tell: (): void => {} };
+    const notices = { send: (): void => {} };
     const budgets = new EgressBudgets({ namespace, nowMs, clock, notices, logger: silentLogger });
     const leader = { budgets, isDeposed: false } as Leader;
     const recorder = new EgressRecorder({
@@ -168,8 +168,8 @@ export class FleetReader {
     const disk = mortalDisk(this.#disk);
     const slow = new FaultyDisk({ disk: disk.disk, clock });
     slow.inject({ operation: "write", effect: { kind: "slow", delayMs: this.#fleet.random.between(1, 20) } });
-    const book = await EgressStore.open(slow, "/egress", silentLogger);
-    const stores = { spot: () => store, mount: () => ({ path: "/m", uri: "s3://weights" }) };
+    const egressStore = await EgressStore.open(slow, "/egress", silentLogger);
+    const stores = { locationOf: () => store, mount: () => ({ path: "/m", uri: "s3://weights" }) };
     const view = { current: prices };
     const allowances: Allowances = new Allowances({
       ...{ clock, prices: view, self, limits: allowanceLimits },
@@ -178,17 +178,17 @@ export class FleetReader {
     });
     const name = `${this.#name}-${this.#lives++}`;
     const meter = new EgressMeter({
-      ...{ book, clock, prices: view, self, stores, allowances, name },
-      onNews: () => reporter.noteNews(),
+      ...{ egressStore, clock, prices: view, self, stores, allowances, name },
+      onUpdate: () => reporter.noteUpdate(),
     });
     const life = { disk, meter, isOver: false };
     const reporter: EgressReporter = new EgressReporter({
       ...{ meter, allowances, clock, logger: silentLogger, limits: reporterLimits },
       // A process that is dead says nothing, and hears no answer.
-      tell: async (news) => {
+      send: async (update) => {
         const never = new Promise<never>(() => {});
         if (life.isOver) return never;
-        const answer = await this.#fleet.tell(news).catch((error: unknown) => {
+        const answer = await this.#fleet.send(update).catch((error: unknown) => {
           if (!life.isOver) throw error;
         });
         return answer === undefined || life.isOver ? never : answer;

@@ -171,6 +171,19 @@ test("shards complete in order, and file boundaries cost no time even if the fil
   }
 });
 
+test("in rows that report as seldom as a thousand workers, a load costs its start, its hops and little else", async () => {
+  const fleet: FleetCase = {
+    ...{ seed: 1, workers: 192, files: 2, fileBytes: 5000 * MB, blockBytes: 64 * MiB, limits: { runBlocksMax: 1 } },
+    ...{ linkBytesPerSecond: 12_500 * MB, originBytesPerSecond: 12_500 * MB, peerReadsMax: 192 },
+    ...{ stepMs: 5, roundTripMs: 2, startWithinMs: 200, isSettled: true, gapPerWorkerMs: 2 },
+  };
+  const { doneMs, originBytes } = await new FleetSimulator(fleet).run();
+  const hopsMs = (fleet.workers / 2) * fleet.stepMs;
+  const lostMs = Math.max(...doneMs.map((ms) => ms ?? Infinity)) - boundMs(fleet) - 200 - hopsMs;
+  assert.ok(lostMs < 200, `${lostMs} ms`);
+  assert.ok(originBytes < 1.001 * 2 * fleet.fileBytes);
+});
+
 test("the window that one shard needed from an object store carries over to the next, in whole runs", async () => {
   const store = {
     ...eight,

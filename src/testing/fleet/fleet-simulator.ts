@@ -87,6 +87,8 @@ export type FleetCase = {
   /** Processes that get no turn: the system accepts connections for them, and nothing else happens. */
   readonly pause?: readonly Spell[];
   readonly limits?: Partial<ClaimLimits>;
+  /** Lets few workers report as seldom as many would. */
+  readonly gapPerWorkerMs?: number;
   readonly timeoutMs?: number;
 };
 
@@ -200,6 +202,7 @@ export class FleetSimulator implements FleetNetwork {
       service: {
         ...claimServiceLimits,
         ...(fleet.isSettled === true ? { unsettledListMs: 0 } : {}),
+        gapPerWorkerMs: fleet.gapPerWorkerMs ?? claimServiceLimits.gapPerWorkerMs,
         table: { ...claimLimits, ...fleet.limits },
       },
       session: claimSessionLimits,

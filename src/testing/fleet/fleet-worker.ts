@@ -355,7 +355,7 @@ export class FleetWorker {
     fill?.waits.add(elsewhere?.waiting ?? [], this.members.domain);
     if (fill === undefined) {
       if (file.session === undefined) throw new HeadpondError("already-exists", "another worker owns it");
-      if (claimant !== undefined) file.session.view.hear(block, claimant);
+      if (claimant !== undefined) file.session.view.receiveClaim(block, claimant);
       fill = this.#start(file, block, this.#work(this.#network.limits.runCpuMs));
     } else if (fill.asking === by) {
       throw new HeadpondError("already-exists", "it comes from the requester itself");

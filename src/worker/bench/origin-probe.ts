@@ -101,7 +101,7 @@ async function readPiece(
 ): Promise<void> {
   signal.throwIfAborted();
   const { file, position, length } = piece;
-  const movement = { file, from: stores.spot(file.mountId), store: true, read: piece };
+  const movement = { file, from: stores.locationOf(file.mountId), store: true, read: piece };
   const share = origins.of(file.mountId);
   const store = await stores.get(file.mountId);
   const leaveBudget = await allowances.enter({ ...movement, bytes: length, priority, signal });

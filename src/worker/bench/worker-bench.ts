@@ -89,7 +89,7 @@ export class WorkerBench {
 
   #originPrice(mounts: readonly MountId[]): number | undefined {
     const { prices, stores, members } = this.#deps;
-    const each = mounts.map((mount) => prices.current.price(stores.spot(mount), members.domain, "store"));
+    const each = mounts.map((mount) => prices.current.price(stores.locationOf(mount), members.domain, "store"));
     return each.every((price) => price !== undefined) ? Math.max(0, ...each) : undefined;
   }
 

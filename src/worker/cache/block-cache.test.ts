@@ -261,12 +261,12 @@ test("a model is reported gone before its bytes go, and no admission waits for t
   const weights = (inode: number): FileDescriptor => ({ ...describe(inode, 4), path: `/m${inode}/model.gguf` as Path });
   await commitAll(await cache.open(weights(1)));
   const events: string[] = [];
-  const heard = Promise.withResolvers<void>();
+  const reported = Promise.withResolvers<void>();
   cache.listen({
     onChange: (changed, change) => void ("gone" in change && events.push(`gone ${changed.id}`)),
     withdraw: (files) => {
       events.push(`withdraw ${files.map(({ id }) => id).join()}`);
-      return heard.promise;
+      return reported.promise;
     },
   });
   const file = await cache.open(weights(2));
@@ -277,7 +277,7 @@ test("a model is reported gone before its bytes go, and no admission waits for t
   assert.deepEqual(events, ["gone 1-1", "withdraw 1-1", "gone 2-1", "withdraw 2-1"]);
   assert.deepEqual(await disk.list("/c/versions"), []);
   assert.equal(isFreed, false, "`free` answers when the masters know");
-  heard.resolve();
+  reported.resolve();
   await freed;
   await commitAll(again);
   assert.equal(await assertAllRight(cache), 4);
@@ -336,7 +336,7 @@ test("a full file system stops fills with a clear state, and reads go on", async
   await cache.close();
 });
 
-test("a full file system is called full for as long as it has no room, however long nobody writes", async () => {
+test("a file system stays full until it has free space, even without writes", async () => {
   const time = new ManualClock();
   const disk = new MemoryDisk({ capacityBytes: 20 * MiB });
   await disk.makeDirectory("/c");
@@ -382,7 +382,7 @@ test("a failed directory takes its files out of service, and the others go on", 
   await cache.close();
 });
 
-test("a cache with files of one cluster serves no other, keeps them, and takes in nothing before it knows whose it is", async () => {
+test("a cache with files of one cluster serves no other, keeps them, and stores nothing before it knows its cluster", async () => {
   const disk = await newDisk();
   const first = await open(disk);
   await first.bindCluster("one", askNobody);

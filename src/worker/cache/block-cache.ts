@@ -66,7 +66,7 @@ export type BlockCacheOptions = {
   readonly logger: Logger;
   readonly directories: readonly CacheDirectoryOptions[];
   /** Shared by all caches in this process; absent if this is the only one. */
-  readonly room?: SharedSpace;
+  readonly sharedSpace?: SharedSpace;
   /** Mount path of the Hub repositories, if not the default. */
   readonly hubRoot?: Path | undefined;
   /** Called after recovery and before any eviction; absent if cached files have no other hard links. */
@@ -152,8 +152,10 @@ export class BlockCache {
     this.limits = { ...blockCacheLimits, ...options.limits };
     this.#clock = options.clock;
     this.#logger = options.logger;
-    const room = options.room ?? new SharedSpace(options.disk);
-    this.#directories = options.directories.map((directory) => new CacheDirectory(directory, { ...options, room }));
+    const sharedSpace = options.sharedSpace ?? new SharedSpace(options.disk);
+    this.#directories = options.directories.map(
+      (directory) => new CacheDirectory(directory, { ...options, sharedSpace }),
+    );
     for (const directory of this.#directories) {
       directory.onFailed = () => this.#onDirectoryFailed(directory);
       directory.onFull = () => this.#scheduleSpaceCheck(0);

@@ -48,7 +48,7 @@ export type CacheDirectoryOptions = { readonly path: string; readonly capacityBy
 export type CacheDirectoryDependencies = {
   readonly disk: Disk;
   /** Shared by all caches in the process; absent if this is the only one. */
-  readonly room?: SharedSpace;
+  readonly sharedSpace?: SharedSpace;
   readonly clock: Clock;
   readonly logger: Logger;
 };
@@ -63,7 +63,7 @@ export class CacheDirectory implements Tenant {
   onFailed: (directory: CacheDirectory) => void = () => {};
   /** Called when a write found the file system full. */
   onFull: () => void = () => {};
-  readonly #room: SharedSpace;
+  readonly #sharedSpace: SharedSpace;
   readonly #clock: Clock;
   readonly #logger: Logger;
   #lock: DiskLock | undefined;
@@ -92,7 +92,7 @@ export class CacheDirectory implements Tenant {
 
   constructor(
     options: CacheDirectoryOptions,
-    { disk, room = new SharedSpace(disk), clock, logger }: CacheDirectoryDependencies,
+    { disk, sharedSpace = new SharedSpace(disk), clock, logger }: CacheDirectoryDependencies,
   ) {
     this.path = options.path;
     this.givenBytes = options.capacityBytes;
@@ -105,7 +105,7 @@ export class CacheDirectory implements Tenant {
       packBytesMax: () => Math.min(GiB, Math.max(metadataAllowanceBytes, this.#capacityBytes * packShare)),
       onFailed: (error) => this.fail(error),
     });
-    this.#room = room;
+    this.#sharedSpace = sharedSpace;
     this.#clock = clock;
     this.#logger = logger.child({ directory: options.path });
   }
@@ -200,7 +200,7 @@ export class CacheDirectory implements Tenant {
   /** Joins the directories that share its file system. Call it after recovery. */
   async joinSharedSpace(): Promise<void> {
     try {
-      await this.#room.join(this);
+      await this.#sharedSpace.join(this);
     } catch (error) {
       this.fail(error);
     }
@@ -209,7 +209,7 @@ export class CacheDirectory implements Tenant {
   /** Recomputes the capacity from the free space. Leaves it unchanged if the file system does not report any. */
   async refreshCapacity(): Promise<void> {
     if (this.#failure !== undefined) return;
-    await this.#room.rebalance(this).catch(() => {});
+    await this.#sharedSpace.rebalance(this).catch(() => {});
     await this.checkSetAside();
     this.#left = [0, this.#left[0]];
   }
@@ -306,7 +306,7 @@ export class CacheDirectory implements Tenant {
 
   async close(): Promise<void> {
     this.#setFull(false);
-    this.#room.leave(this);
+    this.#sharedSpace.leave(this);
     await this.packs.close();
     const lock = this.#lock;
     this.#lock = undefined;
@@ -386,7 +386,7 @@ export class CacheDirectory implements Tenant {
   fail(error: unknown): void {
     if (this.#failure !== undefined) return;
     this.#failure = `failed (${error instanceof HeadpondError ? error.message : (errnoOf(error) ?? String(error))})`;
-    this.#room.leave(this);
+    this.#sharedSpace.leave(this);
     this.#logger.error("the cache directory failed: its files are out of service", { error: String(error) });
     this.onFailed(this);
   }

@@ -197,7 +197,7 @@ test("after a power failure, right after the caches were sorted out, nothing tha
   }
 });
 
-test("a cache directory that was away meanwhile brings back no content that has another id now", async () => {
+test("a cache directory that was offline restores no content whose id has changed", async () => {
   for (const sizeBytes of [large, small]) {
     for (const isAlone of [false, true]) {
       const disk = new MemoryDisk();

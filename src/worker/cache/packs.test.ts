@@ -138,7 +138,7 @@ test(`after a power failure every small file that was stored is there, and all t
   }
 });
 
-test("room comes back with each file that goes, and the pack goes with its last one", async () => {
+test("each removed file frees its space, and a pack is deleted with its last file", async () => {
   const disk = await newDisk();
   const cache = await open(disk);
   const files = await add(cache, range(1, 100));
@@ -152,7 +152,7 @@ test("room comes back with each file that goes, and the pack goes with its last 
   assert.deepEqual(await disk.list("/c/packs"), []);
 });
 
-test("who reads a file that goes gets its bytes or none, never others", async () => {
+test("a reader of a file that is being removed gets its bytes or none, never others", async () => {
   const disk = new FaultyDisk({ disk: await newDisk(), clock });
   const first = await open(disk);
   const [file = assert.fail()] = await add(first, [1, 2]);
@@ -218,7 +218,7 @@ test("a pack of another release is left alone, and files of another cluster are 
   assert.deepEqual(await disk.list("/c/packs"), []);
 });
 
-test("on a full disk small files are refused, and taken when it has room again", async () => {
+test("on a full disk small files are refused, and accepted when it has space again", async () => {
   const disk = await newDisk();
   const cache = await open(disk);
   await add(cache, [1, 2, 3]);

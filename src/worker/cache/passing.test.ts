@@ -16,7 +16,7 @@ async function fullWorker(cluster: TestCluster, name: string, passingBlocksMax =
   return worker;
 }
 
-test("64 readers of a file without room share each fetch, and get the right bytes", async () => {
+test("64 readers of a pass-through file share each fetch, and get the right bytes", async () => {
   await withCluster(async (cluster) => {
     const worker = await fullWorker(cluster, "w1");
     const { file, bytes } = cluster.addFile(6 * testBlockBytes + 11, { digest: true });
@@ -48,14 +48,14 @@ test("a file that passes with the wrong digest keeps its last block back", async
   });
 });
 
-test("a full worker asks others first, who keep what it asks for", async () => {
+test("a full worker requests its blocks from other workers first, which cache them", async () => {
   await withCluster(async (cluster) => {
     const full = await fullWorker(cluster, "w1");
-    const roomy = await cluster.addWorker("w2");
+    const spacious = await cluster.addWorker("w2");
     await cluster.until("both know each other", () => full.members.version === cluster.master.list.version);
     const { file, bytes } = cluster.addFile(30 * testBlockBytes + 1);
     assert.ok((await cluster.getBytes(full, file.id)).equals(bytes));
-    await cluster.until("the other one holds it", () => roomy.cache.get(file.id)?.isComplete === true);
+    await cluster.until("the other one holds it", () => spacious.cache.get(file.id)?.isComplete === true);
     assert.ok((await cluster.getBytes(full, file.id)).equals(bytes));
     assert.equal(cluster.origin.originBytes(file.key), bytes.length);
   });

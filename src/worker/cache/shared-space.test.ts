@@ -22,17 +22,17 @@ const diskBytes = 10 * MiB;
 class Machine {
   readonly clock = new ManualClock();
   readonly disk = new MemoryDisk({ capacityBytes: diskBytes });
-  room = new SharedSpace(this.disk);
+  sharedSpace = new SharedSpace(this.disk);
   #inode = 0;
 
   async cache(name: string, capacityBytes?: number): Promise<BlockCache> {
     await this.disk.makeDirectory(`/${name}`);
-    const { clock, disk, room } = this;
+    const { clock, disk, sharedSpace } = this;
     const limits = { blockSizeBytesMax: blockBytes };
     return BlockCache.open({
       clock,
       disk,
-      room,
+      sharedSpace,
       logger: silentLogger,
       limits,
       directories: [{ path: `/${name}`, capacityBytes }],
@@ -77,7 +77,7 @@ function held(cache: BlockCache): string[] {
   return [...cache.list()].map(({ id }) => id);
 }
 
-test("room is divided: sizes that were given first, the rest evenly", () => {
+test("space is divided: configured capacities first, the rest evenly", () => {
   assert.deepEqual(divideSpace(100, [undefined]), [100]);
   assert.deepEqual(divideSpace(100, [undefined, undefined]), [50, 50]);
   assert.deepEqual(divideSpace(100, [60, undefined, undefined]), [60, 20, 20]);
@@ -94,7 +94,7 @@ test("worker.reserve keeps a share or a size of the disk free, also beside a con
   ] as const) {
     const machine = new Machine();
     const { config } = loadConfig({ flags: { "worker.reserve": text } });
-    machine.room = new SharedSpace(machine.disk, config["worker.reserve"]);
+    machine.sharedSpace = new SharedSpace(machine.disk, config["worker.reserve"]);
     await machine.write("/others", 2 * MiB);
     const found = (await machine.cache("a", givenBytes)).usage().capacityBytes;
     assert.ok(found <= capacityBytes && found > capacityBytes - 100 * KiB, `${text}: ${found}`);
@@ -122,7 +122,7 @@ test("caches of one disk promise no more together than it has, and a restart fin
   for (const cache of caches) await cache.close();
 });
 
-test("when others fill the disk, the cache gives up what was read longest ago, down to the reserve and no further", async () => {
+test("when other programs fill the disk, the cache evicts the least recently read files, down to the reserve and no further", async () => {
   const machine = new Machine();
   const cache = await machine.cache("a");
   const files = [];
@@ -140,7 +140,7 @@ test("when others fill the disk, the cache gives up what was read longest ago, d
   await cache.close();
 });
 
-test("a file system that calls room free long after files have gone does not empty the cache", async () => {
+test("a file system that reports freed space late does not empty the cache", async () => {
   const machine = new Machine();
   const cache = await machine.cache("a");
   const files = [];
@@ -161,7 +161,7 @@ test("a file system that calls room free long after files have gone does not emp
   await cache.close();
 });
 
-test("a capacity that was lowered is obeyed from the start, and one that cannot be had is told of", async () => {
+test("a lowered capacity applies from the start, and one that does not fit is reported", async () => {
   const machine = new Machine();
   const before = await machine.cache("a", 8 * MiB);
   for (let n = 0; n < 6; n++) await machine.fill(before, MiB);
@@ -173,11 +173,11 @@ test("a capacity that was lowered is obeyed from the start, and one that cannot 
   await lowered.close();
   const raised = await machine.cache("a", 100 * MiB);
   assert.ok(raised.usage().capacityBytes <= 9 * MiB);
-  assert.match(raised.problems().join(), /has room for [89].* MiB of a capacity of 100 MiB/);
+  assert.match(raised.problems().join(), /has sharedSpace for [89].* MiB of a capacity of 100 MiB/);
   await raised.close();
 });
 
-test("a disk that is full before anybody looked makes the cache give way, and fills go on", async () => {
+test("a disk that fills up between two checks makes the cache evict, and fills continue", async () => {
   const machine = new Machine();
   const cache = await machine.cache("a");
   const files = [];

@@ -162,14 +162,14 @@ export class CacheSpace {
 
   /** Whether eviction could make space for all of a cached file, or for a new one of this size. */
   couldFit(file: CachedFile | number): boolean {
-    const fitsAnew = (bytes: number): boolean => this.#healthy().some((each) => this.#canHold(each, bytes));
-    if (typeof file === "number") return fitsAnew(file);
+    const fitsAgain = (bytes: number): boolean => this.#healthy().some((each) => this.#canHold(each, bytes));
+    if (typeof file === "number") return fitsAgain(file);
     const lacking = this.bytesLacking(file);
     // Its own blocks do not count as evictable while it is protected.
     file.protect();
     const fitsHere = lacking === 0 || this.#canHold(file.directory, lacking);
     file.unprotect();
-    return fitsHere || (this.canMove(file) && fitsAnew(file.descriptor.sizeBytes));
+    return fitsHere || (this.canMove(file) && fitsAgain(file.descriptor.sizeBytes));
   }
 
   /** Whether making space for `bytes` may evict a model; by default, in the directory that a new file would go to. */

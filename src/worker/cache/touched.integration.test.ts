@@ -12,7 +12,7 @@ import { workerLimits } from "../limits.ts";
 const sizeBytes = 80 * testBlockBytes + 777;
 const nobody = 65_534;
 /** The background check looks at once at what is due. */
-const scrub = { ...workerLimits.scrub, firstAfterMs: 0, lookMs: 10, bytesPerSecond: 2 ** 40 };
+const scrub = { ...workerLimits.scrub, firstAfterMs: 0, checkMs: 10, bytesPerSecond: 2 ** 40 };
 
 async function overwrite(path: string, position: number, text: string): Promise<void> {
   const file = await open(path, "r+");

@@ -29,7 +29,7 @@ export const foreignLoadsLimits: ForeignLoadsLimits = {
 type Watch = {
   readonly session: ClaimSession;
   /** False: no answer has come in time. */
-  readonly heard: Promise<boolean>;
+  readonly answered: Promise<boolean>;
   readonly begunMs: number;
   idle: Timer;
 };
@@ -67,8 +67,8 @@ export class ForeignLoads {
     }
     watch.idle.clear();
     watch.idle = this.#idle(file);
-    const isHeard = (await watch.heard) || watch.session.view.isPlaced;
-    return isHeard && !watch.session.isClosed ? watch.session : undefined;
+    const isAnswered = (await watch.answered) || watch.session.view.isPlaced;
+    return isAnswered && !watch.session.isClosed ? watch.session : undefined;
   }
 
   async close(): Promise<void> {
@@ -80,11 +80,11 @@ export class ForeignLoads {
     const session = this.#begin(file);
     const { promise, resolve } = Promise.withResolvers<boolean>();
     const timer = this.#clock.timer(this.#limits.answerMs, () => resolve(false));
-    void session.heard().then(() => {
+    void session.answered().then(() => {
       timer.clear();
       resolve(true);
     });
-    return { session, heard: promise, begunMs: this.#clock.monotonicMs(), idle: this.#idle(file) };
+    return { session, answered: promise, begunMs: this.#clock.monotonicMs(), idle: this.#idle(file) };
   }
 
   #idle(file: CachedFile): Timer {

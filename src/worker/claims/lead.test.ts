@@ -18,7 +18,7 @@ test("blocks are begun while the workers keep up, however many are on their way 
   }
 });
 
-test("no block is begun while the worker in the middle is far behind, and one that is slow holds up nobody", () => {
+test("no block is claimed while the median worker is far behind, and one slow worker delays no other", () => {
   const lead = new ClaimLead();
   const all = workers(3);
   const run = (rates: readonly number[], fromMs: number): void => {

@@ -13,19 +13,19 @@ const farMs = 500;
 const hopMs = 10;
 
 export class ClaimLead {
-  readonly #brought: Progress = { marks: [], progress: 0, progressMs: 0 };
+  readonly #fetched: Progress = { marks: [], progress: 0, progressMs: 0 };
   /** Blocks that the median worker has, with fractions. */
   #middle = 0;
   #behindMs = 0;
   #farMs = farMs;
 
-  /** `feeding`: unfinished workers that keep up. `broughtBlocks`: blocks that any participant has. */
-  look(feeding: readonly Participant[], broughtBlocks: number, nowMs: number): void {
-    noteProgress(this.#brought, broughtBlocks, nowMs);
+  /** `feeding`: unfinished workers that keep up. `fetchedBlocks`: blocks that any participant has. */
+  look(feeding: readonly Participant[], fetchedBlocks: number, nowMs: number): void {
+    noteProgress(this.#fetched, fetchedBlocks, nowMs);
     const middle = feeding.toSorted((a, b) => a.progress - b.progress)[feeding.length >> 1];
     this.#middle = middle?.progress ?? Number.POSITIVE_INFINITY;
     this.#farMs = farMs + (hopMs * feeding.length) / ringsFor(feeding.length) / 2;
-    this.#behindMs = middle === undefined ? 0 : timeBehind(this.#brought, middle);
+    this.#behindMs = middle === undefined ? 0 : timeBehind(this.#fetched, middle);
   }
 
   /** `begunBlocks`: blocks that any participant has or has claimed. */

@@ -111,7 +111,7 @@ export class ClaimRelay {
   #record({ claims }: RelayReply): void {
     const { view, onClaims } = this.#deps;
     for (const [first, count, claimant] of claims) {
-      for (let block = first; block < first + count; block++) view.hear(block, claimant);
+      for (let block = first; block < first + count; block++) view.receiveClaim(block, claimant);
     }
     const isNamed = claims.some(([first, , claimant]) => claimant === view.self && view.claimant(first) === undefined);
     if (claims.length > 0) onClaims(isNamed);

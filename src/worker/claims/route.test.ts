@@ -34,7 +34,7 @@ test("every source is nearer to the claimant than its requester, in one ring and
   }
 });
 
-test("in one ring each worker gives a block to one other, and the last one to nobody", () => {
+test("in one ring each worker forwards a block to one other, and the last one to none", () => {
   const ring = workers(9);
   const given = new Map<WorkerId, number>();
   for (const self of ring) {
@@ -45,7 +45,7 @@ test("in one ring each worker gives a block to one other, and the last one to no
   assert.equal(given.get("w3" as WorkerId), undefined);
 });
 
-test("with several rows a feeder gives one copy to each, nobody gives more than one, and feeders take from the last ones", () => {
+test("with several rows a feeder sends one copy to each, others send at most one, and feeders fetch from the last workers", () => {
   const all = workers(1000);
   const rings = ringsFor(1000);
   const plan = ringOf(all.map((worker, i) => newParticipant(worker, String(i).padStart(6, "0"), 1, 0)));
@@ -70,7 +70,7 @@ test("the claimant is asked last, and is the only source for a worker that does 
   assert.deepEqual(claimRoute({ ring: [], rings: 1 }, "w0" as WorkerId, "w6" as WorkerId, 3), ["w6"]);
 });
 
-test("who stands apart takes blocks from all in turn", () => {
+test("a worker outside the ring fetches from all members in rotation", () => {
   const ring = workers(5);
   const first = [0, 1, 2, 3, 4].map(
     (block) => claimRoute({ ring, rings: 1 }, "slow" as WorkerId, "w9" as WorkerId, block)[0],

@@ -96,7 +96,7 @@ export class ClaimService {
    */
   async report(file: FileDescriptor, asked: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
     await this.#checkPlace(file.id, asked);
-    if (this.#beginsAnew(file.id, asked)) this.#tables.delete(file.id);
+    if (this.#isReloaded(file.id, asked)) this.#tables.delete(file.id);
     const entry = asked.asks === true ? this.#tables.get(file.id) : this.#entry(file);
     if (entry === undefined || (asked.asks === true && entry.table.participantCount === 0))
       throw new HeadpondError("not-found", `${file.id} is not being loaded`);
@@ -113,7 +113,7 @@ export class ClaimService {
     const since = asked.table === entry.name ? asked.claimsVersion : 0;
     const { planVersion } = entry.table;
     const ringSince = asked.keepsRing === true && knows >= planVersion ? planVersion : undefined;
-    return replyOf(entry.name, entry.table.news(since), this.#gapMs(entry.table, asked.by), ringSince);
+    return replyOf(entry.name, entry.table.update(since), this.#gapMs(entry.table, asked.by), ringSince);
   }
 
   /** Feeders and the first workers of the rows keep the origin busy, so the size of the load does not slow them. */
@@ -175,7 +175,7 @@ export class ClaimService {
    * Whether a finished load's file was freed and is being loaded again. The old table would name holders that no longer
    * have the blocks, and then hand the blocks out one by one.
    */
-  #beginsAnew(id: FileVersionId, asked: ClaimRequest): boolean {
+  #isReloaded(id: FileVersionId, asked: ClaimRequest): boolean {
     const entry = this.#tables.get(id);
     if (entry === undefined || asked.asks === true || asked.table !== "") return false;
     const participants = [...entry.table.participants()];

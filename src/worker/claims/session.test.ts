@@ -39,6 +39,6 @@ test("a claimant does not ask a participant for its claim, wherever that one sta
     holders: async () => new Map(others.map((worker) => [worker, BlockBitmap.full(4)])),
   });
   context.after(() => session.close());
-  await session.heard();
+  await session.answered();
   assert.deepEqual(await session.outsideHolders(0 as BlockIndex), ["bystander"]);
 });

@@ -15,7 +15,7 @@ import type { Members } from "../peers/members.ts";
 import { ClaimRelay, type ClaimRelayDependencies } from "./relay.ts";
 import { coordinatorBlock } from "./service.ts";
 import { ClaimView } from "./view.ts";
-import { type ClaimReply, type ClaimRequest, listedMax, newsOf } from "./wire.ts";
+import { type ClaimReply, type ClaimRequest, listedMax, updateOf } from "./wire.ts";
 
 export type ClaimSessionLimits = {
   /** How long a coordinator may hold a report while it has no update. */
@@ -128,7 +128,7 @@ export class ClaimSession {
   }
 
   /** Resolves when a coordinator has answered, or the session is over. */
-  async heard(): Promise<void> {
+  async answered(): Promise<void> {
     while (this.#told === 0 && !this.isClosed) await this.changed(this.#closing.signal).catch(() => {});
   }
 
@@ -295,7 +295,7 @@ export class ClaimSession {
       }
       if (reply.version < this.#version) return;
       this.#version = reply.version;
-      this.view.learn(reply.table, newsOf(reply, this.view));
+      this.view.learn(reply.table, updateOf(reply, this.view));
       this.#startOwn();
       this.#noteUpdate();
     } catch (thrown) {

@@ -59,11 +59,11 @@ function report(worker: WorkerId, have: readonly number[] = [], more: Partial<Cl
 
 function claimsOf(claims: ClaimTable, worker: WorkerId): number[] {
   const blocks: number[] = [];
-  for (let block = 0; block < blockCount; block++) if (claims.owner(block) === worker) blocks.push(block);
+  for (let block = 0; block < blockCount; block++) if (claims.claimant(block) === worker) blocks.push(block);
   return blocks;
 }
 
-test("who only asks is no participant, and takes none away when it has done", () => {
+test("a worker that only queries is no participant, and removes none when it ends", () => {
   const claims = table(1);
   claims.report(report(a), 0);
   const before = claimsOf(claims, a);
@@ -79,14 +79,14 @@ test("what another region waits for is claimed at once, however many claims ther
   claims.report(report(a), 0);
   claims.report(report(b), 0);
   const full = claims.claimedCount;
-  assert.equal(claims.owner(30), undefined);
+  assert.equal(claims.claimant(30), undefined);
   const waited = [30, 31, 32, 33, 34, 35];
   claims.report(report(c, [], { asks: true, wantedElsewhere: [...waited, blockCount] }), 10);
   assert.equal(claims.claimedCount, full + waited.length);
-  assert.ok(waited.every((block) => claims.owner(block) !== undefined));
+  assert.ok(waited.every((block) => claims.claimant(block) !== undefined));
   claims.drop(b);
   claims.tick(20);
-  assert.ok(waited.every((block) => claims.owner(block) === a));
+  assert.ok(waited.every((block) => claims.claimant(block) === a));
 });
 
 test("nothing is claimed before all that are expected have come, or a while has passed", () => {
@@ -117,11 +117,11 @@ test("a block that a worker holds is never claimed; one that it loses is claimed
   for (const worker of [b, c]) claims.report(report(worker), 0);
   assert.deepEqual(claimsOf(claims, a).slice(0, 3), [0, 1, 2]);
   claims.report(report(a, [0, 2]), 10);
-  const before = claims.owner(1);
+  const before = claims.claimant(1);
   for (const worker of [a, b, c]) claims.report(report(worker, worker === a ? [0, 2] : []), 20);
-  assert.equal(before === undefined || before === claims.owner(1), true);
+  assert.equal(before === undefined || before === claims.claimant(1), true);
   claims.report(report(a, [0, 2, ...claimsOf(claims, a)]), 30);
-  assert.notEqual(claims.owner(1), undefined);
+  assert.notEqual(claims.claimant(1), undefined);
 });
 
 test("a dead worker's claim goes to the worker with most of the block's bytes", () => {
@@ -131,7 +131,7 @@ test("a dead worker's claim goes to the worker with most of the block's bytes", 
   claims.report(report(c, [], { arriving: [[0, 70]] }), 100);
   claims.drop(a);
   claims.tick(110);
-  assert.equal(claims.owner(0), c);
+  assert.equal(claims.claimant(0), c);
   assert.deepEqual(claims.plan.ring, [b, c]);
 });
 
@@ -141,7 +141,7 @@ test("a block that a dead worker fetched passes to another holder", () => {
   claims.report(report(a, [0]), 10);
   claims.report(report(b, [0]), 20);
   claims.drop(a);
-  assert.equal(claims.owner(0), b);
+  assert.equal(claims.claimant(0), b);
 });
 
 /** The coordinator's turns, on time. */
@@ -188,7 +188,7 @@ test("a silent worker whose system accepts connections is waited for longer", ()
   assert.equal(isThere(claims, a), false);
 });
 
-test("a coordinator that had no turn itself blames nobody for the silence", () => {
+test("a coordinator that was starved of CPU blames no worker for the silence", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   claims.tick(claimLimits.silentMs * 3);
@@ -214,20 +214,20 @@ test("where reports are late as a rule, one more that is late means nothing", ()
 test("complaints about a living owner count when they last, and the next claimant waits until the old one reads no more", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
-  const { claimsVersion } = claims.news(0);
+  const { claimsVersion } = claims.update(0);
   const talk = (nowMs: number): void => {
     claims.report(report(a, [], { reading: [0, 3], knows: claimsVersion }), nowMs);
     claims.report(report(b, [], { lost: [[0, a]] }), nowMs);
   };
   pass(claims, 100, claimLimits.complaintMs - 100, talk);
-  assert.equal(claims.owner(0), a);
+  assert.equal(claims.claimant(0), a);
   pass(claims, claimLimits.complaintMs, claimLimits.complaintMs + 200, talk);
-  assert.equal(claims.owner(0), b);
-  assert.deepEqual(claims.news(0).waits, [0]);
-  claims.report(report(a, [], { reading: [0, 3], knows: claims.news(0).claimsVersion }), 4000);
-  assert.deepEqual(claims.news(0).waits, [0], "it knows, and reads on");
-  claims.report(report(a, [], { reading: [3], knows: claims.news(0).claimsVersion }), 4010);
-  assert.deepEqual(claims.news(0).waits, []);
+  assert.equal(claims.claimant(0), b);
+  assert.deepEqual(claims.update(0).waits, [0]);
+  claims.report(report(a, [], { reading: [0, 3], knows: claims.update(0).claimsVersion }), 4000);
+  assert.deepEqual(claims.update(0).waits, [0], "it knows, and reads on");
+  claims.report(report(a, [], { reading: [3], knows: claims.update(0).claimsVersion }), 4010);
+  assert.deepEqual(claims.update(0).waits, []);
 });
 
 test("a restarted worker returns its partial blocks; a leaving worker returns everything", () => {
@@ -243,17 +243,17 @@ test("a restarted worker returns its partial blocks; a leaving worker returns ev
   claims.report(report(b, [], { arriving: [[0, 70]] }), 10);
   claims.report(report(b, [1], { arriving: [[0, 70]] }), 20);
   claims.report(report(a, [], { session: "another" }), 30);
-  assert.equal(claims.owner(0), b, "it has most of the bytes");
+  assert.equal(claims.claimant(0), b, "it has most of the bytes");
   claims.report(report(b, [], { leaves: true }), 40);
   assert.equal(isThere(claims, b), false);
 });
 
-test("a table that has a predecessor waits until all who took part there have told what they read", () => {
+test("a successor table waits until all earlier participants have reported what they read", () => {
   const claims = table();
   const peers = [a, b, c];
   claims.report(report(a, [], { succeeds: true, peers, reading: [7] }), 0);
   claims.report(report(b, [], { succeeds: true, peers, reading: [8] }), 10);
-  assert.deepEqual([claims.owner(7), claims.owner(8), claims.claimedCount], [a, b, 2]);
+  assert.deepEqual([claims.claimant(7), claims.claimant(8), claims.claimedCount], [a, b, 2]);
   assert.deepEqual(claims.doubtful(), [c]);
   const talk = (nowMs: number): void => {
     claims.report(report(a, [], { succeeds: true, peers, reading: [7] }), nowMs);
@@ -262,7 +262,7 @@ test("a table that has a predecessor waits until all who took part there have to
   pass(claims, 100, claimLimits.succeedMs - 200, talk);
   assert.equal(claims.claimedCount, 2);
   claims.report(report(c, [], { succeeds: true, peers, reading: [9] }), claimLimits.succeedMs - 150);
-  assert.equal(claims.owner(9), c);
+  assert.equal(claims.claimant(9), c);
   assert.equal(claims.claimedCount, 4);
 });
 
@@ -281,7 +281,7 @@ test("a successor does not wait for the dead, nor for ever", () => {
   }
 });
 
-test("a table that is made while workers come and go waits longer for those who may know of another one", () => {
+test("a table that is created while the worker list changes waits longer for participants of an earlier one", () => {
   const claims = new PromptTable({
     blockCount,
     blockSizeBytes: 100,
@@ -302,10 +302,10 @@ test("awaited blocks are claimed first", () => {
   const claims = table();
   for (const worker of [a, b]) claims.report(report(worker), 0);
   claims.report(report(c, [], { wanted: [33] }), 0);
-  assert.notEqual(claims.owner(33), undefined);
+  assert.notEqual(claims.claimant(33), undefined);
 });
 
-test("a view that hears all news knows every owner, in whatever pieces the news come", () => {
+test("a view that receives all updates knows every claimant, however the updates are split", () => {
   const seed = Math.floor(Math.random() * 2 ** 31);
   const random = new Random(seed);
   const claims = table();
@@ -315,8 +315,8 @@ test("a view that hears all news knows every owner, in whatever pieces the news 
     const worker = random.pick([a, b, c]);
     const mine = held.get(worker) ?? assert.fail();
     for (let block = 0; block < blockCount; block++) {
-      const owner = claims.owner(block);
-      if ((owner === worker || (owner !== undefined && held.get(owner)?.has(block))) && random.chance(0.3))
+      const claimant = claims.claimant(block);
+      if ((claimant === worker || (claimant !== undefined && held.get(claimant)?.has(block))) && random.chance(0.3))
         mine.add(block);
     }
     // Towards the end they live on: who has just died holds nothing yet.
@@ -325,13 +325,13 @@ test("a view that hears all news knows every owner, in whatever pieces the news 
       mine.clear();
     }
     claims.report(report(worker, [...mine]), nowMs);
-    if (random.chance(0.4)) view.learn("t", claims.news(view.sinceOf("t")));
+    if (random.chance(0.4)) view.learn("t", claims.update(view.sinceOf("t")));
     assert.ok(claims.claimedCount <= 4, `seed ${seed}: ${claims.claimedCount} claims at once`);
   }
-  view.learn("t", claims.news(view.sinceOf("t")));
+  view.learn("t", claims.update(view.sinceOf("t")));
   for (let block = 0; block < blockCount; block++) {
-    const owner = claims.owner(block);
-    if (owner !== undefined) assert.equal(view.claimant(block), owner, `seed ${seed}: block ${block}`);
+    const claimant = claims.claimant(block);
+    if (claimant !== undefined) assert.equal(view.claimant(block), claimant, `seed ${seed}: block ${block}`);
   }
   assert.ok(
     [a, b, c].every((worker) => (held.get(worker)?.size ?? 0) > blockCount / 2),
@@ -339,16 +339,16 @@ test("a view that hears all news knows every owner, in whatever pieces the news 
   );
 });
 
-test("claims have the size of the pacer's window, and the other workers are told that window", () => {
+test("claims have the size of the pacer's window, and the other workers receive that window", () => {
   const claims = table(2);
   claims.report(report(a, [], { window: { claims: 2, run: 4 } }), 0);
   pass(claims, 100, 100, (nowMs) => claims.report(report(a, [], { window: { claims: 2, run: 4 } }), nowMs));
   claims.report(report(b, [], { window: { claims: 9, run: 1 } }), 110);
-  assert.deepEqual(claims.news(0).claims, [
+  assert.deepEqual(claims.update(0).claims, [
     [0, 4, a],
     [4, 4, b],
   ]);
-  assert.deepEqual(claims.news(0).pacer, { worker: a, claims: 2, run: 4 });
+  assert.deepEqual(claims.update(0).pacer, { worker: a, claims: 2, run: 4 });
 });
 
 test("blocks that are missing from earlier files count against the window, but not for awaited blocks", () => {
@@ -360,7 +360,7 @@ test("blocks that are missing from earlier files count against the window, but n
   claims.report(report(a, [], queued(3)), 10);
   assert.equal(claims.claimedCount, 1);
   claims.report(report(b, [], queued(12, { wanted: [20] })), 20);
-  assert.notEqual(claims.owner(20), undefined);
+  assert.notEqual(claims.claimant(20), undefined);
   claims.report(report(b), 30);
   assert.equal(claims.claimedCount, 4, "a worker before 0.3.0 reports no queue, and is not kept waiting");
 });
@@ -371,7 +371,7 @@ test("workers that join after the first claims feed each other behind the ring",
   for (const worker of [c, a]) claims.report(report(worker), 10);
   assert.deepEqual([claims.plan.ring, claims.plan.tail], [[b], [c, a]]);
   const view = new ClaimView(a);
-  view.learn("t", claims.news(0));
+  view.learn("t", claims.update(0));
   assert.deepEqual(view.route(0), [c, b]);
 });
 
@@ -381,11 +381,11 @@ test("a report that was overtaken takes nothing away", () => {
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   claims.report(report(a, [0]), 10);
   claims.report(old, 20);
-  assert.equal(claims.owner(0), a);
+  assert.equal(claims.claimant(0), a);
   assert.equal([...claims.participants()].find(({ worker }) => worker === a)?.have.count, 1);
 });
 
-test("a report that the line held up makes nobody slow, one that was made late does", () => {
+test("a report that the network delayed makes no worker slow, but one that was made late does", () => {
   for (const isHeldUp of [true, false]) {
     const claims = table();
     // Five blocks a second; between 1 and 2 s nothing is heard of b.
@@ -413,7 +413,7 @@ test("the rest of a slow worker's run moves to one worker", () => {
     const have = arriving.slice(0, Math.floor(nowMs / 200));
     for (const worker of [a, b, c]) claims.report(report(worker, worker === b ? [] : have, { window }), nowMs);
   }
-  const owners = new Set(run.map((block) => claims.owner(block)));
+  const owners = new Set(run.map((block) => claims.claimant(block)));
   assert.ok(owners.size === 1 && !owners.has(b), [...owners].join());
 });
 

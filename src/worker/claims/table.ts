@@ -41,7 +41,7 @@ export type ClaimLimits = LagLimits &
     readonly unsettledMs: number;
     /** The same after a coordinator failover: all earlier participants must report what they have and are reading. */
     readonly succeedMs: number;
-    /** If a worker cannot get a block from its live owner for this long, the block is reassigned. */
+    /** If a worker cannot get a block from its live claimant for this long, the block is reassigned. */
     readonly complaintMs: number;
   };
 
@@ -83,7 +83,7 @@ const unevenness = 1.25;
 const worthMovingMs = 700;
 /** After this long without progress, a worker's claims move even if they are nearly finished. */
 const stuckMs = 600;
-const patienceMaxMs = 30_000;
+const silenceMsMax = 30_000;
 
 export class ClaimTable {
   readonly blockCount: number;
@@ -93,10 +93,10 @@ export class ClaimTable {
   readonly #limits: ClaimLimits;
   #settledMs: number;
   #isSettled = false;
-  /** When the first block got an owner after settling. */
+  /** When the first block got a claimant after settling. */
   #begunMs = Number.POSITIVE_INFINITY;
   readonly #participants = new Map<WorkerId, Participant>();
-  readonly #owners: (WorkerId | undefined)[];
+  readonly #claimants: (WorkerId | undefined)[];
   /** Blocks in the order in which their claims changed. */
   readonly #log: number[] = [];
   #version = 0;
@@ -104,19 +104,19 @@ export class ClaimTable {
   #planVersion = 0;
   #feeders: ReadonlySet<WorkerId> | undefined;
   #outside: readonly WorkerId[] = [];
-  /** Everything before it has an owner, or is in `#again`. */
+  /** Everything before it has a claimant, or is in `#again`. */
   #next = 0;
-  /** Blocks that had an owner and lost it. */
+  /** Blocks that had a claimant and lost it. */
   readonly #again = new Set<number>();
   readonly #wanted = new Set<number>();
   /** Blocks that other regions have waited for, and the unclaimed ones among them. */
   readonly #wantedElsewhere = new Set<number>();
   readonly #urgent = new Set<number>();
   readonly #waits = new ClaimWaits();
-  /** Blocks that a worker could not get from their owner, and since when. */
+  /** Blocks that a worker could not get from their claimant, and since when. */
   readonly #complaints = new Map<number, number>();
   #claimed = 0;
-  /** Blocks that have an owner. */
+  /** Blocks that have a claimant. */
   #begun = 0;
   readonly #lead = new ClaimLead();
   /** The participant whose window applies. */
@@ -149,7 +149,7 @@ export class ClaimTable {
     this.#scannedMs = options.nowMs;
     const { settleMs, unsettledMs } = options.limits;
     this.#settledMs = options.nowMs + (options.isUnsettled === true ? unsettledMs : settleMs);
-    this.#owners = new Array<WorkerId | undefined>(options.blockCount).fill(undefined);
+    this.#claimants = new Array<WorkerId | undefined>(options.blockCount).fill(undefined);
   }
 
   /** Grows with every change. */
@@ -191,8 +191,8 @@ export class ClaimTable {
     return this.#participants.size;
   }
 
-  owner(block: number): WorkerId | undefined {
-    return this.#owners[block];
+  claimant(block: number): WorkerId | undefined {
+    return this.#claimants[block];
   }
 
   participants(): Iterable<Readonly<Participant>> {
@@ -260,10 +260,10 @@ export class ClaimTable {
     this.#participants.delete(worker);
     this.#claimed -= participant.claims.size;
     for (let block = 0; block < this.blockCount; block++) {
-      if (this.#owners[block] !== worker) continue;
+      if (this.#claimants[block] !== worker) continue;
       const holder = this.#holder(block);
       if (holder === undefined) this.#release(block);
-      else this.#setOwner(block, holder.worker);
+      else this.#setClaimant(block, holder.worker);
     }
     this.#replan();
   }
@@ -275,17 +275,17 @@ export class ClaimTable {
   }
 
   /** The claims after the requester's version; 0: all. */
-  news(since: number): ClaimUpdate {
+  update(since: number): ClaimUpdate {
     const runs: [number, number, WorkerId][] = [];
     const seen = new Set<number>();
     for (let at = since; at < this.#log.length; at++) {
       const block = this.#log[at] as number;
-      const owner = this.#owners[block];
-      if (owner === undefined || seen.has(block)) continue;
+      const claimant = this.#claimants[block];
+      if (claimant === undefined || seen.has(block)) continue;
       seen.add(block);
       const last = runs.at(-1);
-      if (last !== undefined && last[2] === owner && last[0] + last[1] === block) last[1]++;
-      else runs.push([block, 1, owner]);
+      if (last !== undefined && last[2] === claimant && last[0] + last[1] === block) last[1]++;
+      else runs.push([block, 1, claimant]);
     }
     return {
       version: this.#version,
@@ -339,8 +339,8 @@ export class ClaimTable {
     const { quietMs, silentMs, excusedMs } = this.#limits;
     const lateMs = this.#lateness.at(nowMs);
     const silenceMs = nowMs - participant.reportedMs;
-    const patienceMs = Math.max(participant.excused ? excusedMs : silentMs, 4 * lateMs);
-    if (silenceMs > Math.min(patienceMaxMs, patienceMs)) return this.drop(participant.worker);
+    const timeoutMs = Math.max(participant.excused ? excusedMs : silentMs, 4 * lateMs);
+    if (silenceMs > Math.min(silenceMsMax, timeoutMs)) return this.drop(participant.worker);
     const isQuiet = silenceMs > Math.max(quietMs, 2 * lateMs);
     if (isQuiet === participant.quiet) return;
     participant.quiet = isQuiet;
@@ -398,7 +398,8 @@ export class ClaimTable {
     this.#noteQueue(participant);
     participant.arriving = new Map(report.arriving);
     this.#takeHoldings(participant, report.have);
-    if (this.#waits.heard(participant.worker, isNewSession ? this.#log.length : report.knows, reading)) this.#version++;
+    if (this.#waits.noteReport(participant.worker, isNewSession ? this.#log.length : report.knows, reading))
+      this.#version++;
     let arrivingBytes = 0;
     for (const [block, bytes] of report.arriving) if (!report.have.has(block as BlockIndex)) arrivingBytes += bytes;
     // The session's fastest report estimates the clock offset; any excess in others is network delay.
@@ -412,19 +413,19 @@ export class ClaimTable {
       this.#replan();
     this.#relieve(participant, nowMs);
     for (const block of reading) {
-      if (block < this.blockCount && this.#owners[block] === undefined) this.#claim(block, participant, nowMs);
+      if (block < this.blockCount && this.#claimants[block] === undefined) this.#claim(block, participant, nowMs);
     }
     this.#want(report);
   }
 
   #want({ wanted, wantedElsewhere }: Pick<ClaimReport, "wanted" | "wantedElsewhere">): void {
     for (const block of wanted) {
-      if (block < this.blockCount && this.#owners[block] === undefined) this.#wanted.add(block);
+      if (block < this.blockCount && this.#claimants[block] === undefined) this.#wanted.add(block);
     }
     for (const block of wantedElsewhere) {
       if (block >= this.blockCount) continue;
       this.#wantedElsewhere.add(block);
-      if (this.#owners[block] === undefined) this.#urgent.add(block);
+      if (this.#claimants[block] === undefined) this.#urgent.add(block);
     }
   }
 
@@ -433,36 +434,36 @@ export class ClaimTable {
       if (have.has(block)) {
         participant.have.add(block);
         if (participant.claims.delete(block)) this.#claimed--;
-        const owner = this.#owners[block];
+        const claimant = this.#claimants[block];
         // A claimant that waited for the previous one need not read the block at all.
-        const isMissing = owner === undefined || (owner !== participant.worker && this.#waits.has(block));
-        if (isMissing) this.#setOwner(block, participant.worker);
-        else if (owner === participant.worker) this.#waits.delete(block);
+        const isMissing = claimant === undefined || (claimant !== participant.worker && this.#waits.has(block));
+        if (isMissing) this.#setClaimant(block, participant.worker);
+        else if (claimant === participant.worker) this.#waits.delete(block);
       } else {
         // Damaged or freed: it must come again.
         participant.have.delete(block);
-        if (this.#owners[block] !== participant.worker) continue;
+        if (this.#claimants[block] !== participant.worker) continue;
         const holder = this.#holder(block);
-        if (holder !== undefined) this.#setOwner(block, holder.worker);
+        if (holder !== undefined) this.#setClaimant(block, holder.worker);
         else this.#release(block);
       }
     }
   }
 
-  #lost(block: number, claimant: WorkerId, requester: Participant, nowMs: number): void {
-    if (block >= this.blockCount || this.#owners[block] !== claimant) return;
-    const owner = this.#participants.get(claimant);
-    if (owner === undefined) return;
-    if (owner === requester) return this.#giveBack(block, owner);
-    // Silent workers are handled elsewhere, so this owner is alive. A short failure may be transient.
+  #lost(block: number, named: WorkerId, requester: Participant, nowMs: number): void {
+    if (block >= this.blockCount || this.#claimants[block] !== named) return;
+    const claimant = this.#participants.get(named);
+    if (claimant === undefined) return;
+    if (claimant === requester) return this.#giveBack(block, claimant);
+    // Silent workers are handled elsewhere, so this claimant is alive. A short failure may be transient.
     const sinceMs = this.#complaints.get(block) ?? nowMs;
     this.#complaints.set(block, sinceMs);
-    if (owner.quiet || nowMs - sinceMs < this.#limits.complaintMs + 2 * this.#lateness.at(nowMs)) return;
-    const isClaimed = owner.claims.has(block);
-    owner.have.delete(block as BlockIndex);
+    if (claimant.quiet || nowMs - sinceMs < this.#limits.complaintMs + 2 * this.#lateness.at(nowMs)) return;
+    const isClaimed = claimant.claims.has(block);
+    claimant.have.delete(block as BlockIndex);
     const holder = this.#holder(block);
-    if (holder !== undefined) this.#setOwner(block, holder.worker);
-    else this.#claim(block, requester, nowMs, isClaimed ? owner : undefined);
+    if (holder !== undefined) this.#setClaimant(block, holder.worker);
+    else this.#claim(block, requester, nowMs, isClaimed ? claimant : undefined);
   }
 
   #holder(block: number): Participant | undefined {
@@ -472,25 +473,25 @@ export class ClaimTable {
     return undefined;
   }
 
-  #giveBack(block: number, owner: Participant): void {
-    if (owner.claims.delete(block)) this.#claimed--;
-    if (this.#owners[block] === owner.worker) this.#release(block);
+  #giveBack(block: number, claimant: Participant): void {
+    if (claimant.claims.delete(block)) this.#claimed--;
+    if (this.#claimants[block] === claimant.worker) this.#release(block);
   }
 
   #release(block: number): void {
-    if (this.#owners[block] !== undefined) this.#begun--;
-    this.#owners[block] = undefined;
+    if (this.#claimants[block] !== undefined) this.#begun--;
+    this.#claimants[block] = undefined;
     this.#again.add(block);
     if (this.#wantedElsewhere.has(block)) this.#urgent.add(block);
   }
 
-  #setOwner(block: number, worker: WorkerId): void {
-    const before = this.#owners[block];
+  #setClaimant(block: number, worker: WorkerId): void {
+    const before = this.#claimants[block];
     if (before === undefined) this.#begun++;
     else if (before !== worker) {
       if (this.#participants.get(before)?.claims.delete(block) === true) this.#claimed--;
     }
-    this.#owners[block] = worker;
+    this.#claimants[block] = worker;
     this.#again.delete(block);
     this.#wanted.delete(block);
     this.#urgent.delete(block);
@@ -503,7 +504,7 @@ export class ClaimTable {
   /** `from`: the previous claimant, which may still be reading it. */
   #claim(block: number, participant: Participant, nowMs: number, from?: Participant): void {
     const readers = from === undefined ? [] : [from.worker, ...this.#waits.readers(block)];
-    this.#setOwner(block, participant.worker);
+    this.#setClaimant(block, participant.worker);
     if (readers.length > 0) {
       this.#waits.add(block, readers, this.#log.length, nowMs + this.#limits.handoverMs);
     }
@@ -534,7 +535,7 @@ export class ClaimTable {
       this.#claim(block, participant, this.#scannedMs);
       if (!isNext) continue;
       for (let next = block + 1; next < Math.min(block + runBlocks, this.blockCount); next++) {
-        if (this.#owners[next] !== undefined || this.#isWaitedFor(next)) break;
+        if (this.#claimants[next] !== undefined || this.#isWaitedFor(next)) break;
         this.#claim(next, participant, this.#scannedMs);
       }
     }
@@ -548,7 +549,7 @@ export class ClaimTable {
   #nextBlock(): number | undefined {
     for (const block of this.#wanted) return block;
     for (const block of this.#again) return block;
-    while (this.#next < this.blockCount && this.#owners[this.#next] !== undefined) this.#next++;
+    while (this.#next < this.blockCount && this.#claimants[this.#next] !== undefined) this.#next++;
     return this.#next < this.blockCount ? this.#next : undefined;
   }
 

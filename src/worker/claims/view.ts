@@ -101,7 +101,7 @@ export class ClaimView {
   }
 
   /** Applies an update from `table`. An update from a new table replaces everything known. */
-  learn(table: string, news: ClaimUpdate): void {
+  learn(table: string, update: ClaimUpdate): void {
     if (this.#table !== table) {
       this.#table = table;
       this.#claimsVersion = 0;
@@ -110,23 +110,23 @@ export class ClaimView {
       this.#own.clear();
     }
     // Answers may overtake each other.
-    if (news.version < this.#version) return;
-    this.#version = news.version;
-    this.#claimsVersion = news.claimsVersion;
-    this.#waits = new Set(news.waits);
-    if (news.plan !== this.#plan) this.#participants = undefined;
-    this.#outside = news.outside;
-    this.#runBlocks = news.runBlocks;
-    this.pacer = news.pacer;
-    this.#isSettled = news.isSettled === true;
-    if (!isSame(news.plan, this.#plan)) this.#plan = news.plan;
-    for (const [first, count, claimant] of news.claims) {
+    if (update.version < this.#version) return;
+    this.#version = update.version;
+    this.#claimsVersion = update.claimsVersion;
+    this.#waits = new Set(update.waits);
+    if (update.plan !== this.#plan) this.#participants = undefined;
+    this.#outside = update.outside;
+    this.#runBlocks = update.runBlocks;
+    this.pacer = update.pacer;
+    this.#isSettled = update.isSettled === true;
+    if (!isSame(update.plan, this.#plan)) this.#plan = update.plan;
+    for (const [first, count, claimant] of update.claims) {
       for (let block = first; block < first + count; block++) this.#set(block, claimant);
     }
   }
 
   /** Records a claimant that a neighbour has named, which may be newer than this view. */
-  hear(block: number, claimant: WorkerId): void {
+  receiveClaim(block: number, claimant: WorkerId): void {
     if (!this.#claimants.has(block) && claimant !== this.self) this.#set(block, claimant);
   }
 

@@ -36,7 +36,7 @@ export class ClaimWaits {
   }
 
   /** A worker reported. Returns whether a wait is over. */
-  heard(worker: WorkerId, knows: number, reading: ReadonlySet<number>): boolean {
+  noteReport(worker: WorkerId, knows: number, reading: ReadonlySet<number>): boolean {
     return this.#end((block, { readers, claimsVersion }) => {
       if (knows >= claimsVersion && !reading.has(block)) readers.delete(worker);
       return readers.size === 0;

@@ -166,31 +166,31 @@ export function reportOf(asked: ClaimRequest, table: string, blockCount: number)
 }
 
 /** `ringSince`: the version at which the ring last changed, if the requester knows that ring. */
-export function replyOf(table: string, news: ClaimUpdate, gapMs: number, ringSince?: number): ClaimReply {
-  const { ring, feeders, tail } = ringSince === undefined ? news.plan : noRing;
-  const workers = [...new Set(news.claims.map(([, , claimant]) => claimant))];
+export function replyOf(table: string, update: ClaimUpdate, gapMs: number, ringSince?: number): ClaimReply {
+  const { ring, feeders, tail } = ringSince === undefined ? update.plan : noRing;
+  const workers = [...new Set(update.claims.map(([, , claimant]) => claimant))];
   return {
     table,
-    version: news.version,
-    claimsVersion: news.claimsVersion,
-    claims: news.claims.map(([first, count, claimant]) => [first, count, workers.indexOf(claimant)]),
+    version: update.version,
+    claimsVersion: update.claimsVersion,
+    claims: update.claims.map(([first, count, claimant]) => [first, count, workers.indexOf(claimant)]),
     workers,
-    waits: news.waits.slice(0, listedMax),
+    waits: update.waits.slice(0, listedMax),
     ring: ring as WorkerId[],
-    rings: news.plan.rings,
-    outside: ringSince === undefined ? [...news.outside] : [],
+    rings: update.plan.rings,
+    outside: ringSince === undefined ? [...update.outside] : [],
     ...(ringSince === undefined ? {} : { ringSince }),
     ...(feeders === undefined ? {} : { feeders: [...feeders] }),
     ...(tail === undefined ? {} : { tail: [...tail] }),
-    ...(news.pacer === undefined ? {} : { pacer: news.pacer }),
-    ...(news.runBlocks > 1 ? { run: news.runBlocks } : {}),
-    ...(news.isSettled === true ? { settled: true } : {}),
+    ...(update.pacer === undefined ? {} : { pacer: update.pacer }),
+    ...(update.runBlocks > 1 ? { run: update.runBlocks } : {}),
+    ...(update.isSettled === true ? { settled: true } : {}),
     gapMs,
   };
 }
 
 /** `known` stands in for a ring that the reply leaves out. */
-export function newsOf(reply: ClaimReply, known: Pick<ClaimUpdate, "plan" | "outside">): ClaimUpdate {
+export function updateOf(reply: ClaimReply, known: Pick<ClaimUpdate, "plan" | "outside">): ClaimUpdate {
   const hasRing = reply.ringSince === undefined;
   const { version, claimsVersion, claims, workers, waits, ring, rings, feeders, outside, run, tail, pacer } = reply;
   return {

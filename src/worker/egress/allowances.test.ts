@@ -64,7 +64,7 @@ test("a read that is whole leaves what others of its file have reserved", async 
   await tooMuch;
 });
 
-test("what is not needed any more is given back until a master has heard it", async () => {
+test("an unused allowance is returned until a master has confirmed it", async () => {
   const { clock, allowances } = begin();
   allowances.allowed([{ budget: "all", amount: 100, untilMs: Number.MAX_SAFE_INTEGER }]);
   assert.deepEqual(allowances.demands(), []);

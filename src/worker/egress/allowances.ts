@@ -103,7 +103,7 @@ export class Allowances {
   #accounts: readonly Account[] = [];
   readonly #last = new WeakMap<CountedFile, Found>();
   #aheadMs = 0;
-  #news = Promise.withResolvers<void>();
+  #update = Promise.withResolvers<void>();
 
   constructor(dependencies: AllowancesDependencies) {
     this.#deps = dependencies;
@@ -220,7 +220,7 @@ export class Allowances {
       onDemand();
       const late = new AbortController();
       const timer = clock.timer(deadlineMs - nowMs, () => late.abort());
-      await untilAborted(this.#news.promise, AbortSignal.any([signal, late.signal]))
+      await untilAborted(this.#update.promise, AbortSignal.any([signal, late.signal]))
         .catch(nothing)
         .finally(() => timer.clear());
       signal.throwIfAborted();
@@ -275,8 +275,8 @@ export class Allowances {
 
   #wake(): void {
     for (const account of this.#accounts) account.least = 0;
-    this.#news.resolve();
-    this.#news = Promise.withResolvers();
+    this.#update.resolve();
+    this.#update = Promise.withResolvers();
   }
 }
 

@@ -15,26 +15,26 @@ import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { mortalDisk } from "../../testing/memory/mortal-disk.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
-import { EgressStore } from "./book.ts";
 import { EgressMeter, meterLimits } from "./meter.ts";
+import { EgressStore } from "./store.ts";
 
 const self = "gcp/us-central1" as PriceLocation;
 const store = "aws/us-east-1" as PriceLocation;
 const prices = new Prices({ version: 1, links: [{ from: "aws/*", to: "*", dollarsPerGb: 0.09 }] }, []);
 
 class Life {
-  readonly book: EgressStore;
+  readonly egressStore: EgressStore;
   readonly meter: EgressMeter;
   readonly clock = new ManualClock();
   static wallMs = Date.UTC(2027, 0, 31, 23, 59);
 
-  private constructor(book: EgressStore, name: string) {
-    this.book = book;
+  private constructor(egressStore: EgressStore, name: string) {
+    this.egressStore = egressStore;
     const timer: Clock["timer"] = (durationMs, callback) => this.clock.timer(durationMs, callback);
     const clock = { wallMs: () => Life.wallMs, timer } as Clock;
-    const stores = { spot: () => store, mount: () => ({ path: "/m", uri: "s3://b" }) };
+    const stores = { locationOf: () => store, mount: () => ({ path: "/m", uri: "s3://b" }) };
     const allowances = { moved: () => {}, cut: () => {} };
-    this.meter = new EgressMeter({ allowances, book, clock, prices: { current: prices }, self, stores, name });
+    this.meter = new EgressMeter({ allowances, egressStore, clock, prices: { current: prices }, self, stores, name });
   }
 
   static async begin(disk: Disk, name = "life", onFailed?: (error: unknown) => void): Promise<Life> {
@@ -99,7 +99,7 @@ test("a report says what moved where, by the price of the time, and is the same 
   assert.equal(bytesIn(await meter.report()), 3);
   meter.told({ sequence: 2 });
   assert.equal(await meter.report(), undefined);
-  assert.equal(meter.hasNews, false);
+  assert.equal(meter.hasUpdate, false);
 });
 
 test("the hour is that of the cluster, whatever this machine's clock says", async () => {
@@ -156,7 +156,7 @@ test("a killed process loses nothing of its count, and adds little", async (t) =
   }
 });
 
-test("what a killed process had asked for and not read counts as come, and what a read that ended had not does not", async () => {
+test("bytes that a killed process had requested count as transferred, but not those of a read that ended", async () => {
   const disk = new MemoryDisk();
   const { meter } = await Life.begin(disk);
   const movement = { file: fileAt("/m/a/f"), from: store, store: true };
@@ -201,7 +201,7 @@ test("rows are few whatever is read, also while no master takes a report for day
   assert.ok((report?.counts.length ?? 0) <= 2 * meterLimits.rowsMax + 1);
 });
 
-test("while the disk hangs, only reads wait that want more than the book has", async () => {
+test("while the disk hangs, only reads beyond the stored count wait", async () => {
   const gate = Promise.withResolvers<void>();
   const disk = new FaultyDisk({ disk: new MemoryDisk(), clock: new ManualClock() });
   const { meter } = await Life.begin(disk);
@@ -226,7 +226,7 @@ test("while the disk hangs, only reads wait that want more than the book has", a
   assert.equal(bytesIn(await meter.report()), 10 * MiB);
 });
 
-test("of a disk that hangs for long reads hear that nothing comes, until it goes on", async () => {
+test("when the disk hangs for long, reads fail until it resumes", async () => {
   const gate = Promise.withResolvers<void>();
   const disk = new FaultyDisk({ disk: new MemoryDisk(), clock: new ManualClock() });
   const { meter, clock } = await Life.begin(disk);
@@ -243,12 +243,12 @@ test("of a disk that hangs for long reads hear that nothing comes, until it goes
   (await begin())();
 });
 
-test("many reads that begin while the book is written share the next write", async () => {
+test("many reads that begin while the egress store is written share the next write", async () => {
   const disk = new MemoryDisk();
-  const { book, meter } = await Life.begin(disk);
+  const { egressStore, meter } = await Life.begin(disk);
   let writes = 0;
-  const write = book.write.bind(book);
-  book.write = (text) => {
+  const write = egressStore.write.bind(egressStore);
+  egressStore.write = (text) => {
     writes++;
     return write(text);
   };
@@ -257,7 +257,7 @@ test("many reads that begin while the book is written share the next write", asy
   assert.ok(writes <= 2, `${writes} writes`);
 });
 
-test("a disk that fails is told of, and holds up no read; once it is well the book has everything", async () => {
+test("a failing disk is reported and delays no read; after it recovers the egress store has everything", async () => {
   const memory = new MemoryDisk();
   const disk = new FaultyDisk({ disk: memory, clock: new ManualClock() });
   const failures: unknown[] = [];

@@ -18,7 +18,7 @@ import type { MountId } from "../../base/ids.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Allowances } from "./allowances.ts";
-import type { EgressStore } from "./book.ts";
+import type { EgressStore } from "./store.ts";
 
 type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
@@ -56,13 +56,13 @@ export const meterLimits: MeterLimits = {
 const nameLengthMax = 300;
 
 export type MeterDependencies = {
-  readonly book: EgressStore;
+  readonly egressStore: EgressStore;
   readonly clock: Clock;
   readonly prices: PriceView;
   /** This worker's region. */
   readonly self: PriceLocation;
   readonly stores: {
-    spot(id: MountId): PriceLocation;
+    locationOf(id: MountId): PriceLocation;
     /** Undefined if no master has sent the mount. */
     mount(id: MountId): { readonly path: string; readonly uri: string } | undefined;
   };
@@ -71,7 +71,7 @@ export type MeterDependencies = {
   readonly allowances: Pick<Allowances, "moved" | "cut">;
   readonly limits?: Partial<MeterLimits>;
   /** There is something to report. */
-  readonly onNews?: () => void;
+  readonly onUpdate?: () => void;
 };
 
 type Subject = {
@@ -139,7 +139,7 @@ export class EgressMeter {
   constructor(dependencies: MeterDependencies) {
     this.#deps = dependencies;
     this.#limits = { ...meterLimits, ...dependencies.limits };
-    const { found } = dependencies.book;
+    const { found } = dependencies.egressStore;
     const kept = found === undefined ? undefined : (JSON.parse(found) as Kept);
     this.#name = kept?.meter ?? dependencies.name;
     this.#sequence = kept?.sequence ?? 0;
@@ -161,8 +161,8 @@ export class EgressMeter {
   }
 
   /** Whether there are unreported counts. */
-  get hasNews(): boolean {
-    return this.#closed !== undefined || [...this.#rows.values()].some(isNews);
+  get hasUpdate(): boolean {
+    return this.#closed !== undefined || [...this.#rows.values()].some(hasCounts);
   }
 
   /**
@@ -205,15 +205,15 @@ export class EgressMeter {
   /** Announces an upload to the under store, which must await the result, if any. Rejects like `begin`. */
   uploaded(file: CountedFile, bytes: number): Promise<void> | undefined {
     const { stores, self, allowances } = this.#deps;
-    const to = stores.spot(file.mountId);
+    const to = stores.locationOf(file.mountId);
     allowances.moved(file, { from: self, to, way: "upload" }, bytes);
     return this.#add(this.#row(file, to, "upload"), bytes);
   }
 
   /** Counts bytes that arrived from any source: without a cache they would have come from the store. */
   copied(file: CountedFile, bytes: number): void {
-    this.#row(file, this.#deps.stores.spot(file.mountId), "store").copyBytes += bytes;
-    this.#deps.onNews?.();
+    this.#row(file, this.#deps.stores.locationOf(file.mountId), "store").copyBytes += bytes;
+    this.#deps.onUpdate?.();
   }
 
   /** Sets the cluster time, which defines the hourly buckets. */
@@ -224,12 +224,12 @@ export class EgressMeter {
   /** The next report, if any; the same one until it is acknowledged. Persisted before this resolves. */
   async report(): Promise<EgressReport | undefined> {
     if (this.#closed === undefined) {
-      const news = [...this.#rows.values()].filter(isNews);
-      if (news.length === 0) return undefined;
+      const update = [...this.#rows.values()].filter(hasCounts);
+      if (update.length === 0) return undefined;
       this.#deps.allowances.cut();
-      this.#closed = { meter: this.#name, sequence: ++this.#sequence, counts: news.map(countOf) };
+      this.#closed = { meter: this.#name, sequence: ++this.#sequence, counts: update.map(countOf) };
       for (const [key, row] of this.#rows) {
-        if (row.openBytes === 0 && (!isNews(row) || row.hourMs !== this.#hourMs)) this.#rows.delete(key);
+        if (row.openBytes === 0 && (!hasCounts(row) || row.hourMs !== this.#hourMs)) this.#rows.delete(key);
         row.writtenBytes -= row.bytes;
         row.keptBytes -= row.bytes;
         row.bytes = 0;
@@ -239,7 +239,7 @@ export class EgressMeter {
       void this.#write();
     }
     await this.#writes;
-    await this.#deps.book.sync();
+    await this.#deps.egressStore.sync();
     return this.#closed;
   }
 
@@ -255,7 +255,7 @@ export class EgressMeter {
     void this.#write();
     this.#isClosed = true;
     await this.#writes;
-    await this.#deps.book.close();
+    await this.#deps.egressStore.close();
   }
 
   #add(row: Row, bytes: number): Promise<void> | undefined {
@@ -271,7 +271,7 @@ export class EgressMeter {
   #keepAhead(row: Row): Promise<void> | undefined {
     const mostBytes = mostOf(row);
     const written = mostBytes + this.#aheadOf(row) / 2 > row.writtenBytes ? this.#write() : this.#running;
-    return mostBytes > row.keptBytes && !this.#deps.book.isBroken ? written : undefined;
+    return mostBytes > row.keptBytes && !this.#deps.egressStore.isBroken ? written : undefined;
   }
 
   #aheadOf({ pastBytes }: Row): number {
@@ -285,8 +285,8 @@ export class EgressMeter {
   #write(): Promise<void> {
     // Ignore a late acknowledgement: the report is resent after the next start.
     if (this.#isClosed) return this.#running;
-    const { clock, onNews } = this.#deps;
-    onNews?.();
+    const { clock, onUpdate } = this.#deps;
+    onUpdate?.();
     if (this.#next !== undefined) return this.#next;
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     // Most writes are not awaited.
@@ -313,9 +313,9 @@ export class EgressMeter {
       .filter((row) => row.writtenBytes > 0 || row.copyBytes > 0)
       .map((row) => keptRow(row, row.writtenBytes));
     const kept: Kept = { meter: this.#name, sequence: this.#sequence, closed: this.#closed, rows };
-    const { book } = this.#deps;
-    await book.write(JSON.stringify(kept));
-    if (!book.isBroken) for (const row of this.#rows.values()) row.keptBytes = row.writtenBytes;
+    const { egressStore } = this.#deps;
+    await egressStore.write(JSON.stringify(kept));
+    if (!egressStore.isBroken) for (const row of this.#rows.values()) row.keptBytes = row.writtenBytes;
   }
 
   #row(file: CountedFile, other: PriceLocation, way: EgressWay): Row {
@@ -382,7 +382,7 @@ function named(text: string): string {
   return text.length > nameLengthMax ? otherSubjects : text;
 }
 
-function isNews({ bytes, copyBytes }: Row): boolean {
+function hasCounts({ bytes, copyBytes }: Row): boolean {
   return bytes > 0 || copyBytes > 0;
 }
 

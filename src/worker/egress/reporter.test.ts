@@ -11,9 +11,9 @@ test("a worker that stops does not wait for a master that hangs", async () => {
   let asked = 0;
   const report = { meter: "m", sequence: 1, counts: [] };
   const reporter = new EgressReporter({
-    meter: { name: "m", hasNews: true, report: async () => report } as unknown as EgressMeter,
+    meter: { name: "m", hasUpdate: true, report: async () => report } as unknown as EgressMeter,
     allowances: { isDue: false, demands: () => [] } as unknown as Allowances,
-    tell: () => {
+    send: () => {
       asked++;
       return new Promise(() => {});
     },
@@ -29,19 +29,19 @@ test("a worker that stops does not wait for a master that hangs", async () => {
   clock.stop();
 });
 
-test("masters hear as often as they like, however many files of loads end, and at once of who waits", async () => {
+test("reports go at the masters' interval, however many files end, and at once when a read waits", async () => {
   const clock = new RunningClock();
   let sequence = 0;
   const toldMs: number[] = [];
   const reporter = new EgressReporter({
     meter: {
-      ...{ name: "m", hasNews: true, learnTime: () => {}, told: () => {} },
+      ...{ name: "m", hasUpdate: true, learnTime: () => {}, told: () => {} },
       report: async () => ({ meter: "m", sequence: ++sequence, counts: [] }),
     } as unknown as EgressMeter,
     allowances: {
       ...{ isDue: false, demands: () => [], learnTime: () => {}, allowed: () => {} },
     } as unknown as Allowances,
-    tell: async () => {
+    send: async () => {
       toldMs.push(clock.monotonicMs());
       return { clusterMs: 0, nextMs: 4000 };
     },

@@ -29,7 +29,7 @@ export const reporterLimits: ReporterLimits = {
   closeMs: 2000,
 };
 
-export type TellEgress = (news: {
+export type ReportEgress = (update: {
   readonly meter: string;
   readonly report?: EgressReport;
   readonly demands?: BudgetDemand[];
@@ -43,7 +43,7 @@ type EgressReporterOptions = {
   readonly meter: EgressMeter;
   readonly allowances: Allowances;
   /** Throws if no master accepts the report. */
-  readonly tell: TellEgress;
+  readonly send: ReportEgress;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: ReporterLimits;
@@ -63,7 +63,7 @@ export class EgressReporter {
   }
 
   /** There are new counts. */
-  noteNews(): void {
+  noteUpdate(): void {
     if (!this.#wake.signal.aborted) this.#wake.abort();
   }
 
@@ -73,7 +73,7 @@ export class EgressReporter {
    */
   hurry(): void {
     this.#hurry.abort();
-    this.noteNews();
+    this.noteUpdate();
   }
 
   /** A read waits for an allowance. */
@@ -109,18 +109,18 @@ export class EgressReporter {
   }
 
   get #isDue(): boolean {
-    return this.#options.meter.hasNews || this.#options.allowances.isDue;
+    return this.#options.meter.hasUpdate || this.#options.allowances.isDue;
   }
 
   /** Returns the delay that the masters request before the next report. */
   async #report(): Promise<number> {
-    const { meter, tell, logger, limits } = this.#options;
+    const { meter, send, logger, limits } = this.#options;
     const report = await meter.report();
     const demands = this.#options.allowances.demands();
     if (report === undefined && demands.length === 0) return 0;
-    const news = { ...(report === undefined ? {} : { report }), ...(demands.length === 0 ? {} : { demands }) };
+    const update = { ...(report === undefined ? {} : { report }), ...(demands.length === 0 ? {} : { demands }) };
     try {
-      const { clusterMs, nextMs = 0, allowances = [] } = await tell({ meter: meter.name, ...news });
+      const { clusterMs, nextMs = 0, allowances = [] } = await send({ meter: meter.name, ...update });
       meter.learnTime(clusterMs);
       this.#options.allowances.learnTime(clusterMs);
       if (report !== undefined) meter.told(report);

@@ -29,7 +29,7 @@ function sources(
   });
   const blocks = new BlockBitmap(8);
   for (const block of [0, 1, 2, 3] as BlockIndex[]) blocks.add(block);
-  let questions = 0;
+  let requests = 0;
   const outside = new CrossRegionSources({
     hasStore: () => true,
     members,
@@ -37,19 +37,19 @@ function sources(
     placeOf: () => "store/s" as PriceLocation,
     loading: { of: () => loading as readonly PriceLocation[] },
     heldElsewhere: async () => {
-      questions++;
+      requests++;
       return new Map(holders.map((holder) => [holder as WorkerId, blocks]));
     },
   });
   const of = async (block: number): Promise<readonly string[]> =>
     (await outside.of(file, block as BlockIndex)).map(({ from }) => from);
-  return { of, outside, questions: () => questions };
+  return { of, outside, requests: () => requests };
 }
 
-test("where the under store costs nothing it is the only source, and nobody is asked", async () => {
-  const { of, questions } = sources([between("aws/b", "*", 0.01)], { holders: ["aws/b"] });
+test("a free under store is the only source, and no holder is queried", async () => {
+  const { of, requests } = sources([between("aws/b", "*", 0.01)], { holders: ["aws/b"] });
   assert.deepEqual(await of(0), ["origin"]);
-  assert.equal(questions(), 0);
+  assert.equal(requests(), 0);
 });
 
 test("a region that holds the block comes before the under store if it is no dearer, the cheapest first", async () => {

@@ -123,7 +123,7 @@ test("a content that changes in the middle is never mixed: what is held is serve
   });
 });
 
-test("a content that its store had not for a while is to be had again when the store has it", async () => {
+test("a stale file is readable again when the origin restores it", async () => {
   await withCluster(async (cluster) => {
     const limits = { fetcher: { ...testLimits.fetcher, staleMs: 200 } };
     const [worker] = await cluster.addWorkers(1, { limits });
@@ -273,7 +273,7 @@ test("an owner that waits for a slow origin is waited for: the slower the origin
   });
 });
 
-test("an asked worker with an older list waits for the newer one, and tells its version when it refuses", async () => {
+test("a worker with an older list waits for the requester's, and includes its version in a refusal", async () => {
   await withCluster(async (cluster) => {
     const [worker] = await cluster.addWorkers(1);
     assert.ok(worker);
@@ -299,7 +299,7 @@ test("an asked worker with an older list waits for the newer one, and tells its 
   });
 });
 
-test("a block that many want at once goes from hand to hand, and is read once; who dies on its way is passed over", async () => {
+test("a block that many workers want is read once and forwarded in a chain, which skips a worker that dies", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(8, { limits: { closeGraceMs: 0 } });
     const { file, bytes } = cluster.addFile(100 * testBlockBytes + 77);

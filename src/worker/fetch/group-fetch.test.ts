@@ -78,7 +78,7 @@ test("what one worker holds is taken from there, not read again", async () => {
   });
 });
 
-test("what does not come together comes by itself, and what cannot come is reported with the reason", async () => {
+test("small files that miss their group are fetched alone, and a failure is reported with its reason", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(2);
     const added = addFiles(cluster, 30);
@@ -101,7 +101,7 @@ test("what does not come together comes by itself, and what cannot come is repor
   });
 });
 
-test("a reader who asks for a small file of a load that is on its way gets it without a second read", async () => {
+test("a reader of a small file that a load is fetching causes no second read", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(2);
     const added = addFiles(cluster, 20);

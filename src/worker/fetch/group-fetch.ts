@@ -228,9 +228,9 @@ export class GroupFetch {
     // In the rare group that spans several models, the first is charged for all.
     const onBytes = (bytes: number): void =>
       egress.moved({ file: descriptor, from: domain, store: false, bytes, read: files });
-    const question = { address, worker, files, heldOnly, ...waiting, ...(isElsewhere ? { onBytes } : {}) };
+    const request = { address, worker, files, heldOnly, ...waiting, ...(isElsewhere ? { onBytes } : {}) };
     const endCount = isElsewhere ? await this.#beginCount(files, domain, false) : undefined;
-    const answers = await peers.readGroup(question, signal).finally(endCount);
+    const answers = await peers.readGroup(request, signal).finally(endCount);
     // Corrupt files are fetched again individually, which also logs the sender.
     await this.#keep(
       answers.filter(({ bytes, checksum }) => equalBytes(xxh64(bytes), checksum)),

@@ -34,7 +34,7 @@ export function makeFetching(
   const outside = new CrossRegionSources({
     members,
     prices,
-    placeOf: (mountId) => stores.spot(mountId),
+    placeOf: (mountId) => stores.locationOf(mountId),
     hasStore: (mountId) => !isWorkerStorage(stores.mount(mountId)),
     loading: domains,
     heldElsewhere: (file) => holders.elsewhere(file),
@@ -44,7 +44,7 @@ export function makeFetching(
     outside,
     egress,
     allowances,
-    placeOf: (mountId) => stores.spot(mountId),
+    placeOf: (mountId) => stores.locationOf(mountId),
     clock,
     logger,
     members,
@@ -98,10 +98,10 @@ function originDependencies(
       const { id, descriptor } = read.file;
       const { mountId } = descriptor;
       metrics.originBytes(id, bytes, stores.path(mountId));
-      egress.moved({ file: descriptor, from: stores.spot(mountId), store: true, bytes, read });
+      egress.moved({ file: descriptor, from: stores.locationOf(mountId), store: true, bytes, read });
     },
     onUnused: ({ file: { descriptor } }, bytes) => {
-      egress.moved({ file: descriptor, from: stores.spot(descriptor.mountId), store: true, bytes });
+      egress.moved({ file: descriptor, from: stores.locationOf(descriptor.mountId), store: true, bytes });
     },
     onFirstBytes: ({ file: { descriptor } }, afterMs) =>
       history.firstByte({ id: descriptor.mountId, path: stores.path(descriptor.mountId) }, afterMs),

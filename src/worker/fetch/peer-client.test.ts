@@ -9,7 +9,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import { Fill } from "../fill/fill.ts";
 import { PeerClient, peerLimits } from "./peer-client.ts";
 
-test("a worker that gives what it holds is not blamed while there is no room for it here", async () => {
+test("a holder is not blamed while the requester has no buffer for its block", async () => {
   const clock = new ManualClock();
   const bytes = Buffer.from("a block");
   const response: HttpClientResponse = new HttpClientResponse(
@@ -31,7 +31,7 @@ test("a worker that gives what it holds is not blamed while there is no room for
   const client = new PeerClient({ http, control, clock, limits: peerLimits, onBytes: () => {} });
   const file = { id: "1-1", descriptor: {}, blockLength: () => bytes.length } as unknown as CachedFile;
   const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
-  const room = Promise.withResolvers<void>();
+  const buffer = Promise.withResolvers<void>();
   const asked = { address: "w2:7080", worker: "w2" as WorkerId, by: "w1" as WorkerId, isSlow: false, skipped: [] };
   const reading = client.readBlocks(
     { ...asked, heldOnly: true, workersVersion: 1, waiting: ["aws/us-east-1"] },
@@ -39,12 +39,12 @@ test("a worker that gives what it holds is not blamed while there is no room for
     new AbortController().signal,
     async (answer) => {
       fill.awaitsResources = true;
-      await room.promise;
+      await buffer.promise;
       fill.awaitsResources = false;
       assert.deepEqual(await answer.response.bytes(100), bytes);
     },
   );
   for (let ms = 0; ms < 3 * peerLimits.heldQuietMs; ms += 500) await clock.advance(500);
-  room.resolve();
+  buffer.resolve();
   await reading;
 });

@@ -66,7 +66,7 @@ export const peerLimits: PeerLimits = {
 
 /** Effectively no idle timeout: the requester probes liveness instead. */
 const watchedIdleMs = 24 * 3_600_000;
-const unwatched = { heard: (): void => {}, end: (): void => {} };
+const unwatched = { noteBytes: (): void => {}, end: (): void => {} };
 /** A timer this late means that this process was busy, not the peer. */
 const busyMs = 30;
 const probesMax = 4;
@@ -190,11 +190,11 @@ export class PeerClient {
         idleTimeoutMs: watchedIdleMs,
       };
       const response = (await this.#plain?.request(request.worker, asked)) ?? (await this.#http.request(asked));
-      watch.heard();
+      watch.noteBytes();
       if (response.status !== 200) throw await refusal(response);
       response.onLost = request.onBytes;
       const onBytes = (bytes: number): void => {
-        watch.heard();
+        watch.noteBytes();
         this.#onBytes(bytes);
         request.onBytes?.(bytes);
       };
@@ -233,7 +233,7 @@ export class PeerClient {
         connectTimeoutMs: this.#limits.connectTimeoutMs,
         idleTimeoutMs: this.#limits.blockTimeoutMs,
       });
-      watch.heard();
+      watch.noteBytes();
       if (response.status !== 200) throw await refusal(response);
       response.onLost = request.onBytes;
       body = await response.bytes(groupBytesMax + groupFilesMax * groupEntryBytes, request.onBytes);
@@ -342,35 +342,35 @@ export class PeerClient {
     request: Pick<PeerBlockRequest, "address" | "worker" | "heldOnly" | "isUpstream" | "waiting">,
     attempt: AbortController,
     awaitsResources: () => boolean = () => false,
-  ): { heard(): void; end(): void } {
+  ): { noteBytes(): void; end(): void } {
     const clock = this.#clock;
     const { quietMs } = this.#limits;
     let ended = false;
-    let heardMs = clock.monotonicMs();
+    let receivedMs = clock.monotonicMs();
     // What has to come from another region in its place costs money.
     const signsMissedFirst = request.waiting === undefined ? signsMissedMax : 1;
     let signsMissed = signsMissedFirst;
     // Chunks arrive thousands of times a second, so the timer checks the last arrival instead of being reset.
-    const look = (): void => {
-      if (awaitsResources()) heardMs = clock.monotonicMs();
-      const leftMs = heardMs + quietMs - clock.monotonicMs();
-      if (leftMs > 0) timer = clock.timer(leftMs, look);
+    const check = (): void => {
+      if (awaitsResources()) receivedMs = clock.monotonicMs();
+      const leftMs = receivedMs + quietMs - clock.monotonicMs();
+      if (leftMs > 0) timer = clock.timer(leftMs, check);
       else onQuiet();
     };
     const onQuiet = (): void => {
       void this.isAlive(request.address).then((alive) => {
         if (ended) return;
         const isStuck =
-          (request.heldOnly || request.isUpstream) && clock.monotonicMs() - heardMs >= this.#limits.heldQuietMs;
-        const isPatient = !alive && signsMissed++ < signsMissedMax;
-        if ((alive || isPatient) && !isStuck) timer = clock.timer(quietMs, look);
+          (request.heldOnly || request.isUpstream) && clock.monotonicMs() - receivedMs >= this.#limits.heldQuietMs;
+        const mayWait = !alive && signsMissed++ < signsMissedMax;
+        if ((alive || mayWait) && !isStuck) timer = clock.timer(quietMs, check);
         else attempt.abort(new HeadpondError("timeout", `worker ${request.worker} is silent`));
       });
     };
-    let timer = clock.timer(quietMs, look);
+    let timer = clock.timer(quietMs, check);
     return {
-      heard: () => {
-        heardMs = clock.monotonicMs();
+      noteBytes: () => {
+        receivedMs = clock.monotonicMs();
         signsMissed = signsMissedFirst;
       },
       end: () => {

@@ -50,7 +50,7 @@ test("a worker that waits for a store says so to its readers, as long as it wait
   });
 });
 
-test("a store that exceeds its mount's timeout is asked twice, regardless of waiters, and the reader is told why", async () => {
+test("a store that exceeds its mount's timeout is asked twice, regardless of waiters, and the reader gets the cause", async () => {
   await withCluster(async (cluster) => {
     const reads = slowStore(cluster, 600_000, 200);
     const workers = await cluster.addWorkers(3, { limits });

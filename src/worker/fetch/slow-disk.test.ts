@@ -73,7 +73,7 @@ test("blocks that wait for the disk leave their slots to the next reads, within 
 });
 
 /** A worker that holds a file, beside another one that holds another. */
-async function withBook(
+async function withStore(
   run: (given: {
     readonly cluster: TestCluster;
     readonly worker: Worker;
@@ -100,8 +100,8 @@ async function withBook(
   });
 }
 
-test("when the disk hangs that has the count of what comes from elsewhere, only reads from there wait", async () => {
-  await withBook(async ({ cluster, worker, disk, held, elsewhere }) => {
+test("when the disk with the egress store hangs, only reads from other regions wait", async () => {
+  await withStore(async ({ cluster, worker, disk, held, elsewhere }) => {
     const gate = Promise.withResolvers<void>();
     disk.inject({ operation: "write", path: "headpond-egress", effect: { kind: "hang", until: gate.promise } });
     try {
@@ -131,7 +131,7 @@ test("peers fetch the blocks of a worker whose disk hangs for long", async () =>
     worker,
     other,
     disk,
-  }: Parameters<Parameters<typeof withBook>[0]>[0]): Promise<void> => {
+  }: Parameters<Parameters<typeof withStore>[0]>[0]): Promise<void> => {
     const gate = Promise.withResolvers<void>();
     disk.inject({ operation: "write", path: "headpond-egress", effect: { kind: "hang", until: gate.promise } });
     try {
@@ -142,11 +142,11 @@ test("peers fetch the blocks of a worker whose disk hangs for long", async () =>
       gate.resolve();
     }
   };
-  await withBook(hang, 500);
+  await withStore(hang, 500);
 });
 
 test("a disk that does not take the count has failed, and reads from elsewhere go on", async () => {
-  await withBook(async ({ cluster, worker, disk }) => {
+  await withStore(async ({ cluster, worker, disk }) => {
     disk.inject({ operation: "write", path: "headpond-egress", effect: { kind: "error", code: "EIO" } });
     const { file, bytes } = cluster.addFile(40 * testBlockBytes);
     assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));

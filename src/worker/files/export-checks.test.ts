@@ -15,7 +15,7 @@ import { addModel, Catalogue, contentOf, exported, idsOf, quick, rightContent } 
 const files = {
   ...modelFilesLimits,
   settleMs: 1,
-  lookMs: 20,
+  checkMs: 20,
   followMs: 0,
   compareMs: 10,
   reportAfterMs: 0,

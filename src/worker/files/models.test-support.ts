@@ -48,7 +48,7 @@ export class Catalogue implements ModelCatalogue {
 export const quick: TestWorkerOptions = {
   links: new NodeLinks(),
   showsModels: true,
-  limits: { files: { ...modelFilesLimits, settleMs: 1, lookMs: 20, followMs: 0, replacedKeptMs: 0 } },
+  limits: { files: { ...modelFilesLimits, settleMs: 1, checkMs: 20, followMs: 0, replacedKeptMs: 0 } },
 };
 
 /** A model of a large, a small and an empty file. */

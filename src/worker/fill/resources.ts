@@ -140,9 +140,9 @@ export class FillResources {
   /** Held together with the buffer. */
   #releaseBufferSlot: Release | undefined;
 
-  constructor(fill: Fill, room: FillCapacity) {
+  constructor(fill: Fill, capacity: FillCapacity) {
     this.fill = fill;
-    this.capacity = room;
+    this.capacity = capacity;
   }
 
   /** Other fills wait for a slot that this one holds. */

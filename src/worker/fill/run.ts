@@ -151,35 +151,35 @@ export class Run {
     return this.#withTarget(async (write) => {
       const writer = new RingWriter(write(false), () => this.#collect());
       const { ring } = writer;
-      let room: Uint8Array = new Uint8Array(0);
+      let space: Uint8Array = new Uint8Array(0);
       let isOpen = true;
-      const nextRoom = async (): Promise<void> => {
+      const nextSpace = async (): Promise<void> => {
         const next = await writer.room();
         if (next === undefined) throw this.#writeFailed(writer.failure as WriteFailure);
-        room = next;
+        space = next;
       };
       const append = (chunk: Uint8Array): Promise<void> | undefined => {
         if (!isOpen) throw new HeadpondError("cancelled", "the read is over");
-        const placed = room.subarray(0, chunk.length);
+        const placed = space.subarray(0, chunk.length);
         if (placed.buffer !== chunk.buffer || placed.byteOffset !== chunk.byteOffset)
           placed.set(chunk.subarray(0, placed.length));
         writer.advance(placed);
-        room = room.subarray(placed.length);
+        space = space.subarray(placed.length);
         if (placed.length === chunk.length) return undefined;
         if (!isOneRead || writer.block === ring.blockCount - 1) {
           throw new HeadpondError("under-store", `${this.file.descriptor.path}: the under store gave too many bytes`);
         }
         writer.endBlock(undefined);
-        const appended = nextRoom().then(() => append(chunk.subarray(placed.length)));
+        const appended = nextSpace().then(() => append(chunk.subarray(placed.length)));
         this.#pending = appended.catch(() => {});
         return appended;
       };
       try {
         while (writer.block < ring.blockCount) {
-          await nextRoom();
+          await nextSpace();
           const from = ring.get("received");
-          const length = isOneRead ? ring.ref.lengthBytes - from : room.length;
-          const expected = await read({ position: this.#ringPosition() + from, length, into: room, append });
+          const length = isOneRead ? ring.ref.lengthBytes - from : space.length;
+          const expected = await read({ position: this.#ringPosition() + from, length, into: space, append });
           if (ring.get("received") !== from + length) return "short";
           if (writer.block < ring.blockCount && !writer.endBlock(expected)) return "mismatch";
           this.#collect();

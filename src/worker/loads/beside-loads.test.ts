@@ -35,7 +35,7 @@ test("an owner's query whether a file is being loaded does not start a load", as
   });
 });
 
-test("who loads a file goes away in the middle: readers elsewhere get the rest from the under store", async () => {
+test("when the worker that loads a file stops, readers elsewhere get the rest from the under store", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(4, { limits: { closeGraceMs: 0 } });
     const { file, bytes } = cluster.addFile(100 * testBlockBytes);

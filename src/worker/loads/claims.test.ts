@@ -49,7 +49,7 @@ function assertFewTwice(cluster: TestCluster, { sizeBytes }: FileDescriptor): vo
   );
 }
 
-test("a load on many workers comes through many of them, and none gives it to all the others", async () => {
+test("a load on many workers reads the origin on many of them, and none serves all the others", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(6, { limits });
     const { file, bytes } = cluster.addFile(120 * testBlockBytes + 5);
@@ -139,7 +139,7 @@ async function withStranger(
   }
 }
 
-test("a coordinator that lives and answers nonsense holds no load up for ever", async () => {
+test("a live coordinator with invalid replies does not block a load forever", async () => {
   const answer: http.RequestListener = ({ url }, response) => {
     const isClaim = url?.startsWith("/v1/claims") === true;
     response.writeHead(isClaim ? 200 : 404).end(isClaim ? "{}" : undefined);
@@ -151,7 +151,7 @@ test("a coordinator that lives and answers nonsense holds no load up for ever", 
   });
 });
 
-test("a worker that says it holds a file, and then gives nothing of it, is not waited for block after block", async () => {
+test("a holder that sends nothing of a file is not awaited for each block", async () => {
   let asked = 0;
   const answer: http.RequestListener = ({ url }, response) => {
     if (url?.startsWith("/v1/holdings") === true) response.writeHead(200).end(BlockBitmap.full(20).toBytes());

@@ -20,7 +20,7 @@ type LoadReportsOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
   /** Called before outcomes are sent, so that the holdings behind them are reported too. */
-  readonly onTell: () => void;
+  readonly onReport: () => void;
 };
 
 export class LoadReports {
@@ -48,7 +48,7 @@ export class LoadReports {
   #tell(): void {
     this.#gathering = undefined;
     this.#toldMs = this.#options.clock.monotonicMs();
-    this.#options.onTell();
+    this.#options.onReport();
     this.flush();
   }
 

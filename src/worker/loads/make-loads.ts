@@ -50,7 +50,7 @@ export function makeLoads(
     identity,
     clock,
     logger,
-    onTell: () => {
+    onReport: () => {
       links.hurry();
       // The client that waited for the load may query its cost next.
       egressReports.hurry();

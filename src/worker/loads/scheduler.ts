@@ -121,7 +121,7 @@ class Entry<F extends ScheduledFile> {
   /** Blocks missing from the files before and after this one. */
   position = { before: 0, after: 0 };
   /** The part of the window that the files before this one left, at the last report. */
-  reportedRoom = 0;
+  reportedCapacity = 0;
 
   constructor(file: F) {
     this.file = file;
@@ -241,10 +241,10 @@ class MountQueue<F extends ScheduledFile> {
     }
     if (entry.session?.isClosed === false) {
       const { view } = entry.session;
-      const news = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
+      const update = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
       entry.claimsSeen = view.claimed.length;
       // A late worker finds long claims when new ones have become short.
-      for (const blocks of view.runs(news, this.#window.size.run)) pending.push(blocks as readonly BlockIndex[]);
+      for (const blocks of view.runs(update, this.#window.size.run)) pending.push(blocks as readonly BlockIndex[]);
       return;
     }
     const even = Math.floor((position.before + entry.missing + position.after) / limits.runsMin);
@@ -259,7 +259,7 @@ class MountQueue<F extends ScheduledFile> {
     return {
       onUpdate: this.#advance,
       schedule: () => {
-        entry.reportedRoom = this.#roomOf(entry);
+        entry.reportedCapacity = this.#capacityOf(entry);
         const followsOn = entry.request.isForReaders === true || entry.position.before > 0;
         const expects = followsOn && this.#workers !== undefined ? { expects: this.#workers } : {};
         return { queue: entry.position, window: this.#window.size, ...expects };
@@ -268,7 +268,7 @@ class MountQueue<F extends ScheduledFile> {
   }
 
   /** The whole runs that fit into the window behind the files before this one, in blocks. */
-  #roomOf({ position }: Entry<F>): number {
+  #capacityOf({ position }: Entry<F>): number {
     const { claims, run } = this.#window.size;
     return Math.max(0, claims - Math.ceil(position.before / run)) * run;
   }
@@ -324,7 +324,7 @@ class MountQueue<F extends ScheduledFile> {
     this.#window.adjust(view.participants.length, missing, isOriginAhead);
     // Regular reports would be too late when there is room for another run.
     const { run } = this.#window.size;
-    for (const entry of open) if (this.#roomOf(entry) >= entry.reportedRoom + run) entry.session?.hurry();
+    for (const entry of open) if (this.#capacityOf(entry) >= entry.reportedCapacity + run) entry.session?.hurry();
   }
 }
 

@@ -187,7 +187,7 @@ test("only the leader's word takes a master away; its link is closed", async () 
   assert.equal(worker.master("m3:7070").closed, true);
 });
 
-test("orders of a standby are not obeyed, nor those of an old leader once anybody told of its successor", async () => {
+test("orders of a standby are not obeyed, nor those of an old leader once its successor is known", async () => {
   await using worker = new TestWorker(["m1:7070", "m2:7070"]);
   const [old, standby] = [worker.master("m1:7070"), worker.master("m2:7070")];
   old.welcome(true, 4);
@@ -248,7 +248,7 @@ test("when no master is left, those that were given are tried again: they may be
   assert.deepEqual(worker.linked, ["m1:7070", "seed:7070"]);
 });
 
-test("a question goes to the next when one fails or is slow, and the first answer counts", async () => {
+test("a request goes to the next master when one fails or is slow, and the first response counts", async () => {
   const clock = new ManualClock();
   const options = { clock, afterMs: 300 };
   const asked: string[] = [];
@@ -273,7 +273,7 @@ test("a question goes to the next when one fails or is slow, and the first answe
   assert.equal(asked.includes("never"), false);
 });
 
-test("what is gone is told to every master before its bytes go; one that does not answer holds them up for a bounded time", async () => {
+test("an eviction is reported to every master before the bytes are deleted; a silent master delays it for a bounded time", async () => {
   await using worker = new TestWorker(["m1:7070", "m2:7070"]);
   const [leader, standby] = [worker.master("m1:7070"), worker.master("m2:7070")];
   leader.welcome(true, 4);
@@ -355,7 +355,7 @@ test("a master with thousands of workers is sent fewer heartbeats", async () => 
   assert.ok(master.beats - beats <= 8, `${master.beats - beats} beats in 20 s`);
 });
 
-test("a worker counts by public prices until a master tells it others, and by those from then on", async () => {
+test("a worker uses public prices until a master sends others", async () => {
   await using worker = new TestWorker(["m1:7070"]);
   const master = worker.master("m1:7070");
   const [from, to] = ["aws/us-east-1" as PriceLocation, "gcp/us-central1" as PriceLocation];

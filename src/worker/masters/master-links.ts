@@ -153,12 +153,12 @@ export class MasterLinks {
 
   /** Reports to the leader. Throws `unavailable` if there is none. */
   async reportEgress(
-    news: Omit<EgressRequest, "workerId" | "incarnation">,
+    update: Omit<EgressRequest, "workerId" | "incarnation">,
   ): ReturnType<MasterConnection["reportEgress"]> {
     const master = this.inCharge()?.master;
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
     const { id: workerId, incarnation } = this.#served.worker;
-    return master.reportEgress({ workerId, incarnation, ...news });
+    return master.reportEgress({ workerId, incarnation, ...update });
   }
 
   /** Asks the leader, hedged with the other attached masters. Throws `unavailable` if none is attached. */
@@ -272,10 +272,10 @@ export class MasterLinks {
   /** Undefined if the master's leadership has changed; the current leader will send the list. */
   async #follow(
     { master }: MasterLink,
-    news: Extract<WorkerOrder, { readonly kind: "workers-changed" }>,
+    update: Extract<WorkerOrder, { readonly kind: "workers-changed" }>,
   ): Promise<ListedWorkers | undefined> {
     try {
-      return await this.#workers.follow(news, master);
+      return await this.#workers.follow(update, master);
     } catch (error) {
       if (isHeadpondError(error, "not-leader", "unavailable")) return undefined;
       throw error;

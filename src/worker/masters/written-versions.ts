@@ -38,7 +38,7 @@ export type WrittenVersionsDependencies = {
   /** Asks a master. Throws `not-found` while the version is incomplete. */
   readonly describe: (id: FileVersionId) => Promise<FileDescriptor>;
   /** Resolves when the masters know of the copy, or cannot be waited for. */
-  readonly tell: (id: FileVersionId) => Promise<void>;
+  readonly report: (id: FileVersionId) => Promise<void>;
   /** Offers the file to the other workers that should cache it. */
   readonly offer: (file: WrittenFile, path: string) => Replication;
   readonly clock: Clock;
@@ -124,7 +124,7 @@ export class WrittenVersions {
   }
 
   async #keep(file: WrittenFile): Promise<void> {
-    if (file.isWhole) await this.#deps.tell(file.id);
+    if (file.isWhole) await this.#deps.report(file.id);
     const asked = this.#settle(file).finally(() => this.#asking.delete(asked));
     this.#asking.add(asked);
   }

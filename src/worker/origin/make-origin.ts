@@ -33,19 +33,19 @@ export function makeOrigin(context: WorkerContext) {
   });
   const egress = new EgressMeter({
     allowances,
-    book: context.book,
+    egressStore: context.egressStore,
     clock,
     prices,
     self,
     stores,
     name: context.incarnation,
     limits: limits.meter,
-    onNews: () => egressReports.noteNews(),
+    onUpdate: () => egressReports.noteUpdate(),
   });
   const egressReports = new EgressReporter({
     meter: egress,
     allowances,
-    tell: (news) => links.reportEgress(news),
+    send: (update) => links.reportEgress(update),
     clock,
     logger,
     limits: limits.egressReports,

@@ -15,8 +15,8 @@ import type { FillResources } from "../fill/resources.ts";
 import { type OnBlock, Run } from "../fill/run.ts";
 import type { Priority } from "../slots.ts";
 import { AlternatePaths } from "./alternate-paths.ts";
-import { changedContent, type OriginDependencies, type Patience, readOrigin, silentAttemptsMax } from "./source.ts";
-import { StalledFiles, StoodAside } from "./stalled-files.ts";
+import { changedContent, type OriginDependencies, readOrigin, type StallPolicy, silentAttemptsMax } from "./source.ts";
+import { SlotYielded, StalledFiles } from "./stalled-files.ts";
 import { StragglerReads } from "./straggler-reads.ts";
 
 export type EgressDependencies = {
@@ -107,7 +107,7 @@ export class OriginReader {
     } catch (error) {
       // An attempt that was aborted or never began says nothing about the store.
       if (endEgress !== undefined) this.#stalled.failed(run, signal.aborted ? undefined : error);
-      if (!(error instanceof StoodAside)) throw error;
+      if (!(error instanceof SlotYielded)) throw error;
       run.giveUp();
       return false;
     } finally {
@@ -116,11 +116,11 @@ export class OriginReader {
     }
   }
 
-  #stallPolicy(run: Run): Patience {
+  #stallPolicy(run: Run): StallPolicy {
     const { origin } = this.#deps;
     return {
       late: getOrCreate(this.#stragglers, run.file.descriptor.mountId, () => new StragglerReads()),
-      standsAside: (silentMs) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isCrowding,
+      yieldsSlot: (silentMs) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isCrowding,
       onFirstBytes: (afterMs) => {
         this.#stalled.firstBytes(run, afterMs);
         origin.onFirstBytes?.(run, afterMs);

@@ -39,7 +39,7 @@ export class OriginShare {
   readonly #requests: RateLimiter;
   readonly #usedBytes: RateMeter;
   readonly #usedRequests: RateMeter;
-  readonly #onNews: () => void;
+  readonly #onUpdate: () => void;
   readonly #onWaited: (ms: number) => void;
   readonly #onThrottled: (() => void) | undefined;
   /** Its mount has a rate limit, so nothing is allowed without a lease. */
@@ -57,7 +57,7 @@ export class OriginShare {
     readonly clock: Clock;
     readonly readsMax: number;
     /** There is something to tell the leader. */
-    readonly onNews: () => void;
+    readonly onUpdate: () => void;
     /** A read was held back for so long. */
     readonly onWaited?: (ms: number) => void;
     readonly onThrottled?: () => void;
@@ -66,7 +66,7 @@ export class OriginShare {
     this.mountId = mountId;
     this.#clock = clock;
     this.#readsMax = options.readsMax;
-    this.#onNews = options.onNews;
+    this.#onUpdate = options.onUpdate;
     this.#onWaited = options.onWaited ?? (() => {});
     this.#onThrottled = options.onThrottled;
     this.slots = new Slots({
@@ -118,7 +118,7 @@ export class OriginShare {
     this.#isKnownToWant = true;
     this.#renewAtMs = 0;
     this.apply();
-    this.#onNews();
+    this.#onUpdate();
   }
 
   /** The rate limits that one read applies to its requests and bytes. */
@@ -157,7 +157,7 @@ export class OriginShare {
     this.#throttledMs = Math.max(this.#throttledMs ?? 0, pauseMs);
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, this.#clock.monotonicMs() + pauseMs);
     this.#onThrottled?.();
-    this.#onNews();
+    this.#onUpdate();
   }
 
   demand(): OriginDemand {
@@ -189,7 +189,7 @@ export class OriginShare {
   }
 
   /** The demand did not reach the leader and must be repeated. */
-  notHeard(demand: OriginDemand, retryMs: number): void {
+  noteNoReply(demand: OriginDemand, retryMs: number): void {
     this.#isKnownToWant = true;
     this.#renewAtMs = this.#clock.monotonicMs() + retryMs;
     if (demand.throttledMs !== undefined) this.#throttledMs = Math.max(this.#throttledMs ?? 0, demand.throttledMs);

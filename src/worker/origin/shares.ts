@@ -14,10 +14,10 @@ export type OriginSharesLimits = {
   /** Delay after an unanswered demand. */
   readonly retryMs: number;
   /** Reads without any quota fail after this long. */
-  readonly patienceMs: number;
+  readonly timeoutMs: number;
 };
 
-export const originSharesLimits: OriginSharesLimits = { retryMs: 500, patienceMs: 60_000 };
+export const originSharesLimits: OriginSharesLimits = { retryMs: 500, timeoutMs: 60_000 };
 
 export type OriginSharesDependencies = {
   readonly clock: Clock;
@@ -65,7 +65,7 @@ export class OriginShares {
         mountId,
         clock,
         readsMax,
-        onNews: () => this.#wake.abort(),
+        onUpdate: () => this.#wake.abort(),
         onWaited: (ms) => onWaited?.(mountId, ms),
         onThrottled: () => this.#deps.onThrottled?.(mountId),
       });
@@ -119,12 +119,12 @@ export class OriginShares {
       const leases = new Map((await lease(demands)).map((each) => [each.mountId, each]));
       for (const [at, share] of due.entries()) {
         const given = leases.get(share.mountId);
-        if (given === undefined) share.notHeard(demands[at] as OriginDemand, limits.retryMs);
+        if (given === undefined) share.noteNoReply(demands[at] as OriginDemand, limits.retryMs);
         else share.grant(given, sentMs);
       }
     } catch (error) {
       logger.debug("no leader gave a share of an under store", { error: toHeadpondError(error).message });
-      for (const [at, share] of due.entries()) share.notHeard(demands[at] as OriginDemand, limits.retryMs);
+      for (const [at, share] of due.entries()) share.noteNoReply(demands[at] as OriginDemand, limits.retryMs);
     }
   }
 
@@ -138,7 +138,7 @@ export class OriginShares {
     }
     const sinceMs = this.#stuckSinceMs.get(mountId) ?? nowMs;
     this.#stuckSinceMs.set(mountId, sinceMs);
-    if (nowMs - sinceMs < this.#deps.limits.patienceMs) return;
+    if (nowMs - sinceMs < this.#deps.limits.timeoutMs) return;
     this.#stuckSinceMs.delete(mountId);
     slots.rejectWaiters(
       new HeadpondError(

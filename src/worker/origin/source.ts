@@ -17,7 +17,7 @@ import type { Fill } from "../fill/fill.ts";
 import type { Run, RunPart } from "../fill/run.ts";
 import type { FindPlaces } from "./alternate-paths.ts";
 import type { OriginShares } from "./shares.ts";
-import { StoodAside } from "./stalled-files.ts";
+import { SlotYielded } from "./stalled-files.ts";
 import { ReadRestarted, type StragglerReads, type TimedRead } from "./straggler-reads.ts";
 
 export type OriginLimits = {
@@ -26,7 +26,7 @@ export type OriginLimits = {
   /** Wait before the second attempt; doubles. */
   readonly backoffMs: number;
   /** Total time spent waiting out throttling. */
-  readonly patienceMs: number;
+  readonly throttledMsMax: number;
   /** An attempt is aborted after this long without bytes, unless the mount sets `requestTimeout`. */
   readonly stallTimeoutMs: number;
   /** After this long without bytes, the read may have to yield its slot (stalled-files.ts). */
@@ -40,7 +40,7 @@ export type OriginLimits = {
 export const originLimits: OriginLimits = {
   attemptsMax: 6,
   backoffMs: 400,
-  patienceMs: 30_000,
+  throttledMsMax: 30_000,
   stallTimeoutMs: 30_000,
   quietMs: 1000,
   cutOffMs: 5000,
@@ -89,11 +89,11 @@ export function isStoreSilent(error: HeadpondError): boolean {
 const isOver = new HeadpondError("cancelled", "the attempt is over");
 
 /** Decides when a read is abandoned. */
-export type Patience = {
+export type StallPolicy = {
   /** The reads of this under store. */
   readonly late: StragglerReads;
-  /** Called after each `quietMs` without a first byte: whether to abort with `StoodAside`. */
-  readonly standsAside: (silentMs: number) => boolean;
+  /** Called after each `quietMs` without a first byte: whether to abort with `SlotYielded`. */
+  readonly yieldsSlot: (silentMs: number) => boolean;
   readonly onFirstBytes: (afterMs: number) => void;
 };
 
@@ -104,22 +104,22 @@ export type Patience = {
 export async function readOrigin(
   run: Run,
   dependencies: OriginDependencies,
-  patience: Patience,
+  stallPolicy: StallPolicy,
   signal: AbortSignal,
 ): Promise<void> {
   const { clock, limits } = dependencies;
   const throttledSinceMs = clock.monotonicMs();
-  let anew = 0;
+  let restarts = 0;
   for (let attempts = 0; ; ) {
     try {
-      await readOnce(run, dependencies, patience, anew < limits.restartsMax, signal);
+      await readOnce(run, dependencies, stallPolicy, restarts < limits.restartsMax, signal);
       return;
     } catch (thrown) {
       if (run.isComplete) return;
       if (signal.aborted) throw signal.reason;
-      if (thrown instanceof StoodAside || run.hasDiskFailed) throw thrown;
+      if (thrown instanceof SlotYielded || run.hasDiskFailed) throw thrown;
       if (thrown instanceof ReadRestarted) {
-        anew++;
+        restarts++;
         dependencies.onRestarted(run);
         continue;
       }
@@ -132,7 +132,7 @@ export async function readOrigin(
         const waitMs = Number(error.details?.["retryAfterMs"] ?? 1000);
         dependencies.shares.of(run.file.descriptor.mountId).throttled(waitMs);
         const waitedMs = clock.monotonicMs() - throttledSinceMs;
-        if (waitedMs + waitMs > limits.patienceMs) throw error;
+        if (waitedMs + waitMs > limits.throttledMsMax) throw error;
         await clock.sleep(waitMs, signal);
         continue;
       }
@@ -152,8 +152,8 @@ export async function readOrigin(
 async function readOnce(
   run: Run,
   dependencies: OriginDependencies,
-  patience: Patience,
-  mayAskAnew: boolean,
+  stallPolicy: StallPolicy,
+  mayRestart: boolean,
   signal: AbortSignal,
 ): Promise<void> {
   const { underStore, onBytes, onUnused, shares, limits } = dependencies;
@@ -164,14 +164,14 @@ async function readOnce(
   const attempt = new AbortController();
   const onAbort = (): void => attempt.abort(signal.reason);
   signal.addEventListener("abort", onAbort, { once: true });
-  const watch = new ReadWatch(run, dependencies, patience, attempt, { mayAskAnew, store });
+  const watch = new ReadWatch(run, dependencies, stallPolicy, attempt, { mayRestart, store });
   const share = shares.of(descriptor.mountId);
   const priority = (): Priority => run.priority;
   const { throttled, beforeRequest, pace, stepBytes } = share.budget(priority, attempt.signal);
   /** Call when the bytes are in the ring. */
   const onReceived = (bytes: number): Promise<void> | undefined => {
     if (attempt.signal.aborted) return undefined;
-    watch.heard();
+    watch.noteBytes();
     if (!watch.isLate) return watch.unhurried(pace(bytes));
     attempt.abort(new ReadRestarted());
     return undefined;
@@ -239,8 +239,8 @@ async function readOnce(
 class ReadWatch {
   readonly #run: Run;
   readonly #deps: OriginDependencies;
-  readonly #patience: Patience;
-  readonly #mayAskAnew: boolean;
+  readonly #stallPolicy: StallPolicy;
+  readonly #mayRestart: boolean;
   readonly #attempt: AbortController;
   readonly #store: Pick<UnderStore, "uri" | "traits">;
   /** The offset in the run at which `#timed` began. */
@@ -249,32 +249,32 @@ class ReadWatch {
   #isEmpty: boolean;
   #silentMs = 0;
   /** Until the next check. */
-  #lookMs: number;
+  #checkMs: number;
   #sinceMs: number;
   #timer: Timer;
   /** One function for all timers, because every chunk sets one. */
-  readonly #refreshPath = (): void => this.#look();
+  readonly #onTimer = (): void => this.#check();
 
   constructor(
     run: Run,
     dependencies: OriginDependencies,
-    patience: Patience,
+    stallPolicy: StallPolicy,
     attempt: AbortController,
-    { mayAskAnew, store }: { readonly mayAskAnew: boolean; readonly store: Pick<UnderStore, "uri" | "traits"> },
+    { mayRestart, store }: { readonly mayRestart: boolean; readonly store: Pick<UnderStore, "uri" | "traits"> },
   ) {
     const { clock, limits } = dependencies;
     this.#run = run;
     this.#deps = dependencies;
-    this.#patience = patience;
-    this.#mayAskAnew = mayAskAnew;
+    this.#stallPolicy = stallPolicy;
+    this.#mayRestart = mayRestart;
     this.#attempt = attempt;
     this.#store = store;
     this.#timedFrom = run.filledBytes;
     this.#isEmpty = run.filledBytes === 0;
-    this.#timed = patience.late.begin(clock.monotonicMs());
+    this.#timed = stallPolicy.late.begin(clock.monotonicMs());
     this.#sinceMs = clock.monotonicMs();
-    this.#lookMs = Math.min(limits.quietMs, store.traits.silenceMsMax ?? limits.stallTimeoutMs);
-    this.#timer = clock.timer(this.#lookMs, this.#refreshPath);
+    this.#checkMs = Math.min(limits.quietMs, store.traits.silenceMsMax ?? limits.stallTimeoutMs);
+    this.#timer = clock.timer(this.#checkMs, this.#onTimer);
   }
 
   get isLate(): boolean {
@@ -282,21 +282,21 @@ class ReadWatch {
     const { filledBytes, length } = this.#run;
     const end = Math.min(length, this.#timedFrom - (this.#timedFrom % blockSizeBytes) + blockSizeBytes);
     const share = (filledBytes - this.#timedFrom) / (end - this.#timedFrom);
-    const { late } = this.#patience;
-    return this.#mayAskAnew && share < 1 && late.isLate(this.#timed, share, this.#deps.clock.monotonicMs());
+    const { late } = this.#stallPolicy;
+    return this.#mayRestart && share < 1 && late.isLate(this.#timed, share, this.#deps.clock.monotonicMs());
   }
 
   /** Bytes have arrived. */
-  heard(): void {
+  noteBytes(): void {
     const nowMs = this.#deps.clock.monotonicMs();
     const { filledBytes, length, file } = this.#run;
-    if (this.#isEmpty) this.#patience.onFirstBytes(nowMs - this.#sinceMs);
+    if (this.#isEmpty) this.#stallPolicy.onFirstBytes(nowMs - this.#sinceMs);
     this.#isEmpty = false;
     // Each block of a run is timed separately, so that runs of any length can be compared.
     const blockStart = filledBytes - (filledBytes % file.descriptor.blockSizeBytes);
     if (blockStart > this.#timedFrom && filledBytes < length) {
-      this.#patience.late.end(this.#timed, this.#timedFrom % file.descriptor.blockSizeBytes === 0, nowMs);
-      this.#timed = this.#patience.late.begin(nowMs);
+      this.#stallPolicy.late.end(this.#timed, this.#timedFrom % file.descriptor.blockSizeBytes === 0, nowMs);
+      this.#timed = this.#stallPolicy.late.begin(nowMs);
       this.#timedFrom = blockStart;
     }
     this.#rearm();
@@ -306,7 +306,7 @@ class ReadWatch {
   unhurried(wait: void | Promise<void>): Promise<void> | undefined {
     if (wait === undefined) return undefined;
     const { clock } = this.#deps;
-    const { late } = this.#patience;
+    const { late } = this.#stallPolicy;
     this.#timer.clear();
     late.hold(this.#timed, clock.monotonicMs());
     return wait.finally(() => {
@@ -318,7 +318,7 @@ class ReadWatch {
   end(): void {
     const isWhole =
       this.#timedFrom % this.#run.file.descriptor.blockSizeBytes === 0 && this.#run.filledBytes === this.#run.length;
-    this.#patience.late.end(this.#timed, isWhole, this.#deps.clock.monotonicMs());
+    this.#stallPolicy.late.end(this.#timed, isWhole, this.#deps.clock.monotonicMs());
     this.#timer.clear();
   }
 
@@ -327,11 +327,11 @@ class ReadWatch {
     this.#timer.clear();
     this.#silentMs = 0;
     this.#sinceMs = clock.monotonicMs();
-    this.#lookMs = Math.min(limits.quietMs, this.#store.traits.silenceMsMax ?? limits.stallTimeoutMs);
-    if (!this.#attempt.signal.aborted) this.#timer = clock.timer(this.#lookMs, this.#refreshPath);
+    this.#checkMs = Math.min(limits.quietMs, this.#store.traits.silenceMsMax ?? limits.stallTimeoutMs);
+    if (!this.#attempt.signal.aborted) this.#timer = clock.timer(this.#checkMs, this.#onTimer);
   }
 
-  #look(): void {
+  #check(): void {
     const { clock, limits } = this.#deps;
     const { file, filledBytes } = this.#run;
     const { uri, traits } = this.#store;
@@ -339,17 +339,18 @@ class ReadWatch {
     // The store is not to blame while the ring waits for the disk.
     if (this.#run.awaitsResources) return this.#rearm();
     // Counted in checks, so that time in which this process was not scheduled does not count as silence.
-    this.#silentMs += this.#lookMs;
+    this.#silentMs += this.#checkMs;
     if (this.#silentMs >= silenceMsMax) {
       const hint = traits.silenceMsMax === undefined ? "" : ": if it is only slow, raise requestTimeout of its mount";
       const message = `${file.descriptor.path}: ${uri} gave no bytes for ${silenceMsMax} ms${hint}`;
       this.#attempt.abort(new HeadpondError("under-store", message, { details: { storeSilent: true } }));
-    } else if (filledBytes === 0 && this.#patience.standsAside(this.#silentMs)) this.#attempt.abort(new StoodAside());
+    } else if (filledBytes === 0 && this.#stallPolicy.yieldsSlot(this.#silentMs))
+      this.#attempt.abort(new SlotYielded());
     else if (this.isLate) this.#attempt.abort(new ReadRestarted());
     else {
       // The last check must come before the store's own client would retry the request.
-      this.#lookMs = Math.min(limits.quietMs, silenceMsMax - this.#silentMs);
-      this.#timer = clock.timer(this.#lookMs, this.#refreshPath);
+      this.#checkMs = Math.min(limits.quietMs, silenceMsMax - this.#silentMs);
+      this.#timer = clock.timer(this.#checkMs, this.#onTimer);
     }
   }
 }

@@ -9,7 +9,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { Run } from "../fill/run.ts";
 
 /** Ends a read that has received nothing; it restarts later. */
-export class StoodAside extends Error {
+export class SlotYielded extends Error {
   constructor() {
     super("the file is stalled in the under store, and other reads are waiting");
   }

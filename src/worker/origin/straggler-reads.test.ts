@@ -27,13 +27,13 @@ test("where reads take long, late is later", () => {
   assert.equal(lateAtMs(reads), 4000);
 });
 
-test("nothing is late while nobody knows what is usual, and what is nearly there is waited for", () => {
+test("no read is a straggler before the usual time is known, and one that is nearly done is not restarted", () => {
   assert.equal(lateAtMs(new StragglerReads()), undefined);
   assert.equal(lateAtMs(usually(), 0.99), undefined);
   assert.equal(lateAtMs(usually(), 0.5), 2000);
 });
 
-test("if all are late it is the store, and nothing is asked for twice", () => {
+test("if all reads are late the store is slow, and none is restarted", () => {
   assert.equal(lateAtMs(usually(), 0, 1), undefined);
   assert.equal(lateAtMs(usually(), 0, 40), undefined);
 });

@@ -84,7 +84,7 @@ export class UnderStores {
   }
 
   /** The store's location for pricing: from the masters, or else derived from its URI. */
-  spot(id: MountId): PriceLocation {
+  locationOf(id: MountId): PriceLocation {
     const mount = this.#mounts.get(id);
     return mount === undefined ? internet : ((mount.spot as PriceLocation | undefined) ?? locationOfStore(mount));
   }

@@ -15,7 +15,7 @@ test("the first gets a block from its owner, each other from the one before", ()
   assert.equal(chains.join(file, 4 as BlockIndex, requester(2), true).from, undefined, "another block");
 });
 
-test("of a thousand nobody gives more than two copies, and nobody is far from the owner", () => {
+test("in chains of a thousand workers none sends more than two copies, and none is far from the owner", () => {
   const chains = new BlockChains(() => 0);
   const copies = new Map<string, number>();
   const depths = new Map<string, number>([["owner", 0]]);
@@ -41,7 +41,7 @@ test("a repeated request is served by the owner; the chain resets when no transf
   assert.equal(chains.join(file, block, requester(4), true).from, undefined);
 });
 
-test("a slow owner has the first one bring the block in; the others get it from there, also when it is here", () => {
+test("a slow owner hands the fetch to the first requester, and redirects the others to it even when it has the block", () => {
   let nowMs = 0;
   const chains = new BlockChains(() => nowMs);
   const join = (index: number, gives: boolean): WorkerId | undefined =>
@@ -73,6 +73,6 @@ test("slow requesters form their own chain, and fetch nothing for others", () =>
   assert.deepEqual([join(1, true), join(2, false), join(3, true), join(4, false)], [undefined, "w2", "w1", "w2"]);
 });
 
-test("a refusal names who to ask", () => {
+test("a redirect names the worker to ask", () => {
   assert.equal(upstreamOf(sentOn(file, block, worker(1))), "w1");
 });

@@ -8,7 +8,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import { Holders } from "./holders.ts";
 import { Members } from "./members.ts";
 
-test("an owner that was stopped for a while asks again who holds what was its to fetch", async () => {
+test("an owner that was paused queries the holders of its blocks again", async () => {
   const clock = new ManualClock();
   const place = parsePlace("cloud/region/zone/host");
   const self = "self" as WorkerId;
@@ -17,14 +17,14 @@ test("an owner that was stopped for a while asks again who holds what was its to
   const address = { place, data: "host:1", http: "host:2", gateways: {} };
   members.setList({ version: 1, workers: [self, peer].map((id) => ({ id, ...address })) });
   const held = new BlockBitmap(8);
-  let questions = 0;
+  let requests = 0;
   const holders = new Holders({
     self,
     members,
     clock,
     ask: async () => {
-      questions++;
-      return questions === 1 ? [] : [peer];
+      requests++;
+      return requests === 1 ? [] : [peer];
     },
     holdings: async () => held,
   });
@@ -35,7 +35,7 @@ test("an owner that was stopped for a while asks again who holds what was its to
     assert.deepEqual(await find(block), []);
     await clock.advance(500);
   }
-  assert.equal(questions, 1, "one question while it goes on");
+  assert.equal(requests, 1, "one question while it goes on");
   held.add(4 as BlockIndex);
   await clock.advance(10_000);
   assert.deepEqual(await find(4), [peer]);
@@ -68,7 +68,7 @@ test("of all regions that hold a file some workers are asked, and each worker th
   assert.ok(asked.size > 100, `${asked.size} of ${regions.flat().length} workers are asked by all together`);
 });
 
-test("a worker that is cut off from all masters still knows who in other regions holds a file", async () => {
+test("a worker that is cut off from all masters still knows the holders in other regions", async () => {
   const clock = new ManualClock();
   const [self, far] = ["self", "far"] as unknown as readonly [WorkerId, WorkerId];
   const members = new Members({ self, place: parsePlace("cloud/home/zone/host"), clock });

@@ -73,8 +73,10 @@ export class Holders {
   async areSilent(file: HeldFile): Promise<boolean> {
     const { self, members } = this.#deps;
     const { named, maps } = this.#answer(file, true);
-    const heard = await maps;
-    return ((await named) ?? []).some((worker) => worker !== self && members.isInDomain(worker) && !heard.has(worker));
+    const replies = await maps;
+    return ((await named) ?? []).some(
+      (worker) => worker !== self && members.isInDomain(worker) && !replies.has(worker),
+    );
   }
 
   /** Fresh holdings in this region: a load asks only once, and readers may have fetched much since the last query. */

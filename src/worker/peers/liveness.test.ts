@@ -27,7 +27,7 @@ test("a refused connection is death at once, an answer is life whatever was befo
   assert.equal(await see("silent"), "silent");
 });
 
-test("silence counts when it lasts for several looks in a row, and for more of them while connections are accepted", async () => {
+test("silence counts after several failed probes in a row, and after more while connections are accepted", async () => {
   const nobody = signs();
   for (let i = 1; i < signsOfLifeLimits.silentMax; i++) assert.equal(await nobody.see("silent"), "silent");
   assert.equal(await nobody.see("silent"), "gone");
@@ -36,7 +36,7 @@ test("silence counts when it lasts for several looks in a row, and for more of t
   assert.equal(await starved.see("accepts"), "gone");
 });
 
-test("looks that are far apart are not in a row", async () => {
+test("probes that are far apart do not count as consecutive", async () => {
   const { see, clock } = signs();
   for (let i = 0; i < 3 * signsOfLifeLimits.silentMax; i++) {
     assert.equal(await see("silent"), "silent");
@@ -44,7 +44,7 @@ test("looks that are far apart are not in a row", async () => {
   }
 });
 
-test("those who ask at the same time share one look", async () => {
+test("concurrent callers share one probe", async () => {
   let asked = 0;
   const looks = new Liveness({
     clock: new ManualClock(),

@@ -7,15 +7,15 @@ import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { FileVersionId, JobId } from "../../base/ids.ts";
 
 /** Lifetime of another region's report of a load for which no order has arrived. */
-const heardMs = 10_000;
-const heardMax = 1000;
+const announcedMs = 10_000;
+const announcedMax = 1000;
 
 export class LoadingDomains {
   readonly #nowMs: () => number;
-  readonly #heard = new BoundedMap<
+  readonly #announced = new BoundedMap<
     FileVersionId,
     { readonly domains: readonly PriceLocation[]; readonly untilMs: number }
-  >({ entriesMax: heardMax });
+  >({ entriesMax: announcedMax });
   readonly #byJob = new Map<JobId, readonly PriceLocation[]>();
   readonly #jobs = new Map<FileVersionId, Set<JobId>>();
 
@@ -24,9 +24,9 @@ export class LoadingDomains {
   }
 
   /** A worker of another region says that these regions are loading the file. */
-  hear(id: FileVersionId, domains: readonly string[]): void {
+  receive(id: FileVersionId, domains: readonly string[]): void {
     if (domains.length < 2 || this.#jobs.has(id)) return;
-    this.#heard.set(id, { domains: domains as readonly PriceLocation[], untilMs: this.#nowMs() + heardMs });
+    this.#announced.set(id, { domains: domains as readonly PriceLocation[], untilMs: this.#nowMs() + announcedMs });
   }
 
   /** Records an order's files and the regions of all its workers. */
@@ -49,8 +49,8 @@ export class LoadingDomains {
   of(id: FileVersionId): readonly PriceLocation[] {
     const jobs = this.#jobs.get(id);
     if (jobs === undefined) {
-      const heard = this.#heard.get(id);
-      return heard !== undefined && heard.untilMs > this.#nowMs() ? heard.domains : [];
+      const announced = this.#announced.get(id);
+      return announced !== undefined && announced.untilMs > this.#nowMs() ? announced.domains : [];
     }
     return [...new Set([...jobs].flatMap((jobId) => this.#byJob.get(jobId) ?? []))];
   }

@@ -39,7 +39,7 @@ function setUp(
   return { pace, pass };
 }
 
-test("who gets blocks at less than half of the pace of others is slow, until it keeps up again", async () => {
+test("a worker that receives at less than half the rate of others is slow, until it keeps up again", async () => {
   const others = [20 * MB, 22 * MB, 18 * MB, 20 * MB, undefined, 0];
   const { pace, pass } = setUp(others);
   const end = pace.wait(file);
@@ -82,7 +82,7 @@ test("a reader that takes its time does not make its worker slow, nor do too few
   assert.equal(few.pace.isSlow, false);
 });
 
-test("who gets another file is not compared: it may come from a faster store", async () => {
+test("a worker that receives another file is not compared: its store may be faster", async () => {
   const { pace, pass } = setUp([20 * MB, 20 * MB, 20 * MB], "3-1" as FileVersionId);
   pace.wait(file);
   await pass(1 * MB, 10);

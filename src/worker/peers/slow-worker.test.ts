@@ -25,7 +25,7 @@ test("a slow worker hands its blocks over to peers, and gets them from there", a
   });
 });
 
-test("who becomes slow while others read hands over what it has begun: nothing comes twice but what was on its way", async () => {
+test("a worker that becomes slow hands over its fetches, and only bytes in flight are read twice", async () => {
   await withCluster(async (cluster) => {
     const [slow = assert.fail(), ...others] = await cluster.addWorkers(5);
     const { file, bytes } = cluster.addFile(100 * testBlockBytes + 77);
@@ -69,7 +69,7 @@ test("what others load is not read for readers, too, when its owners outside of 
   });
 });
 
-test("who brings blocks in for a slow owner dies: others go on where it was", async () => {
+test("when the worker that fetches for a slow owner dies, others resume at its last byte", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(6, { limits: { closeGraceMs: 0 } });
     const { file, bytes } = cluster.addFile(100 * testBlockBytes + 77);

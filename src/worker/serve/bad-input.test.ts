@@ -68,7 +68,7 @@ test("hostile ranges get the bytes that they name, all of them, or a refusal; th
   });
 });
 
-test("more slow readers than there may be are told to come again; they get their turn when others leave", async () => {
+test("slow readers beyond the limit get a retry response, and are served when others leave", async () => {
   await withCluster(async (cluster) => {
     const readerStreamsMax = 40;
     const worker = await cluster.addWorker("w1", { limits: { readerStreamsMax } });
@@ -126,7 +126,7 @@ test("a file that is freed while it is loaded is loaded: the load wins, and noth
   });
 });
 
-test("hostile questions for blocks, reports of a load, and descriptors that no memory could hold, are refused; the worker goes on", async () => {
+test("malformed block requests, claim reports and oversized descriptors are refused, and the worker keeps serving", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const { file, bytes } = cluster.addFile(10 * testBlockBytes);

@@ -18,7 +18,7 @@ export type PeerLoadsDependencies = {
   readonly holders: Pick<Holders, "find">;
   readonly claims: Pick<Claims, "areFor" | "elsewhere">;
   readonly fetcher: Pick<Fetcher, "loadOf">;
-  readonly domains: Pick<LoadingDomains, "hear">;
+  readonly domains: Pick<LoadingDomains, "receive">;
   /** How long to wait for a load order that another region has already received. */
   readonly loadBeginsMs: number;
 };
@@ -35,7 +35,7 @@ export class PeerLoads {
   /** Records the claimant that a peer's request names. False if the file is not being loaded here. */
   receiveClaim(file: CachedFile, block: BlockIndex, claimant: WorkerId | undefined): boolean {
     const session = this.#deps.fetcher.loadOf(file);
-    if (claimant !== undefined) session?.view.hear(block, claimant);
+    if (claimant !== undefined) session?.view.receiveClaim(block, claimant);
     return session !== undefined;
   }
 
@@ -46,7 +46,7 @@ export class PeerLoads {
   async receiveLoadingRegions(file: CachedFile, regions: readonly string[], signal: AbortSignal): Promise<void> {
     const { claims, members, domains, fetcher, clock, loadBeginsMs } = this.#deps;
     if (regions.length < 2) return;
-    domains.hear(file.id, regions);
+    domains.receive(file.id, regions);
     if (!regions.includes(members.domain) || !claims.areFor(file)) return;
     if (!this.#announced.has(file)) this.#announced.set(file, clock.monotonicMs() + loadBeginsMs);
     while (clock.monotonicMs() < (this.#announced.get(file) ?? 0)) {

@@ -29,7 +29,7 @@ test("a run of blocks comes in one answer, each with its checksum behind it, and
   });
 });
 
-test("who does not load a file and has one block of it gives that one, whatever is asked for", async () => {
+test("a worker outside a load that has one block of a run sends only that block", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const { file, bytes } = cluster.addFile(3 * testBlockBytes);

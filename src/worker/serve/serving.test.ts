@@ -33,12 +33,12 @@ async function oneWorker(cluster: TestCluster): Promise<Worker> {
 }
 
 /** Calls back for everything that workers which start from now on report to hold. */
-function hearHoldings({ master }: TestCluster, hear: (holding: Holding) => void): void {
+function watchHoldings({ master }: TestCluster, onHolding: (holding: Holding) => void): void {
   const connect = master.connection.bind(master);
   master.connection = () => {
     const connection = connect();
     const reportHoldings: typeof connection.reportHoldings = (report) => {
-      report.holdings.forEach(hear);
+      report.holdings.forEach(onHolding);
       return connection.reportHoldings(report);
     };
     return { ...connection, reportHoldings };
@@ -78,11 +78,11 @@ test("a load is reported file by file, only when it is complete, durable and dig
   });
 });
 
-test("a file is told to be whole only when its digest has matched, be it in another life of the worker", async () => {
+test("a file is reported complete only when its digest has matched, also across a restart", async () => {
   await withCluster(async (cluster) => {
     const { master } = cluster;
     const whole = new Set<string>();
-    hearHoldings(cluster, ({ id, complete }) => void (complete && whole.add(id)));
+    watchHoldings(cluster, ({ id, complete }) => void (complete && whole.add(id)));
     const right = cluster.addFile(40 * testBlockBytes, { digest: true });
     const other = cluster.addFile(40 * testBlockBytes, { digest: true }).file;
     const wrong = { ...other, digest: { algorithm: "sha256", value: digestHex("sha256", right.bytes) } } as const;
@@ -108,7 +108,7 @@ test("a file is told to be whole only when its digest has matched, be it in anot
   });
 });
 
-test("a file without its digest is fetched once more, then called corrupt, and its last block leaves nobody's hands", async () => {
+test("a file that fails its digest is fetched once more, then refused as corrupt, and its last block is never served", async () => {
   await withCluster(async (cluster) => {
     const worker = await oneWorker(cluster);
     const { file, bytes } = cluster.addFile(5 * testBlockBytes, { digest: true });
@@ -155,7 +155,7 @@ test("a slow reader that got wrong bytes fails, even if the file is repaired bef
 test("origin bytes read before a file was freed do not count for its next load", async () => {
   await withCluster(async (cluster) => {
     let originBytes = 0;
-    hearHoldings(cluster, (holding) => void (originBytes = holding.originBytes));
+    watchHoldings(cluster, (holding) => void (originBytes = holding.originBytes));
     const worker = await oneWorker(cluster);
     const { file } = cluster.addFile(5 * testBlockBytes);
     for (const _ of [1, 2]) {
@@ -172,7 +172,7 @@ test("origin bytes read before a file was freed do not count for its next load",
   });
 });
 
-test("an outcome that a master did not take is told again, though nothing else happens", async () => {
+test("an outcome that a master did not accept is reported again, without any other event", async () => {
   await withCluster(async (cluster) => {
     const connect = cluster.master.connection.bind(cluster.master);
     let refused = 0;
@@ -234,7 +234,7 @@ function collectGarbage(): void {
   (runInNewContext("gc") as () => void)();
 }
 
-test("readers that stop reading hold little, and starve nobody", async () => {
+test("stalled readers hold little memory, and starve no other reader", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { limits: { piecesMax: 6, pieceBytes: 256 * 1024 } });
     await cluster.until("attached", () => worker.members.version > 0);
@@ -265,7 +265,7 @@ test("readers that stop reading hold little, and starve nobody", async () => {
   });
 });
 
-test("a full cache reads a file through without keeping it, goes on serving, and takes the file once there is room", async () => {
+test("a full cache serves a file without caching it, and caches it once there is space", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { capacityBytes: 10 * testBlockBytes });
     await cluster.until("attached", () => worker.members.version > 0);
@@ -311,7 +311,7 @@ test("a directory that fails in the middle of a fill costs its files, not the re
   });
 });
 
-test("masters hear of a new address when it is announced", async () => {
+test("masters learn a new address when it is announced", async () => {
   await withCluster(async (cluster) => {
     const worker = await oneWorker(cluster);
     const before = cluster.master.list.version;

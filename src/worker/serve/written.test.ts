@@ -73,7 +73,7 @@ test("what is written through a worker stays there, and the under store sends no
   });
 });
 
-test("nobody is served a byte before the version is complete, and it outlives its worker's restart", async () => {
+test("no byte is served before the version is complete, and the version survives a restart", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const bytes = new Random(2).bytes(sizeBytes);
@@ -176,7 +176,7 @@ test("a writer that dies leaves nothing, and one that never completes its file l
   });
 });
 
-test("a write goes through when there is no room for it, or the disk is full or fails", async () => {
+test("a write succeeds when the cache has no space for it, or the disk is full or fails", async () => {
   await withCluster(async (cluster) => {
     const small = await cluster.addWorker("small", { capacityBytes: 10 * testBlockBytes });
     const bytes = new Random(6).bytes(sizeBytes);
@@ -196,7 +196,7 @@ test("a write goes through when there is no room for it, or the disk is full or 
   });
 });
 
-test("what is written takes the room of what was read least recently, and is evicted as any other", async () => {
+test("a written file evicts the least recently read one, and is evicted like any other", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { capacityBytes: 30 * testBlockBytes });
     const { file: old } = cluster.addFile(15 * testBlockBytes);

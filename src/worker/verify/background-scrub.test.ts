@@ -68,14 +68,14 @@ async function damagedCache(): Promise<BlockCache> {
   return openCache(disk);
 }
 
-const limits = { bytesPerSecond: 1e9, firstAfterMs: 0, againAfterMs: 3_600_000, lookMs: 5 };
+const limits = { bytesPerSecond: 1e9, firstAfterMs: 0, againAfterMs: 3_600_000, checkMs: 5 };
 const buffers = { take: async () => alignedBuffer(blockBytes), give: () => {} };
 
 async function until(holds: () => boolean): Promise<void> {
   while (!holds()) await clock.sleep(5);
 }
 
-test("what was damaged between two lives is found, never served, fetched again last of all, and told", async () => {
+test("damage between two runs is found, never served, fetched again at the lowest priority, and reported", async () => {
   const cache = await damagedCache();
   const damage = new DamageLog();
   const dropped: string[] = [];
@@ -120,7 +120,7 @@ test("nothing is read back while other bytes are on their way, and what was fill
   await cache.close();
 });
 
-test("all files are looked at for all that are due, not once for each of them", async () => {
+test("one pass over the files finds all that are due", async () => {
   const cache = await damagedCache();
   let lists = 0;
   const counted = {
@@ -133,7 +133,7 @@ test("all files are looked at for all that are due, not once for each of them", 
   const fetcher = { activeFills: 0, start: (file: CachedFile, block: BlockIndex) => ({ stored: commit(file, block) }) };
   const scrub = new BackgroundScrub({
     ...{ cache: counted, buffers, fetcher: fetcher as never, clock, logger: silentLogger },
-    limits: { ...limits, lookMs: 10_000 },
+    limits: { ...limits, checkMs: 10_000 },
   });
   await until(() => scrub.roundCount > 0);
   await scrub.close();

@@ -22,14 +22,14 @@ export type ScrubLimits = {
   /** Interval between scrubs of one file. */
   readonly againAfterMs: number;
   /** Interval between checks whether a file is due or the worker is idle. */
-  readonly lookMs: number;
+  readonly checkMs: number;
 };
 
 export const scrubLimits: ScrubLimits = {
   bytesPerSecond: 32 * 1024 * 1024,
   firstAfterMs: 60_000,
   againAfterMs: 7 * 24 * 3_600_000,
-  lookMs: 5000,
+  checkMs: 5000,
 };
 
 /** Lower than any load. */
@@ -86,7 +86,7 @@ export class BackgroundScrub {
       try {
         if (file === undefined) {
           this.#rounds++;
-          await clock.sleep(limits.lookMs, signal);
+          await clock.sleep(limits.checkMs, signal);
           continue;
         }
         this.#dueMs.set(file.id, clock.monotonicMs() + limits.againAfterMs);
@@ -124,7 +124,7 @@ export class BackgroundScrub {
     const { buffers, clock, fetcher, limits, logger, onBytes } = this.#deps;
     for (let block = 0 as BlockIndex; block < file.blockCount; block++) {
       if (!file.has(block)) continue;
-      while (fetcher.activeFills > 0) await clock.sleep(limits.lookMs, signal);
+      while (fetcher.activeFills > 0) await clock.sleep(limits.checkMs, signal);
       const length = file.blockLength(block);
       await clock.sleep((length / limits.bytesPerSecond) * 1000, signal);
       if (!file.has(block)) continue;

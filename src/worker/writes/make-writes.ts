@@ -32,7 +32,7 @@ export function makeWrites(
   const written = new WrittenVersions({
     cache,
     describe: async (file) => (await links.describe(file)).file,
-    tell: report,
+    report,
     offer: (file, path) =>
       new ChainReplication(chains, file, path).startBestEffort(() => links.copiersOf(file.id, file.sizeBytes)),
     clock,

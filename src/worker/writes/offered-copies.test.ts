@@ -138,7 +138,7 @@ async function leavesNothing(cluster: TestCluster, workers: readonly Worker[] = 
   }
 }
 
-test("workers copy a file while it is written, nobody reads it before it is complete, and then all have it", async () => {
+test("workers replicate a file while it is written, and serve it only once it is complete", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail(), ...others] = await cluster.addWorkers(4);
     copyEverywhere(cluster);
@@ -199,7 +199,7 @@ test("a write that fails leaves nothing anywhere: by its writer, its under store
   });
 });
 
-test("what has not come when the file is complete comes by a load, and what has come counts", async () => {
+test("blocks that are missing when a file is complete are loaded, and the replicated ones are kept", async () => {
   await withCluster(async (cluster) => {
     const disk = new FaultyDisk({ disk: new NodeDisk(), clock: cluster.clock });
     const writer = await cluster.addWorker("w1");
@@ -251,7 +251,7 @@ test("workers that are dead, too old or full are passed over, and one that dies 
   });
 });
 
-test("of two writes of one version, nobody reads a byte of the one that was not completed", async () => {
+test("of two writes of one version, no byte of the uncompleted one is served", async () => {
   await withCluster(async (cluster) => {
     const [first = assert.fail(), second = assert.fail(), third = assert.fail()] = await cluster.addWorkers(3);
     cluster.master.copiers = (writer) => (writer === first.id ? [second.id, third.id] : [third.id]);

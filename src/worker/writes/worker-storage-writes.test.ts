@@ -93,7 +93,7 @@ function reservedBytes(worker: Worker): number {
   return worker.cache.usage().reservedBytes;
 }
 
-test("a writer is answered when as many workers as wanted have the file for good, and each of them gives it alone", async () => {
+test("a write is acknowledged when enough workers have stored the file durably, and each can serve it alone", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail()] = await cluster.addWorkers(4);
     keep(cluster, ["w3", "w2", "w4"], 2);
@@ -164,7 +164,7 @@ test("too few workers are refused before a byte is sent", async () => {
   });
 });
 
-test("who dies in the middle of a write is replaced", async () => {
+test("a worker that dies during a write is replaced", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail(), dying = assert.fail()] = await cluster.addWorkers(4);
     keep(cluster, ["w2", "w3", "w4"], 2);
@@ -186,7 +186,7 @@ test("who dies in the middle of a write is replaced", async () => {
   });
 });
 
-test("a write that too few can keep fails, names them, and gives all room back", async () => {
+test("a write with too few replicas fails, names the workers, and releases all space", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail()] = await cluster.addWorkers(2);
     const small = await cluster.addWorker("small", { capacityBytes: 5 * testBlockBytes });

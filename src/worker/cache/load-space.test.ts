@@ -20,7 +20,7 @@ function reportsOf(cluster: TestCluster, jobId: JobId): Map<string, string> {
   return outcomes;
 }
 
-test("a load has room for all its files before bytes move: one that comes later fails with no-space, and does not get in its way", async () => {
+test("a load reserves space for all its files first: a later one fails with no-space, and does not disturb it", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { capacityBytes: 100 * testBlockBytes });
     const mine = [1, 2, 3, 4, 5, 6].map(() => cluster.addFile(10 * testBlockBytes).file);
@@ -46,7 +46,7 @@ test("a load has room for all its files before bytes move: one that comes later 
   });
 });
 
-test("a load that is cancelled gives back the room of what has not come", async () => {
+test("a cancelled load releases the space of the blocks that have not arrived", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { capacityBytes: 200 * testBlockBytes });
     const files = Array.from({ length: 12 }, () => cluster.addFile(12 * testBlockBytes).file);
