@@ -224,10 +224,10 @@ export class EgressMeter {
   /** The next report, if any; the same one until it is acknowledged. Persisted before this resolves. */
   async report(): Promise<EgressReport | undefined> {
     if (this.#closed === undefined) {
-      const update = [...this.#rows.values()].filter(hasCounts);
-      if (update.length === 0) return undefined;
+      const rows = [...this.#rows.values()].filter(hasCounts);
+      if (rows.length === 0) return undefined;
       this.#deps.allowances.cut();
-      this.#closed = { meter: this.#name, sequence: ++this.#sequence, counts: update.map(countOf) };
+      this.#closed = { meter: this.#name, sequence: ++this.#sequence, counts: rows.map(countOf) };
       for (const [key, row] of this.#rows) {
         if (row.openBytes === 0 && (!hasCounts(row) || row.hourMs !== this.#hourMs)) this.#rows.delete(key);
         row.writtenBytes -= row.bytes;

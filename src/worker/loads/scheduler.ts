@@ -241,10 +241,10 @@ class MountQueue<F extends ScheduledFile> {
     }
     if (entry.session?.isClosed === false) {
       const { view } = entry.session;
-      const update = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
+      const added = view.claimed.slice(entry.claimsSeen).filter((block) => planned.add(block as BlockIndex));
       entry.claimsSeen = view.claimed.length;
       // A late worker finds long claims when new ones have become short.
-      for (const blocks of view.runs(update, this.#window.size.run)) pending.push(blocks as readonly BlockIndex[]);
+      for (const blocks of view.runs(added, this.#window.size.run)) pending.push(blocks as readonly BlockIndex[]);
       return;
     }
     const even = Math.floor((position.before + entry.missing + position.after) / limits.runsMin);

@@ -194,18 +194,18 @@ export class ReadGuard {
     const served = this.#served.get(file.id);
     if (served === undefined) return;
     served.forgetServed();
-    let isUpdate = false;
+    let wasServed = false;
     for (const [reader, receipt] of served.receipts) {
       if (receipt.state === "damaged") continue;
       receipt.compare((block) => this.#deps.digests.checksumOf(file, block));
       // A block can also be replaced without a mismatch, after an eviction or damage on disk.
-      isUpdate ||= receipt.state === "unverified" && !receipt.isEmpty;
+      wasServed ||= receipt.state === "unverified" && !receipt.isEmpty;
       receipt.state = "damaged";
       receipt.changedMs = this.#deps.clock.monotonicMs();
       if (receipt.isEmpty) served.receipts.delete(reader);
     }
     if (served.receipts.size === 0) this.#served.delete(file.id);
-    if (isUpdate) for (const listener of this.#listeners) listener(file.id);
+    if (wasServed) for (const listener of this.#listeners) listener(file.id);
   }
 
   /** `POST /v1/digests/<fileVersionId>`: a peer's copy has failed its digest. */
