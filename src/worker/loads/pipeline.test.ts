@@ -5,6 +5,7 @@ import { test } from "node:test";
 import type { JobId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { PeerClient } from "../fetch/peer-client.ts";
 
 const readerLoads = { ...testLimits.readerLoads, bulkBytes: 16 * testBlockBytes, lingerMs: 50 };
 
@@ -57,6 +58,28 @@ test("workers whose readers read a cold file share it by claims, without a load"
     release();
     for (const body of await bodies) assert.ok(body.equals(bytes));
     assert.ok(cluster.origin.originBytes() < 1.2 * file.sizeBytes, `${cluster.origin.originBytes()} bytes`);
+  });
+});
+
+test("a worker relays the claims that it knows of a file that it loads, and refuses for any other", async () => {
+  await withCluster(async (cluster) => {
+    const [worker = assert.fail()] = await cluster.addWorkers(2);
+    const { file } = cluster.addFile(40 * testBlockBytes);
+    const { http, clock } = cluster;
+    const peers = new PeerClient({ http, control: http, clock, limits: testLimits.peer, onBytes: () => {} });
+    const cached = await worker.cache.open(file);
+    const relayed = () =>
+      peers.relayedClaims(worker.address().data, cached, { session: "a/b c", since: 30 }, new AbortController().signal);
+    await assert.rejects(relayed(), { code: "not-found" });
+    const { release } = holdReads(cluster);
+    cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files: [file] });
+    await cluster.until("blocks are claimed", () => (worker.claims.of(cached)?.view.claimed.length ?? 0) > 0);
+    const { claims, next } = await relayed().finally(release);
+    assert.equal(claims[0]?.[0], 0, "the position in another session does not count");
+    assert.equal(
+      next,
+      claims.reduce((sum, [, count]) => sum + count, 0),
+    );
   });
 });
 
