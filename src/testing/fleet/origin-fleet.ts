@@ -143,7 +143,7 @@ export class OriginFleet {
       shares: new OriginShares({
         clock,
         logger: silentLogger,
-        limits: { retryMs: 200, patienceMs: 60_000 },
+        limits: { retryMs: 200, timeoutMs: 60_000 },
         readsMax,
         lease: (demands) => this.#lease(worker, demands),
       }),
