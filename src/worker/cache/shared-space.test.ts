@@ -173,7 +173,7 @@ test("a lowered capacity applies from the start, and one that does not fit is re
   await lowered.close();
   const raised = await machine.cache("a", 100 * MiB);
   assert.ok(raised.usage().capacityBytes <= 9 * MiB);
-  assert.match(raised.problems().join(), /has sharedSpace for [89].* MiB of a capacity of 100 MiB/);
+  assert.match(raised.problems().join(), /has room for [89].* MiB of a capacity of 100 MiB/);
   await raised.close();
 });
 
