@@ -147,7 +147,7 @@ test("space that others hold by links of their own is not counted on", async () 
 
 test("who has resolved the name reads one commit to its end while the name moves on", async () => {
   await withCluster(async (cluster) => {
-    const limits = { files: { ...modelFilesLimits, settleMs: 1, lookMs: 5, followMs: 0, replacedKeptMs: 60_000 } };
+    const limits = { files: { ...modelFilesLimits, settleMs: 1, checkMs: 5, followMs: 0, replacedKeptMs: 60_000 } };
     const worker = await cluster.addWorker("w1", { ...quick, limits });
     const catalogue = new Catalogue();
     const versions = commits.map((commit) => addModel(cluster, "/models/org/name", commit));
@@ -315,7 +315,7 @@ test("the files of a repository go to one cache directory, however much room the
 
 test("a commit that was replaced stays for who has begun to read it, but not when its room is needed", async () => {
   await withCluster(async (cluster) => {
-    const limits = { files: { ...modelFilesLimits, settleMs: 1, lookMs: 20, followMs: 0 } };
+    const limits = { files: { ...modelFilesLimits, settleMs: 1, checkMs: 20, followMs: 0 } };
     const directories = [{ path: `${cluster.directory}/w1`, capacityBytes: modelBytes }];
     const worker = await cluster.addWorker("w1", { ...quick, limits, directories });
     const catalogue = new Catalogue();

@@ -1,0 +1,210 @@
+/** Follows the masters' catalogue: exports the READY models, and points names, Hub refs and aliases at their trees. */
+
+import { splitAlias } from "../../base/models/aliases.ts";
+import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts";
+import { linkOfRef } from "../../base/models/hub-layout.ts";
+import { repositoryName } from "../../base/models/model-roots.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import type { Mutex } from "../../base/mutex.ts";
+import { isWithin, type Path, relativePath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { Tree } from "./export-checks.ts";
+import type { ExportedTrees } from "./exported-trees.ts";
+import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
+
+export type CatalogueFollowerDependencies = {
+  readonly catalogue: ModelCatalogue;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly hubRoot: Path;
+  /** The masters' tag for the current state of all aliases. */
+  readonly aliasesTag: () => string | undefined;
+  /** A tree has become the export of a further path. */
+  readonly onChange: () => void;
+};
+
+export class CatalogueFollower {
+  /** Per Hub repository: its last known refs, and the commits here and the masters' tag at that time. */
+  readonly #refs = new Map<string, { readonly state: string; readonly refs: ReadonlyMap<string, string> }>();
+  /** When all models were last compared with the masters'. */
+  followedMs = Number.NEGATIVE_INFINITY;
+  readonly #deps: CatalogueFollowerDependencies;
+  readonly #exports: ExportedTrees;
+  readonly #work: Mutex;
+
+  /** `work` serializes the changes of `exports`. */
+  constructor(dependencies: CatalogueFollowerDependencies, exports: ExportedTrees, work: Mutex) {
+    this.#deps = dependencies;
+    this.#exports = exports;
+    this.#work = work;
+  }
+
+  /** Hub refs and aliases follow with the next comparison of all models. */
+  async exportRepositories(repositories: readonly Path[]): Promise<void> {
+    for (const repository of repositories) {
+      for (const model of await this.#deps.catalogue.ready(repository)) await this.#exportReady(model);
+    }
+  }
+
+  /** Compares all READY models, refs and aliases with the trees and names, and marks the trees that were replaced. */
+  async follow(): Promise<void> {
+    const { clock, catalogue } = this.#deps;
+    const current = new Set<Tree>();
+    const mounted = new Set<string>();
+    const fromHub = new Map<string, { readonly path: Path; readonly trees: Tree[] }>();
+    const byPath = new Map<Path, Tree>();
+    for (const model of await catalogue.ready()) {
+      const exported = await this.#exportReady(model);
+      if (exported === undefined) continue;
+      const { path } = model;
+      const { name, isSnapshot, tree, trees } = exported;
+      for (const each of trees) current.add(each);
+      byPath.set(path, tree);
+      if (!isSnapshot) mounted.add(name);
+      else if (fromHub.has(name)) fromHub.get(name)?.trees.push(tree);
+      else fromHub.set(name, { path, trees: [tree] });
+    }
+    const tagged = new Map<string, Tree>();
+    for (const [name, { path, trees }] of fromHub) {
+      // A namespace directory takes precedence over the Hub repository of the same name.
+      if (mounted.has(name)) continue;
+      for (const [ref, commit] of await this.#refsOf(catalogue, name, path, trees)) {
+        const tree = trees.find(({ record }) => record.commit === commit);
+        // A literal `%2F` or `@` would be read back as another ref.
+        if (tree === undefined || /%2F|@/.test(ref)) continue;
+        if (ref !== "main") tagged.set(linkOfRef(name, ref), tree);
+        else if (this.#exports.names.get(name) !== tree) await this.#work.run(() => this.#exports.point(tree));
+      }
+    }
+    for (const name of this.#refs.keys()) if (!fromHub.has(name)) this.#refs.delete(name);
+    for (const tree of await this.#followAliases(catalogue, byPath, tagged)) current.add(tree);
+    for (const tree of this.#exports.all.values()) {
+      if (current.has(tree)) tree.replacedMs = undefined;
+      else tree.replacedMs ??= clock.monotonicMs();
+    }
+    this.followedMs = clock.monotonicMs();
+  }
+
+  /** Also points a directory's name at it. Undefined if it has no name for Hub clients, or cannot be exported. */
+  async #exportReady(model: ReadyModel) {
+    const known = repositoryName(model.path, this.#deps.hubRoot);
+    if (known === undefined || `/${known.name}`.includes("/.")) return undefined;
+    const { name, commit = model.version } = known;
+    const trees = await this.#exportAll({ name, commit }, model);
+    const [tree] = trees;
+    if (tree === undefined) return undefined;
+    const isSnapshot = known.commit !== undefined;
+    if (!isSnapshot && this.#exports.names.get(name) !== tree) await this.#work.run(() => this.#exports.point(tree));
+    return { name, isSnapshot, tree, trees };
+  }
+
+  /** Returns the trees of a READY model. Its names lead to the first: the whole model, if that is complete. */
+  async #exportAll({ name, commit }: TreeName, model: ReadyModel): Promise<Tree[]> {
+    const { path: root, version, isPartial = false, selections = [] } = model;
+    const trees: Tree[] = [];
+    for (const part of isPartial ? selections : [undefined, ...selections]) {
+      const wanted = { name, commit, ...(part && { subset: part.subset }) };
+      const tree = (await this.#known(wanted)) ?? (await this.#show({ ...wanted, root }, version, part?.selection));
+      if (tree === undefined) continue;
+      trees.push(tree);
+      tree.replacedMs = undefined;
+      if (tree.roots.has(root)) continue;
+      tree.roots.add(root);
+      this.#deps.onChange();
+    }
+    const [first] = trees;
+    // A whole tree that is still here, e.g. for a lease, keeps the link.
+    if (first?.record.subset !== undefined && !this.#exports.all.has(keyOf({ name, commit }))) {
+      await this.#work.run(async () => {
+        if (!this.#exports.all.has(keyOf(first.record)) || first.state !== "offered") return;
+        await first.trees.linkSnapshot(first.record).catch((error: unknown) => this.#exports.fail(root, error));
+      });
+    }
+    return trees;
+  }
+
+  async #refsOf(
+    catalogue: ModelCatalogue,
+    name: string,
+    path: Path,
+    trees: readonly Tree[],
+  ): Promise<ReadonlyMap<string, string>> {
+    const commits = trees.map(({ record }) => record.commit);
+    const state = `${this.#deps.aliasesTag()} ${commits.sort().join()}`;
+    const known = this.#refs.get(name);
+    // With several commits here, `main` may move between them although no client asks the Hub.
+    if (known?.state === state && commits.length === 1) return known.refs;
+    const main = await catalogue.main(path);
+    const refs = new Map(known?.state === state ? known.refs : await catalogue.refs?.(path));
+    if (main !== undefined) refs.set("main", main);
+    this.#refs.set(name, { state, refs });
+    return refs;
+  }
+
+  /**
+   * An alias or a Hub tag points to its current version or is absent, never to an outdated one. An alias hides a tag of
+   * the same name. Returns their targets.
+   */
+  async #followAliases(
+    catalogue: ModelCatalogue,
+    byPath: ReadonlyMap<Path, Tree>,
+    tagged: ReadonlyMap<string, Tree>,
+  ): Promise<readonly Tree[]> {
+    const { hubRoot } = this.#deps;
+    const led = new Map(tagged);
+    const kept: Tree[] = [];
+    const subsets = Map.groupBy(
+      [...this.#exports.all.values()].filter(({ record }) => record.subset !== undefined),
+      ({ record: { name, commit } }) => keyOf({ name, commit }),
+    );
+    for (const { name: alias, path, commit } of await catalogue.aliases()) {
+      const model = repositoryName(path, hubRoot);
+      if (model === undefined) continue;
+      const { series, name: ref } = splitAlias(alias);
+      const isOfHub = model.commit !== undefined && isWithin(path, series);
+      const name = isOfHub ? `${model.name}@${ref}` : isWithin(alias, hubRoot) ? relativePath(alias, hubRoot) : "";
+      if (name === "" || name.split("/").length > 2) continue;
+      let tree = byPath.get(path);
+      if (commit !== undefined) {
+        const wanted = { name: model.name, commit };
+        // An overwritten commit cannot be loaded any more, so its selections are those that are already here.
+        const selected = (subsets.get(keyOf(wanted)) ?? []).filter((each) => this.#exports.isIntact(each));
+        kept.push(...selected);
+        tree = (await this.#known(wanted)) ?? (await this.#show({ ...wanted, root: path }, commit)) ?? selected[0];
+      }
+      if (tree === undefined) led.delete(name);
+      else led.set(name, tree);
+    }
+    await this.#work.run(async () => {
+      for (const name of [...this.#exports.aliases]) if (!led.has(name)) await this.#exports.unpoint(name);
+      for (const [name, tree] of led) {
+        this.#exports.aliases.add(name);
+        await this.#exports.point(tree, name);
+      }
+    });
+    return [...led.values(), ...kept];
+  }
+
+  /** Undefined if there is no such tree, or its files were dropped from the cache and fetched again. */
+  async #known(name: TreeName): Promise<Tree | undefined> {
+    const tree = this.#exports.all.get(keyOf(name));
+    if (tree === undefined || this.#exports.isIntact(tree)) return tree;
+    return (await this.#work.run(() => this.#exports.remove(tree))) ? undefined : tree;
+  }
+
+  /** Undefined if the model is incomplete or cannot be exported; the latter is reported as a problem. */
+  async #show(
+    model: Omit<TreeRecord, "format" | "files">,
+    version: string,
+    selection?: FileSelection,
+  ): Promise<Tree | undefined> {
+    const files = await this.#deps.catalogue.files(model.root, version, selection).catch((error: unknown) => {
+      // It may just have changed. Do not delay the other models.
+      this.#deps.logger.debug("the files of a model are not known", { path: model.root, error });
+      return undefined;
+    });
+    if (files === undefined || files.length === 0) return undefined;
+    return this.#work.run(() => this.#exports.make({ format: 1, ...model, files }));
+  }
+}
