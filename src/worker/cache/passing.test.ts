@@ -6,9 +6,9 @@ import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cl
 import type { Worker } from "../worker.ts";
 
 /** A worker whose cache is full of a pinned file. */
-async function fullWorker(cluster: TestCluster, name: string, passingBlocksMax = 64): Promise<Worker> {
+async function fullWorker(cluster: TestCluster, name: string, passingBlocksMax = 64, freeBlocks = 1): Promise<Worker> {
   const limits = { cache: { ...testLimits.cache, passingBlocksMax } };
-  const worker = await cluster.addWorker(name, { capacityBytes: 10 * testBlockBytes, limits });
+  const worker = await cluster.addWorker(name, { capacityBytes: (9 + freeBlocks) * testBlockBytes, limits });
   const { file } = cluster.addFile(9 * testBlockBytes, { pinned: true });
   await cluster.getBytes(worker, file.id);
   cluster.master.push({ kind: "pin", versions: [file.id], pinned: true });
@@ -93,7 +93,8 @@ test("small ranges in separate requests fetch each block once, for interleaved f
 test("workers that are all full still share each fetch", async () => {
   await withCluster(async (cluster) => {
     const workers = [];
-    for (const name of ["w1", "w2", "w3"]) workers.push(await fullWorker(cluster, name));
+    // With a free block, a worker may fetch one block both for a peer, into its cache, and for its own reader.
+    for (const name of ["w1", "w2", "w3"]) workers.push(await fullWorker(cluster, name, 64, 0));
     const { list } = cluster.master;
     await cluster.until("all know each other", () =>
       cluster.workers.every(({ members }) => members.version === list.version),
