@@ -113,11 +113,15 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
   test("a master's pod passes Pod Security restricted, and a worker's does not", async () => {
     const admit = async (name: string): Promise<string> => {
       const { spec } = await cluster.get<V1Pod>("pod", name, "-n", "headpond");
+      // The host path for backups comes from this file's values, and not from the chart.
+      const volumes = spec?.volumes?.map((each) =>
+        each.name === "backups" ? { name: each.name, emptyDir: {} } : each,
+      );
       const copy = {
         apiVersion: "v1",
         kind: "Pod",
         metadata: { name },
-        spec: { ...spec, serviceAccountName: "default" },
+        spec: { ...spec, volumes, serviceAccountName: "default" },
       };
       return cluster.apply([copy], "-n", "team", "--dry-run=server");
     };
@@ -306,6 +310,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
 
   test("after the loss of all masters' disks, one upgrade restores the cluster, and new pods start from the caches", async () => {
     chmodSync(cluster.pathOnNode(systemNode, backupDisk), 0o777);
+    assert.equal((await download("team")).digest, weightsDigest);
     await cluster.kubectl("create", "job", "backup", "--from=cronjob/headpond-backup", "-n", "headpond");
     await cluster.kubectl("wait", "job/backup", "-n", "headpond", "--for=condition=Complete", "--timeout=2m");
     const [{ clusterId }, { cdnBytes }] = [await status(), origin];

@@ -21,6 +21,8 @@ spec:
           restartPolicy: Never
           {{- include "headpond.podSpec" $component | nindent 10 }}
           {{- include "headpond.systemNodes" . | nindent 10 }}
+          affinity:
+            nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 14 }}
           containers:
             - name: backup
               {{- include "headpond.image" $component | nindent 14 }}

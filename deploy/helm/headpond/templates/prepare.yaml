@@ -65,6 +65,8 @@ spec:
       restartPolicy: Never
       {{- include "headpond.podSpec" $component | nindent 6 }}
       {{- include "headpond.systemNodes" . | nindent 6 }}
+      affinity:
+        nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 10 }}
       containers:
         - name: prepare
           {{- include "headpond.image" $component | nindent 10 }}
