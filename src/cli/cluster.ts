@@ -7,10 +7,11 @@ import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { checkArchive } from "../base/status/archives.ts";
+import { checkCluster, worstFindings } from "../base/status/checks.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
 import { describeRaise } from "../client/feature-level.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "../server/join-steps.ts";
-import { askMasters } from "./core/ask-masters.ts";
+import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
 import { type Commands, type Leaf, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
 import { queryClusters } from "./core/many-clusters.ts";
@@ -18,6 +19,8 @@ import type { Column, Output } from "./core/output.ts";
 import { waitWithDeadline } from "./core/wait-deadline.ts";
 import { workerIdOf } from "./core/worker-id.ts";
 import { parseCount } from "./fs/list.ts";
+
+const findingsShownMax = 5;
 
 const drainPollMs = 300;
 
@@ -54,14 +57,28 @@ function addStatus(cluster: Command, signal: AbortSignal): void {
 }
 
 function showsStatus(command: Leaf, signal: AbortSignal): void {
-  command.run(signal, (context) =>
-    queryClusters(context, {
+  command.run(signal, async (context) => {
+    let shown: ClusterStatus | undefined;
+    const code = await queryClusters(context, {
       ask: askMasters,
-      show: (status) => showStatus(status, context.output),
+      show: (status) => showStatus((shown = status), context.output),
       rows: (status) => [status],
       columns: overviewColumns,
-    }),
-  );
+    });
+    if (shown !== undefined && context.clusters() === undefined) await noteFindings(context, shown);
+    return code;
+  });
+}
+
+/** The tables do not show everything that can be wrong, such as pods that cannot start. */
+async function noteFindings(context: Context, status: ClusterStatus): Promise<void> {
+  const facts = await context.client().facts(status, { signal: context.signal, timeoutMs: askTimeoutMs });
+  const inTables = ["open-ports", "hub", "archive", "feature-level", "worker", "no-workers"];
+  const findings = worstFindings(checkCluster(facts)).filter(({ code = "" }) => !inTables.includes(code));
+  for (const { state, check, message } of findings.slice(0, findingsShownMax)) {
+    context.output.note(`${state}: ${check}: ${message}`);
+  }
+  if (findings.length > 0) context.output.note("`headpond doctor` has all findings, with their remedies");
 }
 
 function addJoin(cluster: Command, signal: AbortSignal): void {
@@ -235,18 +252,10 @@ const overviewColumns: readonly Column<ClusterStatus>[] = [
   { title: "FILES", value: ({ files }) => String(files), align: "right" },
   {
     title: "PROBLEMS",
-    value: ({ masters, workers, warnings = [], hubWarnings = [], archives = [] }) => {
-      const problems = [
-        ...warnings,
-        ...hubWarnings,
-        ...archives
-          .map(checkArchive)
-          .flatMap(({ check, state, message }) => (state === "ok" ? [] : `${check}: ${message}`)),
-        ...masters.flatMap(({ id, notReady, problems: own = [] }) =>
-          [notReady ?? [], own].flat().map((problem) => `${id}: ${problem}`),
-        ),
-        ...workers.flatMap(({ id, problems: own }) => own.map((problem) => `${id}: ${problem}`)),
-      ];
+    value: (cluster) => {
+      const problems = worstFindings(checkCluster({ cluster, nowMs: 0 })).map(
+        ({ check, message }) => `${check}: ${message}`,
+      );
       return problems.length < 2 ? (problems[0] ?? "") : `${problems[0]}; ${problems.length - 1} more`;
     },
   },

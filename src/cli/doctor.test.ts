@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterStatus } from "../base/cluster.ts";
+import { checkUpgrade } from "../base/status/checks.ts";
 import type { ServerInfo } from "../rpc/master/administration.ts";
-import { checkStamps, checkUpgrade } from "./doctor.ts";
+import { checkStamps } from "./doctor.ts";
 
 const dayMs = 86_400_000;
 const wallMs = Date.UTC(2026, 0, 1);

@@ -2,11 +2,8 @@
 
 import { parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
-import { formatAmount } from "../base/egress/budget.ts";
 import { toHeadpondError } from "../base/errors.ts";
-import { describeFeatureLevel } from "../base/feature-level-status.ts";
-import { checkArchive } from "../base/status/archives.ts";
-import { checkStates, checkVoters, type Finding } from "../base/status/master-checks.ts";
+import { checkCluster, type Finding } from "../base/status/checks.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
 import { holderOf } from "../io/tls/certificates.ts";
 import { daysLeft, fetchPeerCertificate, isOverdue } from "../io/tls/expiry.ts";
@@ -18,12 +15,10 @@ import { version } from "../server/version.ts";
 import { askMasters, askTimeoutMs } from "./core/ask-masters.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
-import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { checkMounts } from "./fuse/check-mounts.ts";
 
 const workersNamedMax = 10;
 const nodeMajorMin = 24;
-const nodesNamedMax = 5;
 const clockSkewMsMax = 500;
 /** Smaller timestamp offsets are harmless. */
 const stampsOffMsMax = 60_000;
@@ -34,13 +29,13 @@ const lagEntriesMax = 100_000;
 export function addDoctor({ program, signal }: Commands): void {
   leaf(program, "doctor", "Check the cluster for common problems and suggest fixes", "headpond doctor", {
     details:
-      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, archives, policies, webhooks and budgets. Exits with code 1 if it finds a problem.",
+      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, archives, policies, loads, pods, webhooks and budgets. Exits with code 1 if it finds a problem.",
   }).run(signal, async (context) => {
     const findings = await diagnose(context);
     context.output.list(findings, [
       { title: "CHECK", value: (row) => row.check },
       { title: "STATE", value: (row) => context.output.state(row.state) },
-      { title: "", value: (row) => row.message },
+      { title: "", value: ({ message, remedy }) => (remedy === undefined ? message : `${message}. ${remedy}`) },
     ]);
     return findings.some((finding) => finding.state === "problem") ? 1 : 0;
   });
@@ -48,7 +43,7 @@ export function addDoctor({ program, signal }: Commands): void {
 
 /** Runs all checks. */
 export async function diagnose(context: Context): Promise<Finding[]> {
-  return [checkNode(), checkConfig(context), ...(await checkMounts()), ...(await checkCluster(context))];
+  return [checkNode(), checkConfig(context), ...(await checkMounts()), ...(await checkFromHere(context))];
 }
 
 function checkNode(): Finding {
@@ -71,38 +66,13 @@ function checkConfig(context: Context): Finding {
   }
 }
 
-async function checkCluster(context: Context): Promise<Finding[]> {
+async function checkFromHere(context: Context): Promise<Finding[]> {
   const findings: Finding[] = [];
   try {
     const status = await askMasters(context);
     for (const master of status.masters) findings.push(...(await checkMaster(context, master, status.masters.length)));
-    const hasLeader = status.masters.some(({ role, reachable }) => role === "leader" && reachable !== false);
-    if (!hasLeader) {
-      findings.push({ check: "leader", state: "problem", message: "there is no leader: nothing can be changed" });
-    }
-    // A shared journal needs only one master; Raft needs a majority.
-    if (status.masters.length > 1 && status.journal !== "zookeeper") findings.push(checkVoters(status));
-    if (status.masters.length > 1) findings.push(checkStates(status));
-    const lost = status.workers.filter((worker) => worker.state === "lost");
-    findings.push(
-      status.workers.length === 0
-        ? { check: "workers", state: "warning", message: "none: start one with `headpond worker --config FILE`" }
-        : lost.length > 0
-          ? { check: "workers", state: "problem", message: `lost: ${lost.map((worker) => worker.id).join(", ")}` }
-          : { check: "workers", state: "ok", message: `${status.workers.length} live` },
-    );
-    findings.push(...checkUpgrade(status));
-    for (const message of status.warnings ?? []) findings.push({ check: "open ports", state: "warning", message });
-    for (const message of status.hubWarnings ?? []) findings.push({ check: "hub", state: "warning", message });
-    findings.push(...(status.archives ?? []).map(checkArchive));
+    findings.push(...checkCluster(await context.client().facts(status, { signal: context.signal })));
     findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
-    // Without a leader, each of these would wait a minute for one.
-    const leaderChecks = hasLeader ? [checkPolicies, checkHooks, checkBudgets, checkPrices] : [];
-    for (const check of leaderChecks) findings.push(...(await check(context)));
-    for (const worker of status.workers) {
-      for (const problem of worker.problems)
-        findings.push({ check: `worker ${worker.id}`, state: "problem", message: problem });
-    }
   } catch (error) {
     const known = toHeadpondError(error);
     findings.push({
@@ -110,28 +80,6 @@ async function checkCluster(context: Context): Promise<Finding[]> {
       state: "problem",
       message: `${context.masters().join(", ")}: ${known.message} (${known.code})`,
     });
-  }
-  return findings;
-}
-
-/** Reports an unfinished upgrade: mixed versions, or a feature level that is not confirmed. */
-export function checkUpgrade(status: ClusterStatus): Finding[] {
-  const nodes = [...status.masters, ...status.workers.filter(({ state }) => state !== "lost")];
-  const byVersion = Map.groupBy(
-    nodes.filter((node) => node.version !== undefined),
-    (node) => node.version,
-  );
-  const groups = Array.from(byVersion, ([release, members]) => {
-    const ids = members.slice(0, nodesNamedMax).map(({ id }) => id);
-    return `${release} on ${ids.join(", ")}${members.length > ids.length ? ` and ${members.length - ids.length} more` : ""}`;
-  });
-  const findings: Finding[] = [];
-  if (groups.length > 1) {
-    findings.push({ check: "versions", state: "warning", message: `mixed: ${groups.join("; ")}: finish the upgrade` });
-  }
-  if (status.featureLevel !== undefined) {
-    const state = status.featureLevelAvailable === undefined ? "ok" : "warning";
-    findings.push({ check: "feature level", state, message: describeFeatureLevel(status) });
   }
   return findings;
 }
@@ -224,69 +172,12 @@ async function checkSecrets(context: Context, { masters }: ClusterStatus): Promi
   return key === undefined ? [] : [{ check, state: "ok", message: `encrypted with key ${key}` }];
 }
 
-/** Reports policies that conflict, match nothing or cannot be carried out. */
-async function checkPolicies(context: Context): Promise<Finding[]> {
-  const policies = await context
-    .client()
-    .policies.list({ signal: context.signal })
-    // The masters predate policies, or the caller may not list them.
-    .catch(() => []);
-  return policies.flatMap(({ name, problems }) =>
-    problems.map((message): Finding => ({ check: `policy ${name}`, state: "warning", message })),
-  );
-}
-
-/** Reports egress budgets that are spent or nearly so, if the caller may see them. */
-async function checkBudgets(context: Context): Promise<Finding[]> {
-  const { signal } = context;
-  const budgets = await context
-    .client()
-    .egress.budgets({ signal })
-    .catch(() => []);
-  return budgets.map((budget): Finding => {
-    const spent = `${formatAmount(budget, budget.spent)} of ${formatAmount(budget, budget.limit)} a ${budget.per} are spent`;
-    const message = budget.state === "ok" ? spent : `${budget.state}: ${budget.reason ?? spent}`;
-    return { check: `budget ${budget.name}`, state: budget.state === "ok" ? "ok" : "warning", message };
-  });
-}
-
-/** Reports stores that are read at an unknown price, if the caller may see prices. */
-async function checkPrices(context: Context): Promise<Finding[]> {
-  const state = await context
-    .client()
-    .prices.state({ signal: context.signal })
-    .catch(() => undefined);
-  return (state?.unpriced ?? []).map((one) => ({
-    check: "prices",
-    state: "warning",
-    message: describeUnpricedMount(one),
-  }));
-}
-
-/** Reports failing webhook receivers, if the caller may see them. */
-async function checkHooks(context: Context): Promise<Finding[]> {
-  const check = "webhooks";
-  const { signal } = context;
-  const hooks = await context
-    .client()
-    .hooks.list({ signal })
-    .catch(() => []);
-  const bad = hooks.filter(({ state }) => state === "failing" || state === "gone");
-  if (bad.length === 0) return hooks.length === 0 ? [] : [{ check, state: "ok", message: `${hooks.length}` }];
-  return bad.map(({ name, state, url, last, waiting = 0 }) => {
-    const remedy = state === "gone" ? "it wants no more messages: remove it" : `${waiting} messages wait`;
-    return { check, state: "warning", message: `${name}: ${url} answers ${last}: ${remedy}` };
-  });
-}
-
 /** Checks one of `count` masters by querying it directly. */
 async function checkMaster(context: Context, master: MasterStatus, count: number): Promise<Finding[]> {
   const { signal, clock } = context;
   const name = count === 1 ? "master" : `master ${master.id}`;
-  if (master.reachable === false) {
-    const message = `${master.address} does not answer: start it, or replace it (docs/operations/high-availability.md)`;
-    return [{ check: name, state: "problem", message }];
-  }
+  // The cluster's checks report it.
+  if (master.reachable === false) return [];
   const client =
     count === 1
       ? context.client()
@@ -298,10 +189,9 @@ async function checkMaster(context: Context, master: MasterStatus, count: number
     const journal = await client.journalStatus({ signal });
     const skewMs = Math.round(server.wallMs + roundTripMs / 2 - clock.wallMs());
     return [
-      master.notReady === undefined
-        ? { check: name, state: "ok", message: `answers in ${roundTripMs.toFixed(1)} ms` }
-        : { check: name, state: "problem", message: `does not take part: ${master.notReady}` },
-      ...(master.problems ?? []).map((message) => ({ check: name, state: "problem" as const, message })),
+      ...(master.notReady === undefined
+        ? [{ check: name, state: "ok" as const, message: `answers in ${roundTripMs.toFixed(1)} ms` }]
+        : []),
       server.version === version
         ? { check: `${name}: version`, state: "ok", message: version }
         : { check: `${name}: version`, state: "warning", message: `${server.version}, this program ${version}` },

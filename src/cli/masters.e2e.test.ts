@@ -102,6 +102,23 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
       await masters.start(two);
       await masters.settled();
     });
+
+    await t.test("a standby passes HTTP requests on to the leader, with the caller's permissions", async () => {
+      const [standby] = await masters.standbys();
+      const call = async (method: string, body: object, token?: string) => {
+        const headers = { "content-type": "application/json", ...(token && { authorization: `Bearer ${token}` }) };
+        const request = { method: "POST", headers, body: JSON.stringify(body) };
+        return (await fetch(`http://${standby?.http}/api/v1/rpc/${method}`, request)).status;
+      };
+      assert.equal(await call("mkdir", { path: "/open" }), 200);
+      const { token: admin } = await cluster.json<{ token: string }>("access", "on");
+      const ann = (await cluster.ok("tokens", "add", "ann")).trim();
+      await eventually("the standby knows the new token", async () => (await call("identify", { token: ann })) === 200);
+      const statuses = [undefined, ann, admin].map((token) => call("mkdir", { path: "/closed" }, token));
+      assert.deepEqual(await Promise.all(statuses), [401, 403, 200]);
+      const refused = await cluster.json<{ caller: string; target?: string }[]>("audit", "--refused");
+      assert.ok(refused.some(({ caller, target }) => caller === "ann" && target === "/closed"));
+    });
   });
 });
 

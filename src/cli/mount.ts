@@ -5,13 +5,13 @@ import { Readable, Writable } from "node:stream";
 import { buffer } from "node:stream/consumers";
 import { Option } from "commander";
 import { ownNetwork } from "../base/egress/prices.ts";
+import { describeUnpricedMount } from "../base/egress/unpriced.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
-import { describeUnpricedMount } from "./egress/unpriced.ts";
 import { parsePairs } from "./fs/change.ts";
 
 const storesHelp = `Under stores:

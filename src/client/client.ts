@@ -10,6 +10,9 @@
 
 import type { Credential, Identification } from "../base/auth/access.ts";
 import type { ClusterStatus } from "../base/cluster.ts";
+import type { ClusterFacts } from "../base/status/checks.ts";
+import type { KubernetesReport, KubernetesStatus } from "../base/status/pods.ts";
+import { type AskLeader, collectFacts } from "../rpc/cluster-facts.ts";
 import type { LogLevelChange } from "../rpc/diagnostics-schemas.ts";
 import type { BackupItem, JournalStatus } from "../rpc/journal-schemas.ts";
 import type { BackupRequest, CheckpointResult, JournalVerification, ServerInfo } from "../rpc/master/administration.ts";
@@ -149,6 +152,28 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    */
   cluster(options: CallOptions = {}): Promise<ClusterStatus> {
     return this.#core.read(methods.clusterStatus, {}, options);
+  }
+
+  /**
+   * What the checks of `doctor` and `status` need besides the cluster's status.
+   * @internal
+   */
+  facts(cluster: ClusterStatus, options: CallOptions = {}): Promise<ClusterFacts> {
+    const ask: AskLeader = (name, request) => this.#core.read(methods[name] as never, request, options);
+    return collectFacts(cluster, this.#core.parts.clock.wallMs(), ask);
+  }
+
+  /**
+   * The pods that wait for a model volume, as the Kubernetes controller has last reported them.
+   * @internal
+   */
+  kubernetesStatus(options: CallOptions = {}): Promise<KubernetesStatus> {
+    return this.#core.read(methods.kubernetesStatus, {}, options);
+  }
+
+  /** @internal */
+  async reportKubernetes(report: KubernetesReport, options: CallOptions = {}): Promise<void> {
+    await this.#core.masters.call(methods.reportKubernetes, report, { ...options, retryUnknown: true });
   }
 
   /**

@@ -27,6 +27,7 @@ import type { DataService } from "./services/data.ts";
 import type { EgressService } from "./services/egress.ts";
 import type { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { moveStep } from "./services/journal-move.ts";
+import type { KubernetesReports } from "./services/kubernetes-reports.ts";
 import type { LeaseService } from "./services/leases.ts";
 import type { MemberService } from "./services/members.ts";
 import type { ModelSummaries } from "./services/model-summaries.ts";
@@ -62,6 +63,7 @@ export type Services = {
   readonly summaries: ModelSummaries;
   readonly activity: Activity;
   readonly waits: Waits;
+  readonly kubernetes: KubernetesReports;
   readonly mountHealth: () => MountHealth[];
   readonly archiver: Archiver;
   readonly events: EventLog;
@@ -240,6 +242,12 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       ...(await status.serverInfo()),
       ...(backups.lastWallMs !== undefined && { lastBackupMs: Math.round(backups.lastWallMs) }),
     }),
+
+    reportKubernetes: leader((report) => {
+      services.kubernetes.receive(report);
+      return {};
+    }),
+    kubernetesStatus: leader(() => services.kubernetes.status()),
 
     logLevel: () => diagnostics().logLevel(),
     setLogLevel: (request) => diagnostics().setLogLevel(request),

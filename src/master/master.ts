@@ -161,7 +161,7 @@ export class Master {
     workers.lists.close();
     state.events.end(new HeadpondError("unavailable", "this master is closing: watch at another"));
     for (const { sink } of workers.registry.all()) sink?.end();
-    await Promise.all([rpc.close(), http.close()]);
+    await Promise.all([rpc.close(), http.close(), this.#parts.forwarding.close()]);
     orders.close();
     await this.#ticking;
     await this.#parts.access.refresh();

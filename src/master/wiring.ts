@@ -10,6 +10,7 @@ import { RpcServer } from "../rpc/server.ts";
 import { makeEgress } from "./egress/make-egress.ts";
 import { makeHooks } from "./hooks/make-hooks.ts";
 import { Admin } from "./http/admin.ts";
+import { Forwarding } from "./http/forwarding.ts";
 import { makeJobs } from "./jobs/make-jobs.ts";
 import { makeLeadership } from "./leader/make-leadership.ts";
 import { Pauses } from "./leader/pauses.ts";
@@ -164,9 +165,16 @@ export function makeMaster(context: MasterContext) {
   const { handlers, activity, waits, housekeeping, archiver, access, accessService } = makeServices(context, parts);
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics, tracer: context.tracer });
+  const forwarding = new Forwarding({
+    ...{ id, version, network, clock, logger },
+    leaderAddress: () => (leadership.journal.status().role === "leader" ? undefined : leadership.journal.leaderAddress),
+    isAccessOn: () => namespace.policy.isOn,
+  });
   const admin = new Admin({
     id,
-    handlers,
+    handlers: forwarding.wrap(handlers),
+    // Only the leader knows the errors of archives and under stores.
+    consoleHandlers: forwarding.wrap(handlers, ["clusterStatus", "mountHealth"]),
     hooks: hooks.incoming,
     openModelLayer: context.openModelLayer,
     metrics,
@@ -185,5 +193,5 @@ export function makeMaster(context: MasterContext) {
       tls: network.tls,
       admits: "pages",
     });
-  return { ...parts, activity, waits, housekeeping, archiver, access, accessService, handlers, rpc, http };
+  return { ...parts, activity, waits, housekeeping, archiver, access, accessService, handlers, rpc, http, forwarding };
 }

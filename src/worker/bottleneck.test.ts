@@ -42,6 +42,12 @@ test("the part that is full is named while bytes move, and none of a worker with
     clock.advanceSync(1000);
     bottleneck.limit();
   }
+  assert.equal(bottleneck.limit(), "origin", "nothing moves, because the origin is that slow");
+  now.origin = false;
+  for (let i = 0; i < 5; i++) {
+    clock.advanceSync(1000);
+    bottleneck.limit();
+  }
   assert.equal(bottleneck.limit(), undefined, "nothing moves");
   now.disk = true;
   for (let i = 0; i < 5; i++) {

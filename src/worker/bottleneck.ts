@@ -1,6 +1,6 @@
 /**
  * Identifies the resource that limits a worker's throughput. Samples once a second and names the resource that was
- * saturated in most recent samples. A mostly idle worker has no bottleneck.
+ * saturated in most recent samples. An idle worker has no bottleneck.
  */
 
 import type { WorkerLimit } from "../base/cluster.ts";
@@ -52,8 +52,8 @@ export class Bottleneck {
     const rate = ((bytes - this.#movedBytes) / (nowMs - this.#atMs)) * 1000;
     this.#movedBytes = bytes;
     this.#atMs = nowMs;
-    // A disk may be slow enough to make the worker look idle.
-    if (rate < busyBytesPerSecond) return waitsForDisk() ? "disk" : undefined;
+    // A disk or an origin may be slow enough to make the worker look idle.
+    if (rate < busyBytesPerSecond) return waitsForDisk() ? "disk" : readsOrigin() ? "origin" : undefined;
     if (card !== undefined && card >= fullShare) return "card";
     if (Math.max(thread, processors) >= fullShare) return "cores";
     if (waitsForDisk()) return "disk";

@@ -27,6 +27,17 @@ export const waitCauses = [
 ] as const;
 export type WaitCause = (typeof waitCauses)[number];
 
+/** Causes with which data still moves, or for which nothing has to. */
+const harmlessCauses: ReadonlySet<WaitCause> = new Set([
+  ...(["ready", "not-requested", "alias-held", "upload-incomplete", "planning", "transferring", "verifying"] as const),
+  ...(["queued", "network", "disk", "cpu", "origin-slow", "origin-throttled", "peer-slow", "metadata-slow"] as const),
+]);
+
+/** Whether nothing advances until an operator acts, or a fault ends. */
+export function isStopped({ cause }: { readonly cause: WaitCause }): boolean {
+  return !harmlessCauses.has(cause);
+}
+
 export const errorCauses: Readonly<Partial<Record<ErrorCode, LoadCause & ReadCause["cause"]>>> = {
   "no-space": "no-space",
   denied: "denied",

@@ -1,9 +1,9 @@
 /** Prints the plan and the results of a benchmark for people. */
 
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import type { Output } from "../core/output.ts";
-import { describeUnpricedLink } from "../egress/unpriced.ts";
 import type { Measurements } from "./measure.ts";
 import { type BenchOptions, type BenchPlan, rangeBytes, sum } from "./plan.ts";
 import type { Verdict } from "./verdict.ts";

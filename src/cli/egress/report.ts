@@ -9,6 +9,7 @@ import {
   egressGroupings,
 } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parseMoment } from "../../base/moments.ts";
 import { parsePath } from "../../base/path.ts";
@@ -18,7 +19,6 @@ import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { queryClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
-import { describeUnpricedLink } from "./unpriced.ts";
 
 type Row = EgressStatement["rows"][number];
 

@@ -1,6 +1,6 @@
 /** The findings of `doctor` about this machine's FUSE mounts. */
 
-import type { Finding } from "../../base/status/master-checks.ts";
+import type { Finding } from "../../base/status/checks.ts";
 import { loadLinux } from "../../io/fuse/linux.ts";
 import { fileSystemType } from "../../io/fuse/mounting.ts";
 import { kernelMounts } from "../../io/system/mount-table.ts";

@@ -7,6 +7,7 @@
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
@@ -25,7 +26,6 @@ import { holderHere, modelDirectories, workerHere } from "../core/model-director
 import { ProgressBar } from "../core/progress.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
-import { describeUnpricedLink } from "../egress/unpriced.ts";
 import { parseCount } from "../fs/list.ts";
 
 const progressIntervalMs = 200;

@@ -2,6 +2,7 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
+import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
 import { describeReader, type Wait, waitLimits } from "../../base/status/waits.ts";
 import { formatDuration } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -15,6 +16,8 @@ type Answer = {
   readonly message: string;
   readonly remedy?: string;
   readonly waits: readonly Wait[];
+  /** Pods that wait for a model volume. They come before the waits. */
+  readonly pods?: readonly PendingPod[];
 };
 
 export function addWhy({ program, signal }: Commands): void {
@@ -35,7 +38,10 @@ export function addWhy({ program, signal }: Commands): void {
 async function ask(context: Context, word: string): Promise<Answer> {
   const { signal } = context;
   const client = context.client();
-  if (word === "") return answerOf(await client.why({ signal }), "no reader, load or rollout is waiting");
+  if (word === "") {
+    const answer = answerOf(await client.why({ signal }), "no reader, load or rollout is waiting");
+    return withPods(answer, (await pendingPods(context, answer.waits)).filter(isBlocked));
+  }
   if (/^[1-9][0-9]{0,14}$/.test(word)) {
     const job = Number(word) as JobId;
     const waits = await client.why({ job, signal });
@@ -48,9 +54,15 @@ async function ask(context: Context, word: string): Promise<Answer> {
   const ofClient = (await client.why({ client: word, signal })).filter(
     ({ message }) => !onWorker?.some((wait) => wait.message === message),
   );
-  if (onWorker !== undefined || ofClient.length > 0)
-    return answerOf([...(onWorker ?? []), ...ofClient], `no reader or load is waiting on ${word}`);
-  const [first] = await client.why({ limit: 1, signal });
+  const firsts = await client.why({ limit: 1, signal });
+  const [first] = firsts;
+  const named = [...(onWorker ?? []), ...ofClient];
+  // The waits say more about a pod whose load is running.
+  const pods = (await pendingPods(context, firsts))
+    .filter(({ pod, node }) => pod === word || pod.endsWith(`/${word}`) || node === word)
+    .filter((pod) => isBlocked(pod) || named.length === 0);
+  if (onWorker !== undefined || named.length + pods.length > 0)
+    return withPods(answerOf(named, `no reader or load is waiting on ${word}`), pods);
   // Only a leader resolves names.
   if (first?.kind === "cluster")
     return answerOf(await client.why({ ...(word.startsWith("/") && { path: word }), signal }), "");
@@ -66,6 +78,24 @@ async function ask(context: Context, word: string): Promise<Answer> {
   }
   const message = `no load of ${path} is running, and the masters know no model there yet`;
   return { cause: "not-requested", message, remedy: `Run \`headpond load ${word}\`.`, waits };
+}
+
+/** Empty without a leader, and if the masters are too old or the caller may not see pods. */
+async function pendingPods(context: Context, waits: readonly Wait[]): Promise<readonly PendingPod[]> {
+  if (waits[0]?.kind === "cluster") return [];
+  try {
+    return (await context.client().kubernetesStatus({ signal: context.signal })).pods;
+  } catch (error) {
+    if (isHeadpondError(error, "unsupported", "denied")) return [];
+    throw error;
+  }
+}
+
+function withPods(answer: Answer, pods: readonly PendingPod[]): Answer {
+  const [first] = pods;
+  if (first === undefined) return answer;
+  const { message, remedy } = describePod(first);
+  return { cause: first.cause, message, ...(remedy && { remedy }), waits: answer.waits, pods };
 }
 
 async function ifFound<T>(pending: Promise<T>): Promise<T | undefined> {
@@ -88,8 +118,15 @@ function some(names: readonly string[], count: number): string {
   return `${names.join(", ")}${count > names.length ? ` and ${count - names.length} more` : ""}`;
 }
 
-function show({ output }: Context, { message, remedy, waits }: Answer): void {
-  if (waits.length === 0) for (const line of [message, remedy]) if (line !== undefined) output.line(line);
+function show({ output }: Context, { message, remedy, waits, pods = [] }: Answer): void {
+  for (const [i, pod] of pods.entries()) {
+    const described = describePod(pod);
+    const facts = { cause: pod.cause, detail: pod.detail, since: formatTime(pod.sinceMs), remedy: described.remedy };
+    if (i > 0) output.line();
+    output.line(described.message);
+    output.facts(Object.entries(facts).flatMap(([label, value]) => (value ? [[`  ${label}`, value] as const] : [])));
+  }
+  if (waits.length + pods.length === 0) for (const line of [message, remedy]) if (line !== undefined) output.line(line);
   for (const [i, wait] of waits.entries()) {
     const { workers = [], workerCount = 0, readers = [], readerCount = 0, sinceMs, etaSeconds } = wait;
     const facts = [
@@ -101,7 +138,7 @@ function show({ output }: Context, { message, remedy, waits }: Answer): void {
       ["time left", etaSeconds === undefined ? undefined : formatDuration(etaSeconds * 1000)],
       ["remedy", wait.remedy],
     ] as const;
-    if (i > 0) output.line();
+    if (i + pods.length > 0) output.line();
     output.line(wait.message);
     output.facts(facts.flatMap(([label, value]) => (value === undefined ? [] : [[`  ${label}`, value] as const])));
   }

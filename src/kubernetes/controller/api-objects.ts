@@ -1,20 +1,26 @@
 /** The controller's objects, from the Kubernetes API. */
 
 import {
+  type CoreV1Event,
   CustomObjectsApi,
   type KubernetesListObject,
+  type KubernetesObject,
   PatchStrategy,
   StorageV1Api,
   setHeaderOptions,
   type V1Node,
+  type V1PersistentVolume,
+  type V1Pod,
 } from "@kubernetes/client-node";
 import { HeadpondError } from "../../base/errors.ts";
+import type { PendingPod } from "../../base/status/pods.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { kubernetesError } from "../api.ts";
 import { Informer, type InformerParts } from "../informer.ts";
 import type { CachedModel, CachedModelStatus } from "./cached-model.ts";
 import type { ControlledObjects } from "./controller.ts";
 import { nameOf } from "./nodes.ts";
+import { pendingPods } from "./pending-pods.ts";
 
 const kind = { group: "headpond.dev", version: "v1alpha1", plural: "cachedmodels" };
 /** The client library has no timeout, and one stalled request would stop the controller. */
@@ -33,6 +39,8 @@ export class ApiObjects implements ControlledObjects {
   readonly #storage: StorageV1Api;
   readonly #cachedModels: Informer<CachedModel>;
   readonly #nodes: Informer<V1Node>;
+  /** Absent without a CSI driver. */
+  readonly #forPods: readonly [Informer<V1Pod>, Informer<CoreV1Event>, Informer<V1PersistentVolume>] | undefined;
 
   constructor(options: Options) {
     const { api, onChange, onNodeDeleted } = options;
@@ -61,6 +69,36 @@ export class ApiObjects implements ControlledObjects {
       },
       options,
     );
+    if (options.csiDriver === undefined) return;
+    // Their changes wait for the next regular pass.
+    const all = <T extends KubernetesObject>(
+      resource: string,
+      list: (selector: { readonly fieldSelector?: string }) => Promise<KubernetesListObject<T>>,
+      selector = {},
+    ): Informer<T> =>
+      new Informer(
+        {
+          what: `the ${resource}`,
+          path: `/api/v1/${resource}`,
+          ...selector,
+          list: () => list(selector),
+          onChange: () => {},
+        },
+        options,
+      );
+    this.#forPods = [
+      all("pods", (selector) => api.core.listPodForAllNamespaces(selector), { fieldSelector: "status.phase=Pending" }),
+      all("events", (selector) => api.core.listEventForAllNamespaces(selector), {
+        fieldSelector: "reason=FailedMount",
+      }),
+      all("persistentvolumes", () => api.core.listPersistentVolume()),
+    ];
+  }
+
+  get pendingPods(): readonly PendingPod[] {
+    const [pods, events, volumes] = this.#forPods ?? [];
+    const objects = { pods: pods?.objects ?? [], events: events?.objects ?? [], volumes: volumes?.objects ?? [] };
+    return pendingPods(objects, this.#options.csiDriver ?? "");
   }
 
   get cachedModels(): readonly CachedModel[] | undefined {
@@ -100,7 +138,7 @@ export class ApiObjects implements ControlledObjects {
   }
 
   async close(): Promise<void> {
-    await Promise.all([this.#cachedModels.close(), this.#nodes.close()]);
+    await Promise.all([this.#cachedModels, this.#nodes, ...(this.#forPods ?? [])].map((informer) => informer.close()));
   }
 
   async #patchNode(node: V1Node, body: object): Promise<void> {

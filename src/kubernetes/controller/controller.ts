@@ -8,6 +8,7 @@
 import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { type HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { type PendingPod, podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -25,6 +26,8 @@ const controllerLimits = {
   idleMs: 5000,
   /** Minimum interval between writes of a status in which only the progress has changed. */
   progressMs: 5000,
+  /** Timeout of a report to the masters. */
+  reportMs: 5000,
   /** Concurrent writes to the Kubernetes API. */
   writesAtOnce: 8,
   /** The most recent jobs, which are searched for progress and failures. */
@@ -35,6 +38,8 @@ const controllerLimits = {
 export interface ControlledObjects {
   readonly cachedModels: readonly CachedModel[] | undefined;
   readonly nodes: readonly V1Node[] | undefined;
+  /** Empty without a CSI driver. */
+  readonly pendingPods: readonly PendingPod[];
   writeStatus(resource: CachedModel, status: CachedModelStatus): Promise<void>;
   patchLabels(node: V1Node, labels: Readonly<Record<string, string | null>>): Promise<void>;
   /** Throws `already-exists` if the Node has changed since it was read. */
@@ -126,7 +131,19 @@ export class Controller {
       await this.#writeStatuses(observed);
     }
     await this.#removeTaints(observed);
+    await this.#attempt(this.#report());
     return this.#failure;
+  }
+
+  /** Also tells the masters that the controller is alive, and whether this pass has failed. */
+  async #report(): Promise<void> {
+    const { client, objects, signal } = this.#deps;
+    const problem = this.#failure?.message.slice(0, podLimits.detailCharactersMax);
+    const report = { pods: [...objects.pendingPods], ...(problem === undefined ? {} : { problem }) };
+    // Briefly, so that an outage of the masters does not delay startup taints any further.
+    await client.reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs }).catch((error: unknown) => {
+      if (!isHeadpondError(error, "unsupported")) throw error;
+    });
   }
 
   /** Undefined while a new leader waits for its workers: their absence would look like lost copies. */

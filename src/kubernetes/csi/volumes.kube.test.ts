@@ -111,6 +111,10 @@ describe("model volumes", { skip: whyNoCluster() }, () => {
       await cluster.apply([podWithModel(cluster, name, 3, attributes)], "-n", namespace);
       await eventOf(name, pattern, namespace);
       context.diagnostic(`${name}: event after ${Math.round(performance.now() - startMs)} ms`);
+      if (name === "denied")
+        await eventually("`why` knows the pod through the controller", async () =>
+          /cannot mount hf:\/\/acme\/tiny\n +cause +denied/.test(await release.headpond("why", "others/denied")),
+        );
       await cluster.kubectl("delete", "pod", name, "-n", namespace);
     }
   });

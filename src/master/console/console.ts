@@ -27,6 +27,7 @@ import { masters } from "./masters.ts";
 import { model, models } from "./models.ts";
 import { files, mounts } from "./mounts.ts";
 import { overview, search } from "./overview.ts";
+import { pods } from "./pods.ts";
 import { contextOf, type PageSessions, randomId } from "./sessions.ts";
 import { style } from "./style.ts";
 import { type Page, parameter, type View, type Visit } from "./view.ts";
@@ -42,6 +43,7 @@ const views: ReadonlyMap<string, View> = new Map(
     waits: waiting,
     models,
     model,
+    pods,
     loads,
     load,
     workers,
@@ -129,7 +131,7 @@ export class WebConsole {
         );
     } catch (thrown) {
       const error = toHeadpondError(thrown);
-      // A standby is healthy, and its page leads to the leader.
+      // A standby that cannot forward for this caller is healthy, and its page leads to the leader.
       const isStandby = error.code === "not-leader" && request.method !== "POST";
       const page = {
         title: isStandby ? "On the leader" : "Not available",

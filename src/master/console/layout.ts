@@ -19,6 +19,7 @@ const sections = [
   ["", "Overview", "M3 12h4l3-8 4 16 3-8h4"],
   ["waits", "Waiting", "M7 3h10M7 21h10M8 3v4l4 5 4-5V3M8 21v-4l4-5 4 5v4"],
   ["models", "Models", "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9"],
+  ["pods", "Pods", "M4 4h7v7H4zM13 4h7v7h-7zM4 13h7v7H4zM13 13h7v7h-7z"],
   ["loads", "Loads", "M12 3v12M7 10l5 5 5-5M4 20h16"],
   ["workers", "Workers", "M4 4h16v6H4zM4 14h16v6H4zM8 7h.01M8 17h.01"],
   ["mounts", "Mounts", "M3 6h6l2 2.5h10V19H3z"],

@@ -2,7 +2,7 @@
 
 import type { ClusterStatus, MasterStatus } from "../../base/cluster.ts";
 import { describeFeatureLevel } from "../../base/feature-level-status.ts";
-import { checkStates } from "../../base/status/master-checks.ts";
+import { checkStates } from "../../base/status/checks.ts";
 import { formatBytes } from "../../base/units.ts";
 import { actionLink, ago, badge, card, facts, quiet, sentence, table, tiles } from "./components.ts";
 import { type Content, html } from "./html.ts";

@@ -1,8 +1,10 @@
 /** The overview: one verdict, the problems and waits, throughput, running loads and the latest events. Also the search results. */
 
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { checkCluster, type Finding, worstFindings } from "../../base/status/checks.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
+import { collectFacts } from "../../rpc/cluster-facts.ts";
 import { rate, throughputChart } from "./chart.ts";
 import {
   ago,
@@ -19,10 +21,10 @@ import {
   worstFirst,
 } from "./components.ts";
 import { eventList } from "./events.ts";
-import { type Html, html } from "./html.ts";
+import { address, type Html, html } from "./html.ts";
 import { loadTable, runningLoads } from "./loads.ts";
 import { modelTable } from "./models.ts";
-import { type Problem, problemsOf } from "./problems.ts";
+import { pendingTable } from "./pods.ts";
 import { attempt, matches, optional, type View, type Visit } from "./view.ts";
 import { toneOf, waitCard, waitsOf } from "./waits.ts";
 import { workerTable } from "./workers.ts";
@@ -40,28 +42,27 @@ const chartRanges: ReadonlyMap<string, number> = new Map([
   ["15m", 900_000],
 ]);
 
+/** The view with the details of a finding, by its code. Default: the masters. */
+const detailViews: Readonly<Record<string, string>> = {
+  ...{ "no-workers": "workers", "worker-lost": "workers", "pod-stuck": "pods", controller: "pods", policy: "models" },
+  ...{ archive: "mounts", hub: "mounts", unpriced: "mounts", budget: "costs", webhook: "events" },
+};
+
 export const overview: View = async (visit) => {
   const { api, context, cluster, nowMs } = visit;
-  const [jobs, budgets, policies, today, activity, all] = await Promise.all([
+  const [jobs, facts, today, activity] = await Promise.all([
     attempt(() => api.jobs({ limit: jobsRead }, context)),
-    optional(() => api.egressBudgets({}, context)),
-    optional(() => api.policies({}, context)),
+    collectFacts(cluster, nowMs, (name, request) => api[name](request, context) as never),
     optional(() => api.egress({ by: ["way"], sinceMs: nowMs - (nowMs % dayMs) }, context)),
     api.activity({}, context),
-    waitsOf(visit, {}),
   ]);
   const known = "jobs" in jobs ? jobs.jobs : [];
-  const problems = problemsOf({
-    cluster,
-    budgets: budgets?.budgets ?? [],
-    // A blocked rollout is listed among the waits.
-    policies: (policies?.policies ?? []).map(({ name, problems: texts }) => ({
-      name,
-      problems: texts.filter(
-        (text) => !all.some(({ kind, path, detail }) => kind === "rollout" && text === `${path}: ${detail}`),
-      ),
-    })),
-  });
+  const all = facts.waits ?? (await waitsOf(visit, {}));
+  // The waits have a list of their own, which includes blocked rollouts.
+  const problems = worstFindings(checkCluster(facts)).filter(
+    ({ code, message }) =>
+      code !== "wait" && !all.some(({ kind, path, detail }) => kind === "rollout" && message === `${path}: ${detail}`),
+  );
   // Loads that advance are shown below, and the lack of a leader is a problem.
   const waits = all
     .filter((wait) => wait.kind === "reader" || (wait.kind !== "cluster" && toneOf(wait) !== "busy"))
@@ -152,8 +153,12 @@ export const search: View = async (visit) => {
         ),
   ]);
   const waits = [...new Map(asked.flat().map((wait) => [wait.message, wait])).values()];
+  const reported = (await optional(() => api.kubernetesStatus({}, context)))?.pods ?? [];
+  const pods = reported.filter(({ pod, node, model }) => matches(term, pod, node, model));
   const found = [
     waitCard(visit, waits),
+    pods.length > 0 &&
+      card("Waiting pods", pendingTable(visit, pods.slice(0, resultsShownMax)), more("pods", pods.length)),
     models.length > 0 && card("Models", modelTable(models), more("models", paths.length)),
     workers.length > 0 &&
       card("Workers", workerTable(workers.slice(0, resultsShownMax)), more("workers", workers.length)),
@@ -163,9 +168,9 @@ export const search: View = async (visit) => {
   return { ...page, body: found.some(Boolean) ? found : empty("No model, worker, load or waiting client matches.") };
 };
 
-/** A standby does not know `runningCount`. */
-function verdict(problems: readonly Problem[], waits: readonly Wait[], runningCount: number | undefined): Html {
-  const tones = [...problems.map(({ isSevere }) => (isSevere ? "bad" : "warn")), ...waits.map(toneOf)];
+/** `runningCount` is undefined if the leader cannot be asked. */
+function verdict(problems: readonly Finding[], waits: readonly Wait[], runningCount: number | undefined): Html {
+  const tones = [...problems.map(({ state }) => (state === "problem" ? "bad" : "warn")), ...waits.map(toneOf)];
   const [severe = 0, warnings = 0] = ["bad", "warn"].map((wanted) => tones.filter((tone) => tone === wanted).length);
   const counts = [severe > 0 && formatCount(severe, "problem"), warnings > 0 && formatCount(warnings, "warning")];
   const readers = waits.reduce((sum, { readerCount = 0 }) => sum + readerCount, 0);
@@ -178,12 +183,12 @@ function verdict(problems: readonly Problem[], waits: readonly Wait[], runningCo
   return html`<p class="verdict ${tone}"><b>${counts.filter(Boolean).join(", ") || "Healthy"}</b>${quiet(notes)}</p>`;
 }
 
-function problemList(visit: Visit, problems: readonly Problem[]): Html {
+function problemList(visit: Visit, problems: readonly Finding[]): Html {
   const items = problems
     .slice(0, problemsShownMax)
     .map(
-      ({ isSevere, message, remedy, sinceMs, address }) =>
-        html`<li><div class="row">${isSevere ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${sentence(message)} ${remedy !== undefined && quiet(withCode(remedy))} <a href="${address}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
+      ({ code = "", check, state, message, remedy, sinceMs, worker }) =>
+        html`<li data-code="${code}"><div class="row">${state === "problem" ? badge("Problem", "bad") : badge("Warning", "warn")}<span>${sentence(`${check}: ${message}`)} ${remedy !== undefined && quiet(withCode(remedy))} <a href="${worker === undefined ? address(detailViews[code] ?? "masters") : address("worker", { id: worker })}">Details</a></span>${sinceMs !== undefined && quiet(ago(visit, sinceMs))}</div></li>`,
     );
   const left = problems.length - items.length;
   return html`<ul class="list">${items}${left > 0 && html`<li>${quiet(`${left} more; headpond doctor lists them all.`)}</li>`}</ul>`;

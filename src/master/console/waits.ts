@@ -1,6 +1,6 @@
 /** The view and the panel that say why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
 
-import { describeReader, type Wait, type WaitCause } from "../../base/status/waits.ts";
+import { describeReader, isStopped, type Wait, type WaitCause } from "../../base/status/waits.ts";
 import { formatCount } from "../../base/units.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
@@ -25,30 +25,22 @@ import { matches, optional, type View, type Visit } from "./view.ts";
 const waitsShownMax = 10;
 const waitsReadMax = 1000;
 
-/** `busy`: data moves as fast as the hardware allows. `warn`: slower than it should. Any other cause stops it. */
+/** Of the waits that are not stopped. `warn`: slower than it should be. The others are as fast as the hardware allows. */
 const tones: Readonly<Partial<Record<WaitCause, Tone>>> = {
   ready: "good",
   "not-requested": "idle",
   "alias-held": "idle",
   "upload-incomplete": "idle",
-  planning: "busy",
-  transferring: "busy",
-  verifying: "busy",
-  queued: "busy",
-  network: "busy",
-  disk: "busy",
-  cpu: "busy",
-  "origin-slow": "busy",
   "origin-throttled": "warn",
   "peer-slow": "warn",
   "metadata-slow": "warn",
 };
 
-export function toneOf({ cause }: Pick<Wait, "cause">): Tone {
-  return tones[cause] ?? "bad";
+export function toneOf(wait: Pick<Wait, "cause">): Tone {
+  return isStopped(wait) ? "bad" : (tones[wait.cause] ?? "busy");
 }
 
-/** Empty on a standby that knows the leader. */
+/** Empty if the leader cannot be asked. */
 export async function waitsOf({ api, context }: Visit, request: RequestOf<MasterMethods["why"]>): Promise<Wait[]> {
   return (await optional(() => api.why({ ...request, withReaders: true }, context)))?.waits ?? [];
 }

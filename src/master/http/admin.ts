@@ -48,6 +48,8 @@ const hookRoute: RouteDescription = {
 
 export type AdminDependencies = {
   readonly handlers: Handlers<MasterMethods>;
+  /** Default: `handlers`. */
+  readonly consoleHandlers?: Handlers<MasterMethods>;
   /** Incoming webhooks, which do their own authentication. */
   readonly hooks: Pick<IncomingHooks, "serve">;
   readonly openModelLayer?: OpenModelLayer | undefined;
@@ -73,7 +75,8 @@ export class Admin {
     const routes = [...this.#ownRoutes(), ...getRoutes(dependencies.clock), ...modelRoutes, ...rpcRoutes];
     this.#routes = new Map(routes.map((route) => [route.path, route]));
     this.#sessions = new PageSessions({ clock: dependencies.clock, master: dependencies.id });
-    this.#pages = new WebConsole({ ...dependencies, sessions: this.#sessions });
+    const { consoleHandlers: handlers = dependencies.handlers } = dependencies;
+    this.#pages = new WebConsole({ ...dependencies, handlers, sessions: this.#sessions });
   }
 
   /** The handler of an `HttpServer`. */

@@ -99,6 +99,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   raiseFeatureLevel: "Raises the cluster's feature level.",
   audit: "This master's newest audit entries.",
   prepareBench: "The ticket with which workers can be measured.",
+  reportKubernetes: "For the Kubernetes controller: reports the pods that wait for a model volume.",
+  kubernetesStatus: "The pods that wait for a model volume, and when the controller last reported them.",
   logLevel: "This master's log level.",
   setLogLevel: "Changes this master's log level.",
   nodeReport: "This master's part of a support report.",

@@ -1,7 +1,7 @@
 /** Metrics of the masters as a group, of this master's disk and backups, and of the mounts' listings. */
 
 import type { MasterStatus } from "../../base/cluster.ts";
-import { checkStates } from "../../base/status/master-checks.ts";
+import { checkStates } from "../../base/status/checks.ts";
 import type { MountHealth } from "../../base/status/store-requests.ts";
 import type { MasterContext } from "../options.ts";
 

@@ -48,10 +48,12 @@ import { BackupService } from "./backup.ts";
 import { DataService } from "./data.ts";
 import { DeadVersions } from "./dead-versions.ts";
 import { EgressService } from "./egress.ts";
+import { addFindingMetrics } from "./finding-metrics.ts";
 import type { ForgottenWorkers } from "./forgotten-workers.ts";
 import { addHealthMetrics } from "./health-metrics.ts";
 import { Housekeeping, housekeepingLimits } from "./housekeeping.ts";
 import { markImmutable } from "./immutable-middleware.ts";
+import { KubernetesReports } from "./kubernetes-reports.ts";
 import { LeaseService } from "./leases.ts";
 import { MemberService } from "./members.ts";
 import { ModelSummaries } from "./model-summaries.ts";
@@ -258,6 +260,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   addHealthMetrics(context, { masters: () => members.statuses(), mounts: health, backups });
   const handlers = masterHandlers({
     waits,
+    kubernetes: new KubernetesReports({ clock, term: () => leadership.journal.status().term }),
     mountHealth: health,
     archiver,
     activity,
@@ -341,6 +344,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   };
   const where = { inode: (id: InodeId) => leadership.namespace.get(id)?.path, job, owners };
   const trees = new RevisionTrees({ namespace, blockMap });
+  addFindingMetrics(context, handlers, () => leadership.leads);
   const pinned = pinnedReads(withBacklogLimit(handlers, { archiver, leadership }), {
     trees,
     leadership,

@@ -1,6 +1,7 @@
-/** Methods behind `headpond bench`, log levels and support reports. */
+/** Methods behind `headpond bench`, log levels, support reports and the list of pods that wait. */
 
 import { Type } from "../../base/schema.ts";
+import { KubernetesReport, KubernetesStatus } from "../../base/status/pods.ts";
 import { LogLevelChange, LogLevelStatus, NodeReport, WantedLogLevel } from "../diagnostics-schemas.ts";
 import { unary } from "../method.ts";
 import { Empty, ticket } from "./fields.ts";
@@ -8,6 +9,11 @@ import { Empty, ticket } from "./fields.ts";
 export const diagnosticsMethods = {
   /** Checks that the caller may measure workers, and returns the ticket for their `bench…` methods. */
   prepareBench: unary("prepareBench", Empty, Type.Object({ ...ticket })),
+
+  /** The Kubernetes controller reports the pods that wait for a model volume. Since 0.7.0. */
+  reportKubernetes: unary("reportKubernetes", KubernetesReport, Empty),
+  /** The controller's last report. Since 0.7.0. */
+  kubernetesStatus: unary("kubernetesStatus", Empty, KubernetesStatus),
 
   // Diagnostics of the responding master, which need not be the leader.
   logLevel: unary("logLevel", Empty, LogLevelStatus),

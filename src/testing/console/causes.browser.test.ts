@@ -129,8 +129,8 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
         await cluster.ok("mount", "/models", `file://${join(directory, "store")}`);
         const [standby] = await masters.standbys();
         const overview = await (await fetch(`http://${standby?.http}/`)).text();
-        assert.match(overview, /Only the leader has this/);
-        assert.doesNotMatch(overview, /No load is running/);
+        assert.doesNotMatch(overview, /Only the leader has this/);
+        assert.match(overview, /No load is running/);
         await (await masters.leader()).kill();
         const url = `${workers[0]?.ready.endpoints["files"]}/models/acme/cold/model.bin`;
         const keepReading = (): void => void fetch(url, { signal: AbortSignal.timeout(30_000) }).catch(() => {});

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import fc from "fast-check";
 import type { ClusterStatus } from "../../base/cluster.ts";
+import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import { throughputChart } from "../../master/console/chart.ts";
 import { address, html } from "../../master/console/html.ts";
-import { problemsOf } from "../../master/console/problems.ts";
 import { hostilePath, type Showcase, startShowcase, tokens, viewAddresses } from "./showcase.ts";
 
 let show: Showcase;
@@ -179,10 +179,10 @@ test("problems come worst first, and masters at different entries do not count a
     warnings: ["open ports"],
   } as unknown as ClusterStatus;
   const messages = (status: ClusterStatus) =>
-    problemsOf({ cluster: status, budgets: [], policies: [] }).map(({ message }) => message);
-  assert.deepEqual(messages(cluster), ["worker w1 is lost", "open ports"]);
+    worstFindings(checkCluster({ cluster: status, nowMs: 0 })).map(({ message }) => message);
+  assert.deepEqual(messages(cluster), ["lost: w1", "open ports"]);
   const workers = Array.from({ length: 200 }, () => cluster.workers).flat();
-  assert.deepEqual(messages({ ...cluster, workers }), ["200 workers are lost", "open ports"]);
+  assert.deepEqual(messages({ ...cluster, workers }), ["lost: w1, w1, w1, w1, w1 and 195 more", "open ports"]);
 });
 
 test("lists are sorted and narrowed by their address, and their links keep the other choices", async () => {

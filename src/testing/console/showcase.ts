@@ -57,7 +57,7 @@ export async function startShowcase() {
 
 /** The address of every view, relative to the console. */
 export const viewAddresses = [
-  ...["", "models", "loads", "workers", "mounts", "costs", "events", "masters", "search?q=acme"],
+  ...["", "models", "pods", "loads", "workers", "mounts", "costs", "events", "masters", "search?q=acme"],
   ...["model?path=/models/acme/chat/v2", "load?id=1", "waits", "worker?id=w1", "files?path=/models/acme"],
   "workers?sort=-cache&state=live",
   "action?name=load&path=/models/acme/cold",

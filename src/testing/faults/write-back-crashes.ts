@@ -9,7 +9,7 @@ import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { Random } from "../../base/random.ts";
-import type { Finding } from "../../base/status/master-checks.ts";
+import type { Finding } from "../../base/status/checks.ts";
 import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import type { TestMasters } from "../processes/cluster.ts";

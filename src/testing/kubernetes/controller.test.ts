@@ -8,6 +8,7 @@ import type { Right } from "../../base/auth/access.ts";
 import { checkLabels } from "../../base/labels.ts";
 import { policyNamePattern } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
+import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import { connect } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -32,6 +33,7 @@ import {
 
 const otherTaint = "startup-taint.cluster-autoscaler.kubernetes.io/headpond";
 
+const rootToken = "hp_root_secret";
 const team = "group:pod:system:serviceaccounts:team";
 const limits = {
   settleMs: 10,
@@ -48,6 +50,7 @@ function resourceOf(name: string, spec: Partial<CachedModelSpec> = {}, generatio
 class MemoryObjects implements ControlledObjects {
   cachedModels: CachedModel[] | undefined = [];
   nodes: V1Node[] = [];
+  pendingPods: ControlledObjects["pendingPods"] = [];
   writes = 0;
   isDriverRegistered = true;
 
@@ -75,7 +78,7 @@ async function start(context: TestContext) {
   const grant = (right: Right) => client.permissions.change({ grant: [{ to: team, right, path: "/m/chat" }] });
   await client.permissions.change({
     isOn: true,
-    addCredentials: [{ id: "root", name: "root", hash: digestHex("sha256", "root") }],
+    addCredentials: [{ id: "root", name: "root", hash: digestHex("sha256", "secret") }],
     grant: [{ to: "root", right: "admin", path: "/" }],
   });
   await grant("load");
@@ -96,7 +99,7 @@ async function start(context: TestContext) {
   const pass = async (): Promise<void> => assert.equal(await controller.reconcile(), undefined);
   const until = <T>(what: string, look: () => T | Promise<T>) => eventually(what, () => pass().then(look));
   return {
-    ...{ client, objects, controller, create, grant, pass, until },
+    ...{ master, client, objects, controller, create, grant, pass, until },
     addNode: async (id: string, options: Partial<FakeWorkerOptions> = {}, taint?: string) => {
       const taints = taint === undefined ? [] : [{ key: startupTaint, value: taint, effect: "NoSchedule" }];
       objects.nodes.push({ metadata: { name: id, uid: id, labels: {} }, spec: { taints } });
@@ -270,4 +273,31 @@ test("selectors and copies become a placement, and long names stay valid and dis
     assert.match(policyNameOf(resource), new RegExp(policyNamePattern));
   }
   assert.equal(new Set([...long.map(nodeLabelOf), ...long.map(policyNameOf)]).size, 4);
+});
+
+test("a pod that cannot mount its volume is a problem in the checks, the console and the metrics", async (context) => {
+  const { client, objects, pass, master } = await start(context);
+  const pod = { pod: "team/prod", node: "gpu-9", model: "acme/chat", cause: "no-driver", detail: "not registered" };
+  const findings = async () =>
+    worstFindings(checkCluster(await client.facts(await client.cluster()))).filter(({ code }) => code === "pod-stuck");
+  objects.pendingPods = [
+    { ...pod, sinceMs: Date.now() },
+    { ...pod, cause: "loading", sinceMs: 0 },
+  ];
+  await pass();
+  assert.deepEqual(await findings(), [], "a new pod may be waiting for a driver that restarts");
+  objects.pendingPods = [{ ...pod, sinceMs: 0 }];
+  await pass();
+  assert.deepEqual(
+    (await findings()).map(({ state, message }) => [state, message]),
+    [["problem", "pod team/prod on gpu-9 cannot mount acme/chat: not registered"]],
+  );
+  const page = async (path: string) =>
+    (await fetch(`${master.http}/${path}`, { headers: { authorization: `Bearer ${rootToken}` } })).text();
+  assert.match(await page(""), /verdict bad.*data-code="pod-stuck"/s);
+  for (const view of ["pods", "search?q=team/prod"])
+    assert.match(await page(view), /team\/prod.*no-driver.*Run a worker/s);
+  await eventually("it is a metric", async () =>
+    /^headpond_master_findings\{code="pod-stuck",state="problem"\} 1$/m.test(await page("metrics")),
+  );
 });

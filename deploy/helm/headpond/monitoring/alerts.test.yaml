@@ -545,3 +545,33 @@ tests:
     input_series:
       - { series: 'headpond_controller_passes_total{outcome="failed"}', values: "3x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondControllerFailing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="pod-stuck",state="problem"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondPodStuck
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A pod cannot mount its model. headpond doctor names it and the cause.
+              runbook: docs/operations/troubleshooting.md#a-pod-with-a-model-volume-does-not-start
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="hub",state="warning"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondPodStuck }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="controller",state="warning"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondControllerMissing
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: The controller does not report, or reports a problem, so stuck pods go unnoticed.
+              runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="hub",state="warning"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondControllerMissing }]

@@ -237,3 +237,17 @@ groups:
         annotations:
           summary: The controller keeps failing, so CachedModel resources and startup taints wait.
           runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready
+      - alert: HeadpondPodStuck
+        expr: max(headpond_master_findings{code="pod-stuck"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A pod cannot mount its model. headpond doctor names it and the cause.
+          runbook: docs/operations/troubleshooting.md#a-pod-with-a-model-volume-does-not-start
+      - alert: HeadpondControllerMissing
+        expr: max(headpond_master_findings{code="controller"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The controller does not report, or reports a problem, so stuck pods go unnoticed.
+          runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready

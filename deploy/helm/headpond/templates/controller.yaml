@@ -20,6 +20,10 @@ rules:
   # For the models' labels and the startup taint.
   - { apiGroups: [""], resources: [nodes], verbs: [list, watch, patch] }
   - { apiGroups: [storage.k8s.io], resources: [csinodes], verbs: [get] }
+  {{- if .Values.csi.enabled }}
+  # To tell the masters which pods wait for a model volume, and why. It reads only pending pods.
+  - { apiGroups: [""], resources: [pods, events, persistentvolumes], verbs: [list, watch] }
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -1,7 +1,7 @@
 /** Rules of the methods for logs, reports and benchmarks. */
 
 import type { diagnosticsMethods } from "../../../rpc/master/diagnostics.ts";
-import { administrator } from "./callers.ts";
+import { administrator, member } from "./callers.ts";
 import type { RulesOf } from "./rule.ts";
 
 export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
@@ -11,6 +11,15 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
     workerCertificate: "deny",
     aliases: "ignore",
     ticketed: (_reply, ticket) => ({ ticket: ticket({ bench: true }) }),
+  },
+  reportKubernetes: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
+  kubernetesStatus: {
+    ...member,
+    audit: "quiet",
+    workerCertificate: "deny",
+    aliases: "ignore",
+    // The report names the pods and models of every team.
+    view: () => ({ show: ({ silentMs, hasReported }) => ({ pods: [], silentMs, hasReported }) }),
   },
   logLevel: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   setLogLevel: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },

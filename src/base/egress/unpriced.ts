@@ -1,8 +1,8 @@
 /** Describes traffic and stores that have no known price, with the remedy. */
 
-import type { UnpricedLink } from "../../base/egress/egress.ts";
-import { internet } from "../../base/egress/prices.ts";
-import { formatBytes } from "../../base/units.ts";
+import { formatBytes } from "../units.ts";
+import type { UnpricedLink } from "./egress.ts";
+import { internet } from "./prices.ts";
 
 export function describeUnpricedLink({ from, to, bytes }: UnpricedLink): string {
   return `no price known for ${formatBytes(bytes)} from ${from} to ${to}: ${remedy(from)}`;

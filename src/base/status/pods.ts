@@ -1,0 +1,66 @@
+/** Pods that wait for a model volume, as the Kubernetes controller reports them to the leader. */
+
+import { Count, type Static, TimeMs, Type } from "../schema.ts";
+
+export const PendingPod = Type.Object({
+  /** `namespace/name` */
+  pod: Type.String({ maxLength: 512 }),
+  node: Type.String({ maxLength: 512 }),
+  /** As its volume names it. */
+  model: Type.String({ maxLength: 1024 }),
+  /** When the pod was bound to its node. */
+  sinceMs: TimeMs,
+  /** One of `podCauses`. Any text on the wire, so that a newer controller's cause cannot invalidate its report. */
+  cause: Type.String({ maxLength: 64 }),
+  /** The kubelet's latest message about the volume. */
+  detail: Type.Optional(Type.String({ maxLength: 1024 })),
+});
+export type PendingPod = Static<typeof PendingPod>;
+
+export const KubernetesReport = Type.Object({
+  /** Those that cannot start come first. */
+  pods: Type.Array(PendingPod, { maxItems: 1000 }),
+  /** Why the controller's last pass failed, if it did. */
+  problem: Type.Optional(Type.String({ maxLength: 1024 })),
+});
+export type KubernetesReport = Static<typeof KubernetesReport>;
+
+export const KubernetesStatus = Type.Object({
+  ...KubernetesReport.properties,
+  /** Since the last report, or since this leader was first asked. */
+  silentMs: Count,
+  hasReported: Type.Boolean(),
+});
+export type KubernetesStatus = Static<typeof KubernetesStatus>;
+
+export const podLimits = {
+  /** Pods per report. */
+  reportedMax: 1000,
+  /** Characters of a message in a report. */
+  detailCharactersMax: 1024,
+  /** A pod whose volume has been refused for this long is a problem. A driver that restarts needs less. */
+  stuckMs: 60_000,
+  /** The controller reports every five seconds. After this time, its last report no longer counts. */
+  silentMs: 60_000,
+} as const;
+
+/** The remedy for each cause. A pod without one starts by itself. */
+const podCauses: Readonly<Record<string, string | undefined>> = {
+  loading: undefined,
+  "no-driver": "Run a worker on that node (gpuNodeLabels, workers.nodeSelector), or check its container csi.",
+  denied: "Give the pod's service account an entry in grants, or its volume a Hub token.",
+  "no-space": "Free models on that node, or raise cache.capacity.",
+  "not-found": "Check the model's name in the volume.",
+  invalid: "Correct the volume's attributes.",
+  error: "Run `headpond doctor`, and read the log of the container csi on that node.",
+};
+
+export function isBlocked({ cause }: Pick<PendingPod, "cause">): boolean {
+  return cause !== "loading";
+}
+
+export function describePod(pod: PendingPod): { readonly message: string; readonly remedy: string | undefined } {
+  const verb = isBlocked(pod) ? "cannot mount" : "waits for";
+  const remedy = Object.hasOwn(podCauses, pod.cause) ? podCauses[pod.cause] : podCauses["error"];
+  return { message: `pod ${pod.pod} on ${pod.node} ${verb} ${pod.model}`, remedy };
+}

@@ -1,0 +1,78 @@
+/**
+ * Finds the pods that wait for a model volume, and why. It goes by what the kubelet reports, so it also knows of nodes
+ * whose driver is missing or broken. No I/O.
+ */
+
+import type { CoreV1Event, V1PersistentVolume, V1Pod } from "@kubernetes/client-node";
+import { isBlocked, type PendingPod, podLimits } from "../../base/status/pods.ts";
+
+export type PodObjects = {
+  /** Those in the phase `Pending`. */
+  readonly pods: readonly V1Pod[];
+  /** Those with the reason `FailedMount`. */
+  readonly events: readonly CoreV1Event[];
+  readonly volumes: readonly V1PersistentVolume[];
+};
+
+/** By the gRPC status of the driver's answer. It gives up on a load that is still running with one of the first two. */
+const causes: Readonly<Record<string, string>> = {
+  DeadlineExceeded: "loading",
+  Aborted: "loading",
+  PermissionDenied: "denied",
+  Unauthenticated: "denied",
+  ResourceExhausted: "no-space",
+  NotFound: "not-found",
+  InvalidArgument: "invalid",
+};
+
+/** Blocked pods come first, and then those that have waited longest. */
+export function pendingPods({ pods, events, volumes }: PodObjects, driver: string): PendingPod[] {
+  const claimed = new Map(
+    volumes
+      .filter(({ spec }) => spec?.csi?.driver === driver)
+      .map((volume) => [`${volume.spec?.claimRef?.namespace}/${volume.spec?.claimRef?.name}`, volume]),
+  );
+  const eventsOf = Map.groupBy(events, ({ involvedObject }) => involvedObject.uid);
+  const found = pods.flatMap(({ metadata = {}, spec, status }): PendingPod[] => {
+    const condition = (type: string) =>
+      status?.conditions?.find((each) => each.type === type && each.status === "True");
+    // The kubelet creates a pod's sandbox after it has mounted all volumes.
+    const isMounted = condition("PodReadyToStartContainers") !== undefined;
+    if (spec?.nodeName === undefined || isMounted || metadata.deletionTimestamp !== undefined) return [];
+    const own = (spec.volumes ?? []).flatMap(({ name, csi, persistentVolumeClaim: claim }) => {
+      // The kubelet's messages name a claim by its PersistentVolume.
+      const bound = claim && claimed.get(`${metadata.namespace}/${claim.claimName}`);
+      const source = csi?.driver === driver ? csi : bound?.spec?.csi;
+      return source ? { name: bound?.metadata?.name ?? name, model: source.volumeAttributes?.["model"] ?? "" } : [];
+    });
+    const newestFirst = (eventsOf.get(metadata.uid) ?? []).toSorted((a, b) => timeOf(b) - timeOf(a));
+    const waits = own.map(({ name, model }) => {
+      const { message } = newestFirst.find((event) => event.message?.includes(`volume "${name}"`)) ?? {};
+      return { model: model.slice(0, podLimits.detailCharactersMax), ...explain(message) };
+    });
+    const wait = waits.find(isBlocked) ?? waits[0];
+    const since = condition("PodScheduled")?.lastTransitionTime ?? metadata.creationTimestamp ?? 0;
+    const pod = {
+      pod: `${metadata.namespace}/${metadata.name}`,
+      node: spec.nodeName,
+      sinceMs: new Date(since).getTime(),
+    };
+    return wait === undefined ? [] : [{ ...pod, ...wait }];
+  });
+  return found
+    .sort((a, b) => Number(isBlocked(b)) - Number(isBlocked(a)) || a.sinceMs - b.sinceMs)
+    .slice(0, podLimits.reportedMax);
+}
+
+function explain(message: string | undefined): Pick<PendingPod, "cause" | "detail"> {
+  if (message === undefined) return { cause: "loading" };
+  const [, code = "", description] = /rpc error: code = (\w+) desc = (.*)/s.exec(message) ?? [];
+  const hasNoDriver = /not found in the list of registered CSI drivers|transport: Error while dialing/.test(message);
+  const cause = hasNoDriver ? "no-driver" : Object.hasOwn(causes, code) ? causes[code] : undefined;
+  return { cause: cause ?? "error", detail: (description ?? message).slice(0, podLimits.detailCharactersMax) };
+}
+
+/** Objects from a watch have times as text. */
+function timeOf({ lastTimestamp, eventTime }: CoreV1Event): number {
+  return new Date(lastTimestamp ?? eventTime ?? 0).getTime();
+}

@@ -1,0 +1,64 @@
+/** The pods that wait for a model volume, and those that have one. */
+
+import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { ago, badge, card, filterForm, link, paged, quiet, sentence, table, withCode } from "./components.ts";
+import { type Content, html } from "./html.ts";
+import { matches, type View, type Visit } from "./view.ts";
+
+const pendingShownMax = 100;
+/** The holder of a volume's lease. */
+const holderPrefix = "pod ";
+
+export const pods: View = async (visit) => {
+  const { api, context, query } = visit;
+  const term = query.get("q") ?? "";
+  const [status, { leases }] = await Promise.all([api.kubernetesStatus({}, context), api.leases({}, context)]);
+  const pending = status.pods.filter(({ pod, node, model }) => matches(term, pod, node, model));
+  const volumes = leases.filter(
+    ({ holder, worker, path }) => holder.startsWith(holderPrefix) && matches(term, holder, worker, path),
+  );
+  const { rows, pager } = paged(visit, volumes);
+  const columns = [
+    { title: "Pod", cell: ({ holder }: (typeof rows)[number]) => holder.slice(holderPrefix.length) },
+    { title: "Worker", cell: ({ worker }: (typeof rows)[number]) => link("worker", { id: worker }, worker) },
+    { title: "Model", cell: ({ path }: (typeof rows)[number]) => link("model", { path }, path) },
+    { title: "Size", isNumber: true, cell: ({ bytes }: (typeof rows)[number]) => formatBytes(bytes) },
+    { title: "Mounted", cell: ({ createdMs }: (typeof rows)[number]) => ago(visit, createdMs) },
+  ];
+  return {
+    title: "Pods",
+    section: "pods",
+    subtitle: "Kubernetes pods with model volumes.",
+    body: [
+      card(
+        `${formatCount(pending.length, "pod")} waiting`,
+        pendingTable(visit, pending, status.hasReported ? "No pod is waiting." : "No controller has reported pods."),
+        filterForm(visit, "Filter by pod, node or model"),
+      ),
+      card(formatCount(volumes.length, "volume"), [table("Volumes", rows, columns, "No pod has a volume."), pager]),
+    ],
+  };
+};
+
+export function pendingTable(visit: Visit, pending: readonly PendingPod[], none: Content = ""): Content {
+  const reason = (pod: PendingPod): Content => {
+    const lines = [pod.detail && sentence(pod.detail), describePod(pod).remedy];
+    return [
+      badge(pod.cause, isBlocked(pod) ? "bad" : "busy"),
+      lines.map((line) => line && html`<p>${quiet(withCode(line))}</p>`),
+    ];
+  };
+  return table(
+    "Waiting pods",
+    pending.slice(0, pendingShownMax),
+    [
+      { title: "Pod", cell: ({ pod }) => pod },
+      { title: "Node", cell: ({ node }) => node },
+      { title: "Model", cell: ({ model }) => model },
+      { title: "Cause", cell: reason },
+      { title: "Since", cell: ({ sinceMs }) => ago(visit, sinceMs) },
+    ],
+    none,
+  );
+}

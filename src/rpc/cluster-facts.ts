@@ -1,0 +1,42 @@
+/** Collects what the checks of base/status/checks.ts need from the leader, with the permissions of whoever asks. */
+
+import type { ClusterStatus } from "../base/cluster.ts";
+import { toHeadpondError } from "../base/errors.ts";
+import type { ClusterFacts } from "../base/status/checks.ts";
+import type { MasterMethods } from "./master-service.ts";
+import type { ReplyOf, RequestOf } from "./method.ts";
+
+type Asked = "egressBudgets" | "policies" | "hooks" | "prices" | "why" | "kubernetesStatus";
+export type AskLeader = <Name extends Asked>(
+  name: Name,
+  request: RequestOf<MasterMethods[Name]>,
+) => ReplyOf<MasterMethods[Name]> | Promise<ReplyOf<MasterMethods[Name]>>;
+
+/** Never rejects. What the caller may not see, or an older master does not have, is left out. */
+export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: AskLeader): Promise<ClusterFacts> {
+  // Each request would wait for a leader.
+  if (cluster.leader === undefined) return { cluster, nowMs };
+  let leaderError: string | undefined;
+  const optional = async <Name extends Asked>(name: Name, request: RequestOf<MasterMethods[Name]>) => {
+    try {
+      return await ask(name, request);
+    } catch (thrown) {
+      const { code, message } = toHeadpondError(thrown);
+      if (!["denied", "unauthenticated", "unsupported", "invalid"].includes(code)) leaderError ??= message;
+      return undefined;
+    }
+  };
+  const [budgets, policies, hooks, prices, why, kubernetes] = await Promise.all([
+    optional("egressBudgets", {}),
+    optional("policies", {}),
+    optional("hooks", {}),
+    optional("prices", {}),
+    optional("why", { withReaders: true }),
+    optional("kubernetesStatus", {}),
+  ]);
+  return {
+    ...{ cluster, nowMs, leaderError, kubernetes },
+    ...{ budgets: budgets?.budgets, policies: policies?.policies, hooks: hooks?.hooks },
+    ...{ unpriced: prices?.unpriced, waits: why?.waits },
+  };
+}
