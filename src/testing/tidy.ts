@@ -27,7 +27,7 @@ const borders: Readonly<Record<string, readonly string[]>> = {
   worker: ["base", "io", "rpc", "under-store"],
   client: ["base", "io", "rpc"],
   gateway: ["base", "io", "client"],
-  kubernetes: ["base", "io", "client"],
+  kubernetes: ["base", "io", "client", "gateway"],
   server: [
     ...["base", "io", "raft", "namespace", "rpc", "under-store", "zookeeper"],
     ...["journal", "master", "worker", "client", "gateway", "kubernetes"],

@@ -17,7 +17,7 @@ import { errnoOf } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
-import { filesBelow } from "../../gateway/hub/local-files.ts";
+import { filesBelow } from "../../io/disk/local-tree.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 
 const idDigits = 16;

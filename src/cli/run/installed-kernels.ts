@@ -5,7 +5,7 @@ import { homedir } from "node:os";
 import { join } from "node:path";
 import { refPath, repositoryOfDirectory, snapshotPath } from "../../base/models/hub-layout.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
-import { filesBelow } from "../../gateway/hub/local-files.ts";
+import { filesBelow } from "../../io/disk/local-tree.ts";
 import type { Environment } from "../artifacts/engine-process.ts";
 
 type InstalledKernels = { readonly cache: string; readonly versions: readonly NamedRepository[] };
