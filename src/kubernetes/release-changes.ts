@@ -1,5 +1,5 @@
 /**
- * What must happen to the masters before Helm applies a release: fewer replicas need a change of membership, and a
+ * Prepares the masters before Helm applies a release: fewer replicas need a change of membership, and a
  * restore needs all masters stopped. Both are idempotent, because hooks are repeated and GitOps tools run them at every sync.
  */
 

@@ -160,7 +160,10 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       metrics: { podMonitor: true, alerts: true, dashboards: true, labels: { release: "prometheus" } },
     });
     const pods: string[] = [];
-    for (const { kind, metadata, spec } of parseAllDocuments(text).flatMap((each) => each.toJS() ?? [])) {
+    for (const document of parseAllDocuments(text)) {
+      const object = document.toJS();
+      if (object === null) continue;
+      const { kind, metadata, spec } = object;
       assert.deepEqual([metadata.labels.team, metadata.annotations.owner], ["ml", "ml"], `${kind} ${metadata.name}`);
       assert.equal(metadata.labels.release !== undefined, metadata.labels["app.kubernetes.io/component"] === "metrics");
       const pod = (spec?.jobTemplate?.spec ?? spec)?.template?.metadata;

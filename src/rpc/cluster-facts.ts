@@ -1,4 +1,4 @@
-/** Collects what the checks of base/status/checks.ts need from the leader, with the permissions of whoever asks. */
+/** Collects what the checks of base/status/checks.ts need from the leader, with the caller's permissions. */
 
 import type { ClusterStatus } from "../base/cluster.ts";
 import { toHeadpondError } from "../base/errors.ts";

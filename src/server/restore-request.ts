@@ -1,5 +1,5 @@
 /**
- * An operator's request to restore masters that run with `--auto-join` (docs/formats/backup.md). Whoever writes it must
+ * An operator's request to restore masters that run with `--auto-join` (docs/formats/backup.md). Its writer must
  * have stopped all of them. Each master then sets its directory aside, once per request, and one of them restores. So no
  * master of the former cluster ever runs beside the restored one.
  */

@@ -1,4 +1,4 @@
-/** What a worker needs to know from the masters to export models. client/models/catalogue.ts implements it. */
+/** The facts that a worker needs from the masters to export models. client/models/catalogue.ts implements it. */
 
 import type { SelectionStatus } from "../cluster.ts";
 import type { FileVersionId } from "../ids.ts";

@@ -62,7 +62,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
       await publish("out2", "acme/other", "--wait"),
     ];
     assert.deepEqual(
-      results.map(({ code, json }) => [code, json.version, json.isMain, json.rollout.cause]),
+      results.map(({ code, json }): unknown[] => [code, json.version, json.isMain, json.rollout.cause]),
       [
         [5, "v3", true, "incomplete"],
         [5, "v1.5", false, "older"],

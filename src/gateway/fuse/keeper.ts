@@ -197,7 +197,7 @@ export class Keeper {
     }
   }
 
-  /** Returns whether a process was let go, which may now send another request. */
+  /** Returns whether a process was released, which may now send another request. */
   #answerWithoutServer(): boolean {
     const { clock, logger, device, file } = this.#parts;
     const nowMs = clock.monotonicMs();

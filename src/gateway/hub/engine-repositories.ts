@@ -1,5 +1,5 @@
 /**
- * What the names of repositories mean to one engine. For a repository that was named at its start, `main` is the named
+ * Resolves the names of repositories for one engine. For a repository that was named at its start, `main` is the named
  * version, and listings show the files that were selected. Those come from their leased directory, so no outage affects
  * them. Every other name is resolved on each request, with the engine's own permissions.
  */

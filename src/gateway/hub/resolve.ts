@@ -132,12 +132,18 @@ export function beginDownload(
   const { sizeBytes, modifiedMs } = entry.file;
   const headers = fileHeaders(entry, commit);
   const verdict = judge(conditions, { etag: headers.etag, modifiedMs, sizeBytes });
-  if (verdict.kind === "failed")
-    return void response.json(412, { error: `${path}: its ETag is ${headers.etag}` }, headers);
-  if (verdict.kind === "not-modified") return void response.empty(304, headers);
+  if (verdict.kind === "failed") {
+    response.json(412, { error: `${path}: its ETag is ${headers.etag}` }, headers);
+    return undefined;
+  }
+  if (verdict.kind === "not-modified") {
+    response.empty(304, headers);
+    return undefined;
+  }
   if (verdict.kind === "unsatisfiable" && sizeBytes > 0) {
     const message = `${path} has ${sizeBytes} bytes: the range starts past its end`;
-    return void response.json(416, { error: message }, { ...headers, "content-range": `bytes */${sizeBytes}` });
+    response.json(416, { error: message }, { ...headers, "content-range": `bytes */${sizeBytes}` });
+    return undefined;
   }
   // No range of an empty file is satisfiable, but some clients need `Content-Range` to learn the size.
   const emptyRange = verdict.kind === "unsatisfiable" ? { "content-range": "bytes */0" } : {};
@@ -155,7 +161,8 @@ export function beginDownload(
     ...size,
     ...(isResumable ? {} : { "accept-ranges": "none" }),
   });
-  return void response.end();
+  response.end();
+  return undefined;
 }
 
 function fileHeaders(entry: HubFile<ListedFile>, commit: string): { readonly etag: string } & Record<string, string> {

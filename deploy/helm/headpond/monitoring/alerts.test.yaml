@@ -472,7 +472,7 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondCacheDirectoryFailed }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_ready', values: "1x70" }
+      - { series: "headpond_master_ready", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondMastersDown
@@ -483,7 +483,7 @@ tests:
               runbook: docs/operations/troubleshooting.md#there-is-no-leader
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_leader', values: "0x70" }
+      - { series: "headpond_master_leader", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMastersDown }]
   - interval: 1m
     input_series:
