@@ -394,9 +394,11 @@ test("a model that is larger than one disk is one directory all the same, whole 
   });
 });
 
-test("a model that has just come does not wait until all others have been looked at", async () => {
+test("a new model is exported without waiting for the checks of all others", async () => {
+  let checks = 0;
   const slow = new (class extends NodeLinks {
     override async isOpen(path: string): Promise<boolean | undefined> {
+      checks++;
       await sleep(25);
       return super.isOpen(path);
     }
@@ -413,13 +415,14 @@ test("a model that has just come does not wait until all others have been looked
     worker.showModels(catalogue);
     const names = join(cluster.directory, "w1/files/many");
     await cluster.until("all are there", () => existsSync(names) && readdirSync(names).length === 80);
-    const beganMs = performance.now();
+    let awaited = 0;
     for (const name of ["one", "two", "three"]) {
       await add(name);
+      const before = checks;
       await cluster.until("it is there", () => existsSync(join(names, name)));
+      awaited += checks - before;
     }
-    const tookMs = performance.now() - beganMs;
-    assert.ok(tookMs < 80 * 25, `three models took ${tookMs} ms, and a look at all others at least ${80 * 25}`);
+    assert.ok(awaited < 80, `three models waited for ${awaited} checks of the 80 others`);
   });
 });
 
