@@ -25,7 +25,9 @@ test("spellings that people bring mean the same name", () => {
     assert.deepEqual(parseModelName(text), meant, text);
   }
   assert.deepEqual(parseModelName("acme/chat@HEAD"), parseModelName("acme/chat@main"));
-  assert.deepEqual(parseModelName("acme/chat/"), parseModelName("acme/chat"));
+  for (const text of ["acme/chat/", "acme//chat", "acme/chat//"]) {
+    assert.deepEqual(parseModelName(text), parseModelName("acme/chat"), text);
+  }
 });
 
 test("what cannot be a repository is a path, but not after hf://", () => {

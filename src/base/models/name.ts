@@ -47,7 +47,8 @@ export function parseModelName(written: string): ModelName {
   }
   const { model, quantization } = splitQuantization(text);
   try {
-    const { repository, revision } = parseHubUri(model);
+    // As in a path, empty parts mean nothing.
+    const { repository, revision } = parseHubUri(model.replace(/(?<!:)\/{2,}/g, "/"));
     if (repository === undefined) throw new HeadpondError("invalid", `${text} names no model: write hf://org/name`);
     if (isHubOnly || repository.kind === "model") {
       return {

@@ -79,6 +79,11 @@ export function versionOrder(a: string, b: string): number | undefined {
   return isCertain ? order : undefined;
 }
 
+/** Whether two names have the same value, such as `v2` and `V02`. */
+export function isSameVersionName(a: string, b: string): boolean {
+  return compare(parse(a), parse(b)).order === 0;
+}
+
 /**
  * A name that is newer than all of `versions`: the next number in the form of the newest (`v9`, `v10`; `1.2.0`,
  * `1.2.1`), or else `suggested`. Undefined if the versions are not numbered and `suggested` does not follow them.

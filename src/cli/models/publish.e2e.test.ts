@@ -80,11 +80,16 @@ test("publish", { timeout: 300_000 }, async (context) => {
       [["out2", "acme/chat@v1"], /never changes/],
       [["out2", "acme/chat@prod"], /not a version name/],
       [["out2", "chat"], /write org\/name/],
+      [[local("cache", { "refs/main": "ab", "snapshots/ab/model.onnx": "" }), "acme/chat"], /e.g. snapshots\/ab$/],
       [["out2", "acme/flat"], /weights of its own/],
       [["broken", "acme/chat"], /tokenizer.json is a link to nothing/],
       [[local("part", { "config.json": "{}", "model.onnx.incomplete": "" }), "acme/chat"], /unfinished/],
     ];
     for (const [words, message] of refusals) assert.match((await publish(...words)).json.message, message);
+    const names = { "acme/chat@V01": /v1 exists/, "acme/chat:Q8_0": /cannot be a model's name/ };
+    for (const [name, message] of Object.entries(names)) {
+      await assert.rejects(publishModel(client, name, filesOf(model("x"))), message);
+    }
     assert.deepEqual(readdirSync(store, { recursive: true }), before);
   });
 
@@ -110,6 +115,37 @@ test("publish", { timeout: 300_000 }, async (context) => {
       assert.deepEqual(await meant(), [text, text]);
       await client.remove(`/models/acme/race/${version}`, { recursive: true });
     }
+  });
+
+  await context.test("the name of a removed version is not given out again, and main does not go back", async () => {
+    assert.equal((await publishModel(client, "acme/race@v1.5", filesOf(model("old")))).isMain, false);
+    assert.equal((await publishModel(client, "acme/race", filesOf(model("new")))).version, "v5");
+  });
+
+  await context.test("a published commit is a revision, and main means one version to every request", async () => {
+    const first = await publishModel(client, "acme/pinned", filesOf(model("first")));
+    const second = await publishModel(client, "acme/pinned", filesOf(model("second")));
+    const response = await fetch(`${server.ready.endpoints["hf"]}/acme/pinned/resolve/${first.commit}/model.onnx`);
+    assert.equal(await response.text(), "first");
+    assert.equal((await client.resolveModel(`acme/pinned@${second.commit}`)).path, second.path);
+    assert.equal((await client.resolveModel("acme/pinned", { offline: true })).path, second.path);
+    const alias = await client.aliases.set("/models/acme/pinned@old", first.model, {
+      commit: first.commit.slice(0, 7),
+    });
+    assert.deepEqual(alias.target, { path: first.path, commit: first.commit });
+  });
+
+  await context.test("a version whose upload was cut off is not a revision", async () => {
+    for (const name of ["publish.incomplete", "model.onnx"]) {
+      await client.write(`/models/acme/pinned/v4/${name}`, Buffer.from("x"));
+    }
+    await assert.rejects(client.acquireModel("acme/pinned@v4", { holder: "test" }), /Revision not found/);
+  });
+
+  await context.test("a directory with a colon in its name is not taken for a quantization", async () => {
+    await client.write("/models/library/llama3:8b/model.gguf", Buffer.from("x"));
+    const path = "/models/library/llama3:8b";
+    assert.deepEqual(await client.resolveModel("library/llama3:8b"), { path, source: "cluster" });
   });
 
   await context.test(

@@ -7,10 +7,13 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { markerRank } from "../../base/marker-files.ts";
+import { isCachedRepository } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import { isModelWeights, uploadMarker } from "../../base/models/model-files.ts";
 import {
   compareVersionNames,
+  isSameVersionName,
   isVersionName,
   mainAttribute,
   nextVersionName,
@@ -19,6 +22,7 @@ import {
 import { baseName, isWithin, joinPath, type Path, parentPath, parsePath, relativePath } from "../../base/path.ts";
 import type { HeadpondClient } from "../client.ts";
 import type { CallOptions } from "../master-calls.ts";
+import { statIfExists } from "./hub-mount.ts";
 
 export type PublisherClient = Pick<
   HeadpondClient,
@@ -45,7 +49,7 @@ export type PublishedModel = {
   readonly version: string;
   readonly path: Path;
   readonly commit: string;
-  /** Whether the model's `main` now means this version. False if a newer one was published before. */
+  /** Whether the model's `main` now means this version. False if a newer one was published. */
   readonly isMain: boolean;
 };
 
@@ -64,7 +68,10 @@ export async function publishModel(
   { suggestedName, onClaimed, ...call }: PublishOptions = {},
 ): Promise<PublishedModel> {
   const { hub = hubSettingsDefault } = await client.serverInfo(call);
-  const { model, version: given } = parseTarget(name, parsePath(hub.root));
+  const root = parsePath(hub.root);
+  const { model, version: given } = parseTarget(name, root);
+  if (!name.trim().startsWith("/")) requireRepositoryName(relativePath(model, root));
+  requireOneModel(files);
   const path = await claimVersion(client, { model, given, suggestedName }, call);
   const marker = joinPath(path, uploadMarker);
   try {
@@ -78,7 +85,18 @@ export async function publishModel(
   await client.remove(marker, call);
   const { commit } = await client.revision(path, "main", call);
   const version = baseName(path);
-  return { model, version, path, commit, isMain: await moveMain(client, model, version, call) };
+  await recordNewest(client, model, version, call);
+  const main = await client.revision(model, "main", call);
+  return { model, version, path, commit, isMain: main.path === path };
+}
+
+/** A repository's folder in the cache of a Hub client has all its commits, and no engine can load it. */
+function requireOneModel(files: readonly PublishedFile[]): void {
+  const paths = files.map(({ name }) => ({ path: name }));
+  const snapshot = paths.map(({ path }) => /^snapshots\/[^/]+/.exec(path)?.[0]).find(Boolean);
+  if (snapshot === undefined || !isCachedRepository(paths)) return;
+  const remedy = `publish one of its snapshots, e.g. ${snapshot}`;
+  throw new HeadpondError("invalid", `the directory is a repository in the cache of a Hub client: ${remedy}`);
 }
 
 /** Accepts `acme/chat`, `acme/chat@v7`, `acme/chat/v7` and paths of the same forms. */
@@ -108,6 +126,13 @@ function parseTarget(name: string, root: Path): { readonly model: Path; readonly
   return { model: at < 0 ? parent : joinPath(parent, last.slice(0, at)), version };
 }
 
+/** Other commands and Hub clients would take such a name for something else, or refuse it. */
+function requireRepositoryName(name: string): void {
+  if (name.split("/").every(isRepositoryNamePart)) return;
+  const remedy = 'use letters, digits and single ".", "-" or "_", or give the path of the model';
+  throw new HeadpondError("invalid", `${JSON.stringify(name)} cannot be a model's name: ${remedy}`);
+}
+
 type Claim = { readonly model: Path; readonly given: string | undefined; readonly suggestedName: string | undefined };
 
 /** Returns the directory of a new version, which holds only the marker. */
@@ -116,8 +141,11 @@ async function claimVersion(client: PublisherClient, claim: Claim, call: CallOpt
   for (let race = 0; race < racesMax; race++) {
     const entries = await childrenOf(client, model, call);
     const versions = versionsAmong(model, entries);
-    const name = given ?? chooseName(claim, versions);
-    const path = joinPath(model, name);
+    // The name of a removed version is not used again, because aliases and clients may still hold it.
+    const recorded = newestRecorded(await statIfExists(client, model, call));
+    const name = given ?? chooseName(claim, recorded === undefined ? versions : [...versions, recorded]);
+    // `V2` beside `v2` would have no place in the order.
+    const path = joinPath(model, versions.find((each) => isSameVersionName(each, name)) ?? name);
     const isTaken = entries.some((entry) => entry.path === path);
     if (!isTaken && (await tryClaim(client, path, call))) return path;
     if (given === undefined && !isTaken) continue;
@@ -189,16 +217,20 @@ async function removeVersion(client: PublisherClient, path: Path): Promise<void>
   await client.remove(path, { recursive: true });
 }
 
-/** Points `main` to the version, unless it points to a newer one that still exists. */
-async function moveMain(client: PublisherClient, model: Path, version: string, call: CallOptions): Promise<boolean> {
+function newestRecorded(model: FileStatus | undefined): string | undefined {
+  const name = model?.attributes[mainAttribute];
+  return name !== undefined && isVersionName(name) ? name : undefined;
+}
+
+/** The record never goes back: if its version is removed, the masters take the newest one before it for `main`. */
+async function recordNewest(client: PublisherClient, model: Path, version: string, call: CallOptions): Promise<void> {
   for (let race = 0; ; race++) {
     const status = await client.stat(model, call);
-    const current = status.attributes[mainAttribute] ?? "";
-    const isOlder = isVersionName(current) && (versionOrder(version, current) ?? 1) < 0;
-    if (isOlder && (await childrenOf(client, joinPath(model, current), call)).length > 0) return false;
+    const recorded = newestRecorded(status);
+    if (recorded !== undefined && (versionOrder(version, recorded) ?? 1) < 0) return;
     try {
       await client.setAttributes(model, { set: { [mainAttribute]: version } }, { ...call, ifVersion: status.version });
-      return true;
+      return;
     } catch (error) {
       if (!isHeadpondError(error, "version-mismatch") || race === racesMax) throw error;
     }

@@ -10,6 +10,7 @@ import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-sett
 import { type HubRepository, isRepositoryNamePart, withoutOrganisation } from "../../base/models/hub-uri.ts";
 import { formatModelName, parseModelName, type RepositoryName } from "../../base/models/name.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { mainAttribute } from "../../base/models/version-names.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -97,6 +98,8 @@ export async function resolveModel(
   const lookup = { client, call, settings, offline, token: hubToken, checksAccess: ofMasters !== undefined };
   if (named.kind === "path") return locatePath(lookup, named.path);
   const { repository, revision, quantization } = named;
+  const literal = await directoryWithColon(lookup, named);
+  if (literal !== undefined) return { path: literal, source: "cluster" };
   return {
     ...(named.isHubOnly ? await locateOnHub(lookup, named) : await locate(lookup, named)),
     name: repository.name,
@@ -120,6 +123,22 @@ export function loadablePath({
   if (model.problem === "missing") throw revisionNotFound(name, revision);
   const remedy = "name its current version, or an alias of that commit";
   throw new HeadpondError("unsupported", `${repository} was overwritten since ${model.version}: ${remedy}`);
+}
+
+/** A directory such as `library/llama3:8b` takes precedence over a quantization of `library/llama3`. */
+async function directoryWithColon(
+  { client, call, settings }: Lookup,
+  named: RepositoryName,
+): Promise<Path | undefined> {
+  if (named.quantization === undefined || named.isHubOnly || named.revision !== undefined) return undefined;
+  const path = `${settings.root}/${formatModelName(named)}`;
+  try {
+    return (await statIfExists(client, path, { timeoutMs: listingTimeoutMs, ...call })) && parsePath(path);
+  } catch (error) {
+    // A refusal or a store that is down is left to the lookup of the repository, which may not need either.
+    if (!isHeadpondError(error, "denied", "under-store", "timeout") || call.signal?.aborted === true) throw error;
+    return undefined;
+  }
 }
 
 /** A path below the root. One word that names nothing there is probably a Hub model without its organisation. */
@@ -180,8 +199,9 @@ async function locateInCluster(
   };
   try {
     status = await statIfExists(client, path, call);
-    // One word may be an organisation, whose files must not be listed.
-    if (status !== undefined && (offline || !repository.name.includes("/"))) return asWritten;
+    // One word may be an organisation, whose files must not be listed. Only the masters know a published `main`.
+    const isPlain = status !== undefined && status.attributes[mainAttribute] === undefined;
+    if (isPlain && (offline || !repository.name.includes("/"))) return asWritten;
     const limited = status === undefined ? call : { timeoutMs: listingTimeoutMs, ...call };
     const resolver = new ModelResolver({ client, rootOf: () => root, hub: status ? undefined : noted, call: limited });
     const found = await resolver.find(repository, revision ?? "main");

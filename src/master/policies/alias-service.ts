@@ -11,6 +11,7 @@ import type { Access } from "../auth/access.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
+import { versionsByCommit } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "./alias-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -84,12 +85,13 @@ export class AliasService {
     const other = aliases.follow(asked);
     if (other !== undefined && other.path === other.alias.target.path && commit === undefined)
       return other.alias.target;
-    const path = other?.path ?? asked;
-    const status = await leadership.statFresh(path);
+    const directory = other?.path ?? asked;
+    const status = await leadership.statFresh(directory);
     if (status.kind !== "directory") {
-      throw new HeadpondError("not-a-directory", `${path} is a file: an alias leads to a directory with a model`);
+      throw new HeadpondError("not-a-directory", `${directory} is a file: an alias leads to a directory with a model`);
     }
-    const found = await revisions.find(path, this.#wholeCommit(path, commit), signal);
+    const { path, revision } = this.#locateCommit(directory, commit);
+    const found = await revisions.find(path, revision, signal);
     if (found.files.length === 0) throw new HeadpondError("not-found", `${path} holds no files: there is no version`);
     if (path !== series && !found.current) {
       throw new HeadpondError(
@@ -131,9 +133,9 @@ export class AliasService {
     throw new HeadpondError("not-found", `commit ${found.commit} of ${found.path} is unavailable: ${why}`);
   }
 
-  /** Expands an abbreviated commit, as Git does. Throws `invalid`. */
-  #wholeCommit(path: Path, commit: string | undefined): string {
-    if (commit === undefined) return "main";
+  /** Expands an abbreviated commit, as Git does. It may be that of a version directory in `path`. Throws `invalid`. */
+  #locateCommit(path: Path, commit: string | undefined): { readonly path: Path; readonly revision: string } {
+    if (commit === undefined) return { path, revision: "main" };
     const text = commit.toLowerCase();
     if (!commitPattern.test(text)) {
       throw new HeadpondError(
@@ -142,11 +144,13 @@ export class AliasService {
       );
     }
     const { namespace } = this.#deps.leadership;
-    const known = new Set(namespace.revisions(namespace.stat(path).inodeId).map((revision) => revision.commit));
-    const meant = [...known].filter((each) => each.startsWith(text));
+    const own = namespace.revisions(namespace.stat(path).inodeId).map((each) => [each.commit, path] as const);
+    const known = new Map([...versionsByCommit(namespace, path), ...own]);
+    const meant = [...known.keys()].filter((each) => each.startsWith(text));
     if (meant.length > 1)
       throw new HeadpondError("invalid", `${commit} may be ${meant.join(" or ")}: write more of it`);
-    return meant[0] ?? text;
+    const revision = meant[0] ?? text;
+    return { path: known.get(revision) ?? path, revision };
   }
 
   /** Checks the resolved target, which may have been reached through another alias. */

@@ -10,10 +10,8 @@ import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type Alias, mayHaveAlias, movedPath } from "../../base/models/aliases.ts";
-import { uploadMarker } from "../../base/models/model-files.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
-import { compareVersionNames, isVersionName, mainAttribute, versionOrder } from "../../base/models/version-names.ts";
-import { baseName, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
+import { type Path, parsePath, relativePath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
@@ -21,6 +19,7 @@ import type { AnyHandler } from "../auth/rules/rule.ts";
 import { wrapHandlers } from "../auth/rules/rules.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { Models } from "../models/models.ts";
+import { isUploading, publishedVersion, versionOfRevision } from "../models/version-directories.ts";
 import type { AliasStore, Followed } from "../policies/alias-store.ts";
 import type { PolicyService } from "../policies/policy-service.ts";
 import type { RevisionTrees } from "../policies/revision-trees.ts";
@@ -118,8 +117,9 @@ async function revision(
   request: RequestOf<MasterMethods["revision"]>,
   context: RequestContext,
   handlers: Handlers<MasterMethods>,
-  { aliases, leadership }: AliasMiddlewareDependencies,
+  deps: AliasMiddlewareDependencies,
 ): Promise<ReplyOf<MasterMethods["revision"]>> {
+  const { aliases, leadership } = deps;
   await leadership.barrier({});
   const path = parsePath(request.path);
   const asked = request.revision;
@@ -132,7 +132,17 @@ async function revision(
     return handlers.revision({ ...request, path: found.path, revision: meant }, context);
   }
   const published = isNewest ? publishedVersion(leadership.namespace, path) : undefined;
-  if (published !== undefined) return handlers.revision({ ...request, path: published }, context);
+  if (published !== undefined) {
+    // The listing may reveal that the version was removed from the store. `main` then means another.
+    const hasMoved = (): boolean => publishedVersion(leadership.namespace, path) !== published;
+    try {
+      const reply = await handlers.revision({ ...request, path: published }, context);
+      if (reply.files.length > 0 || !hasMoved()) return reply;
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found") || !hasMoved()) throw error;
+    }
+    return revision(request, context, handlers, deps);
+  }
   const named = isNewest ? undefined : aliases.named(path, asked);
   if (named !== undefined) {
     // A request for a commit gets that commit, even if the version's directory has changed since.
@@ -143,31 +153,12 @@ async function revision(
   try {
     return await handlers.revision(request, context);
   } catch (error) {
-    if (!isHeadpondError(error, "not-found") || !isVersionName(asked)) throw error;
-    const version = joinPath(path, asked);
-    if (leadership.namespace.find(version)?.kind !== "directory") throw error;
-    return handlers.revision({ ...request, path: version, revision: "main" }, context);
+    const version = isHeadpondError(error, "not-found") && versionOfRevision(leadership.namespace, path, asked);
+    if (!version) throw error;
+    const reply = await handlers.revision({ ...request, ...version }, context);
+    if (!isUploading(leadership.namespace, version.path)) return reply;
+    throw new HeadpondError("not-found", `${version.path} is not published: its upload is running or was cut off`);
   }
-}
-
-/**
- * The version directory that `main` means, if `headpond publish` has recorded one. If that was removed since, it is the
- * newest of those before it.
- */
-function publishedVersion(namespace: Leadership["namespace"], model: Path): Path | undefined {
-  const recorded = namespace.find(model)?.attributes[mainAttribute];
-  if (recorded === undefined || !isVersionName(recorded)) return undefined;
-  const isComplete = (name: string): boolean =>
-    (namespace.find(joinPath(model, name))?.childCount ?? 0) > 0 &&
-    namespace.find(joinPath(joinPath(model, name), uploadMarker)) === undefined;
-  if (isComplete(recorded)) return joinPath(model, recorded);
-  const earlier = [...namespace.children(model, { limit: entriesPerPage })]
-    .flat()
-    .map(({ path }) => baseName(path))
-    .filter((name) => isVersionName(name) && (versionOrder(name, recorded) ?? 0) < 0)
-    .sort(compareVersionNames)
-    .findLast(isComplete);
-  return earlier === undefined ? undefined : joinPath(model, earlier);
 }
 
 export type PinnedDependencies = {
