@@ -81,6 +81,18 @@ test("the JSON API", { timeout: 300_000 }, async (t) => {
       assert.equal((await post("leases/renew", { worker, key }, member))["code"], "not-found");
     });
 
+    await t.test("a caller that may only read leases a model that is cached, and loads none", async () => {
+      const reader = await account("reader", "read", "/models");
+      await using _cached = await client.acquireModel("acme/tiny", { holder: "a test" });
+      const acquire = (model: string): Promise<Reply> => post("leases/acquire", { model, holder: "a test" }, reader);
+      assert.equal((await acquire("acme/tiny"))["path"], "/models/acme/tiny");
+      assert.equal((await acquire("other/secret"))["code"], "denied");
+    });
+
+    await t.test("a quantization is refused where all files would be affected", async () => {
+      assert.match((await post("rpc/free", { path: "acme/tiny:Q8_0" }))["message"] ?? "", /applies to all files/);
+    });
+
     await t.test("a name gives a caller nothing that the path would not", async () => {
       hub.addCommit("other/public", { "model.safetensors": "from the Hub" });
       for (const model of ["other/secret", "hf://other/public"]) {

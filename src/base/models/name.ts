@@ -79,6 +79,16 @@ export function splitQuantization(text: string): { readonly model: string; reado
   return model === undefined || quantization === undefined ? { model: text } : { model, quantization };
 }
 
+/** For a request that acts on every file of a path: throws `invalid` if its name has chosen some of them. */
+export function refuseQuantization(selection: { readonly weights?: string } | undefined, action: string): void {
+  if (selection === undefined) return;
+  const remedy = "leave the quantization out of the name, or give the path of its file";
+  throw new HeadpondError(
+    "invalid",
+    `${action} applies to all files of a model, not to ${selection.weights}: ${remedy}`,
+  );
+}
+
 /** `HEAD` is another word for `main`, and Git accepts commit ids in either case. */
 export function normalRevision(revision: string): string {
   if (revision === "HEAD") return "main";

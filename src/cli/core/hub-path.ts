@@ -3,6 +3,7 @@
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
+import { refuseQuantization } from "../../base/models/name.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
 import { type NamedPattern, pathFor, patternOfName } from "../../client/models/name-paths.ts";
@@ -37,9 +38,20 @@ export async function modelPath(context: Context, word: string): Promise<Path> {
   return pathFor(await resolveModel(context, word), "load");
 }
 
-/** For commands that only inspect or free the cache: never contacts the Hub. */
+/** For commands that only inspect the cache: never contacts the Hub. */
 export async function knownModelPath(context: Context, word: string): Promise<Path> {
   return pathFor(await resolveModel(context, word, { offline: true }), "cached");
+}
+
+/** For commands that change what is cached of all files. Throws `invalid` for a name with a quantization. */
+export async function wholeModelPath(
+  context: Context,
+  word: string,
+  { command, use }: { readonly command: string; readonly use: "load" | "cached" },
+): Promise<Path> {
+  const model = await resolveModel(context, word, { offline: use === "cached" });
+  refuseQuantization(model.selection, command);
+  return pathFor(model, use);
 }
 
 /** Like `knownModelPath`, but a model without `@revision` stands for all its commits. */

@@ -6,7 +6,7 @@ import { formatCount, parseDurationMs } from "../../base/units.ts";
 import { type Commands, habit, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { knownModelPath, modelPath } from "../core/hub-path.ts";
+import { wholeModelPath } from "../core/hub-path.ts";
 import { namedPaths } from "../core/path-arguments.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { addFsLink } from "./links.ts";
@@ -141,7 +141,7 @@ function addCacheSettings({ fs, signal }: Commands): void {
     leaf(fs, verb, summary, `headpond fs ${verb} /models/org/name`)
       .argument("<path>", modelHelp)
       .run(signal, async (context, _flags, word: string) => {
-        const path = await (pinned ? modelPath : knownModelPath)(context, word);
+        const path = await wholeModelPath(context, word, { command: "a pin", use: pinned ? "load" : "cached" });
         const ref = await context.client().pin(path, pinned, { signal });
         return done(context, ref, `${verb}ned ${word}`);
       });
@@ -167,7 +167,8 @@ function addCacheSettings({ fs, signal }: Commands): void {
     .argument("<max>", "Maximum number of replicas")
     .run(signal, async (context, _flags, word: string, min: string, max: string) => {
       const range = { min: parseCount(min, "min"), max: parseCount(max, "max") };
-      const ref = await context.client().replicas(await modelPath(context, word), range, { signal });
+      const path = await wholeModelPath(context, word, { command: "replicas", use: "load" });
+      const ref = await context.client().replicas(path, range, { signal });
       return done(context, ref, `${word}: ${min} to ${max} replicas`);
     });
 }

@@ -21,7 +21,7 @@ import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { knownModelPath, resolveModel } from "../core/hub-path.ts";
+import { resolveModel, wholeModelPath } from "../core/hub-path.ts";
 import { holderHere, modelDirectories, workerHere } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
@@ -132,7 +132,8 @@ export function addLoad({ program, signal }: Commands): void {
   })
     .argument("<path>", modelHelp)
     .run(signal, async (context, _flags, word: string) => {
-      const freed = await context.client().free(await knownModelPath(context, word), { signal });
+      const path = await wholeModelPath(context, word, { command: "free", use: "cached" });
+      const freed = await context.client().free(path, { signal });
       context.output.result(freed, () => {
         context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
         const { skippedPinned, skippedLoading = 0, skippedInUse = 0, skippedLeased = 0 } = freed;

@@ -93,10 +93,19 @@ async function exportModel(request: Export, wanted: ResolvedModel, wasEvicted: b
   try {
     return await directories.wait({ ...wanted, path: await load(request, wanted) }, worker);
   } catch (error) {
-    if (present === undefined || !isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
+    if (present === undefined) throw error;
+    // A lease needs only `read`, and nothing had to be loaded.
+    if (present.commit === wanted.commit && isRefusedByMasters(error)) return present;
+    if (!isHeadpondError(error, "unavailable", "timeout", "overloaded")) throw error;
     options.onNote?.(`using the cached version of ${wanted.path}: ${error.message}`);
     return present;
   }
+}
+
+/** As opposed to a refusal by the Hub, or by a store during the job. */
+function isRefusedByMasters(error: unknown): boolean {
+  if (!isHeadpondError(error, "denied")) return false;
+  return error.details?.["hubStatus"] === undefined && error.details?.["jobId"] === undefined;
 }
 
 /** Returns the path that was loaded. It differs from an alias, which may move meanwhile. */

@@ -7,7 +7,7 @@ import type { TObject, TSchema } from "typebox";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { LeaseKind, LeaseStatus } from "../../base/models/leases.ts";
-import type { NameUse } from "../../base/models/name.ts";
+import { type NameUse, refuseQuantization } from "../../base/models/name.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { PathText } from "../../rpc/master/fields.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -84,6 +84,7 @@ const namedFields: { readonly [Key in keyof MasterMethods]?: Readonly<Record<str
   removeAlias: { path: "alias" },
 };
 const withSelection: ReadonlySet<string> = new Set(["planLoad", "load", "estimate", "revision", "models"]);
+const onAllFiles: ReadonlySet<string> = new Set(["free", "pin", "replicas"]);
 
 /** The fields of a method's request that accept a model's name. */
 export function fieldsWithNames(method: string): readonly string[] {
@@ -114,6 +115,7 @@ export function withModelNames(handlers: Handlers<MasterMethods>, models: ModelL
         const name = request[field];
         if (typeof name !== "string" || name.startsWith("/")) continue;
         const { path, selection } = await models.path(name, useOf(method, request, usual));
+        if (onAllFiles.has(method)) refuseQuantization(selection, method);
         request[field] = path;
         if (selection !== undefined && withSelection.has(method))
           request["selection"] = { ...selection, ...(given["selection"] as FileSelection | undefined) };
