@@ -104,12 +104,12 @@ export class AliasService {
   }
 
   async #requireSound(alias: Path, { path, commit }: ModelVersion, signal: AbortSignal): Promise<void> {
-    const { files, revisions, defectOf } = this.#deps;
+    const { files, revisions, defectOf, leadership } = this.#deps;
     const remedy = "choose another version, or skip the check with headpond rollback --force";
     let defect: string | undefined;
     try {
-      // The last sync may predate the damage.
-      await files.follow(path, signal, { maxAgeMs: 0 });
+      // The last sync may predate the damage, even one of this same millisecond.
+      await files.follow(path, signal, { nowMs: leadership.proposer.nowMs() + 1, maxAgeMs: 0 });
       // An alias follows the current content of a version's own directory.
       const wanted = path === splitAlias(alias).series ? (commit ?? "main") : "main";
       defect = await defectOf(alias, await revisions.find(path, wanted, signal), signal);
