@@ -79,6 +79,11 @@ export function chooseWeights(paths: readonly string[], { format, variant }: Wei
   return useful.some(isModelWeights) ? useful : paths;
 }
 
+/** Whether `auto` may skip this file or folder, or files in it, in some model. */
+export function mayBeSkipped(path: string): boolean {
+  return isWeightsName(path) || foreignWeights.test(path) || sideFolder.test(`${path}/`);
+}
+
 /** The files beside one copy of the PyTorch weights that a program may name, and for which no loader takes another. */
 function withoutSubstitute(paths: readonly string[]): string[] {
   const files = torchFiles(paths.filter((path) => !sideFolder.test(path)));

@@ -39,6 +39,21 @@ test("GGUF files that the command or llama.cpp's variables name are loaded inste
   assert.deepEqual(of("llama-server -hf a/b", { LLAMA_ARG_HF_REPO: "a/b:Q6_K" }), ["m-Q4_K_M.gguf"]);
 });
 
+test("files and folders that the command names are loaded, although auto would skip them", () => {
+  const others = ["pytorch_model.bin", "onnx/model.onnx", "onnx/model.onnx_data", "checkpoint-5/model.safetensors"];
+  const added = (...words: string[]): string[] => {
+    const selection = normalizeSelection(selectionOf(words, "a/b", "a/b")) ?? {};
+    return selectFiles(["model.safetensors", ...others], selection).slice(1);
+  };
+  assert.deepEqual(added("serve", "--model={model_dir}/checkpoint-5/"), ["checkpoint-5/model.safetensors"]);
+  assert.deepEqual(
+    added("sh", "-c", "a {model_dir}/onnx/model.onnx; b '{model_dir}/pytorch_model.bin'"),
+    others.slice(0, 3),
+  );
+  assert.deepEqual(added(...argv("vllm serve a/b --load-format npcache")), ["pytorch_model.bin"]);
+  assert.deepEqual(selectionOf(argv("serve {model_dir} {model_dir}/config.json"), "a/b", "a/b").include, []);
+});
+
 test("the engine and its layout are recognized in the spellings of vLLM and SGLang", () => {
   assert.equal(enginePackageOf(argv("/venv/bin/vllm serve a/b")), "vllm");
   assert.equal(enginePackageOf(argv("python3 -m sglang.launch_server")), "sglang");

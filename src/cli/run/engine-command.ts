@@ -3,6 +3,7 @@
 import { basename } from "node:path";
 import { splitQuantization } from "../../base/models/name.ts";
 import { patternOfFile } from "../../base/models/selection.ts";
+import { mayBeSkipped } from "../../base/models/weight-formats.ts";
 
 /** Stands for the model's directory in an engine's arguments. */
 export const directoryPlaceholder = "{model_dir}";
@@ -25,6 +26,12 @@ const llamaOptions = {
   LLAMA_ARG_HF_REPO: ["--hf-repo", "-hf", "-hfr"],
   LLAMA_ARG_HF_FILE: ["--hf-file", "-hff"],
 } as const;
+
+/** The files that vLLM reads with these values of `--load-format`, even if there are safetensors. */
+const pickleFormats = new Map([
+  ["pt", "*.pt"],
+  ["npcache", "*.bin"],
+]);
 
 /** Options whose repository is read only for its tokenizer or configuration. */
 const tokenizerOptions = ["--tokenizer", "--tokenizer-path", "--tokenizer-name", "--hf-config-path"];
@@ -66,8 +73,10 @@ export function selectionOf(
   name: string | undefined,
 ): { readonly weights: string; readonly include: string[] } {
   const model = mainGgufFile(argv);
-  const files = [...new Set([model ?? [], ...argv.map(ggufInModel)].flat())];
-  const include = files.map(patternOfFile);
+  const files = [model ?? [], ...argv.map(ggufInModel), ...argv.map(skippableInModel)].flat();
+  // An ONNX file may keep its tensors in others, such as `model.onnx_data`.
+  const patterns = files.map((path) => patternOfFile(path) + (/\.onnx$/i.test(path) ? "*" : ""));
+  const include = [...new Set(patterns.concat(pickleFormats.get(optionValue(argv, ["--load-format"]) ?? "") ?? []))];
   // A file's name selects it as a quantization does, unless only its folder tells them apart: `Q8_0/model.gguf`.
   const [stem, folder] = model?.slice(0, -".gguf".length).split("/").toReversed() ?? [];
   const tag = /\d/.test(stem ?? "") ? stem : (folder ?? stem);
@@ -87,6 +96,12 @@ function mainGgufFile(argv: readonly string[]): string | undefined {
 function ggufInModel(arg: string): string[] {
   const [, path = ""] = arg.split(`${directoryPlaceholder}/`);
   return /\.gguf$/i.test(path) ? [path] : [];
+}
+
+/** The paths after `{model_dir}/` that `auto` might leave out. The argument may be JSON, or a shell's command. */
+function skippableInModel(arg: string): string[] {
+  const rests = arg.split(`${directoryPlaceholder}/`).slice(1);
+  return rests.map((rest) => rest.replace(/\/*(?:[\s"',;:)].*)?$/s, "")).filter(mayBeSkipped);
 }
 
 /** The weights of a model other than the main one. Of the engine's arguments, only those that name it apply. */
