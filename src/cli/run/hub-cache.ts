@@ -11,8 +11,21 @@
  */
 
 import { randomUUID } from "node:crypto";
-import { mkdir, mkdtemp, readFile, rename, rm, stat, symlink, utimes, writeFile } from "node:fs/promises";
-import { basename, dirname, join } from "node:path";
+import {
+  mkdir,
+  mkdtemp,
+  readdir,
+  readFile,
+  readlink,
+  rename,
+  rm,
+  stat,
+  symlink,
+  unlink,
+  utimes,
+  writeFile,
+} from "node:fs/promises";
+import { basename, dirname, isAbsolute, join } from "node:path";
 import { errnoOf } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
@@ -20,9 +33,18 @@ import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
 import { filesBelow } from "../../io/disk/local-tree.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 
+/** `path` is what the engine gets. The time of `ownerFile` tells other runs whether it is in use. */
+export type OwnHubCache = { readonly path: string; readonly ownerFile: string };
+
 const idDigits = 16;
 /** An own cache that has not been touched for this long belongs to a run that was killed. */
 const abandonedMs = 10 * 60_000;
+/** A run of other models waits this long, because it does not put the same links back. */
+const forgottenMs = 24 * 60 * 60_000;
+/** The time of a cache that was released. */
+const releasedMs = 0;
+const ownerPrefix = "owner-";
+const removedPrefix = ".old-";
 
 /** Returns the directory of a cache that offline engines share. Where two models have one name, `main` is the first. */
 export async function sharedHubCache(root: string, models: readonly NamedRepository[]): Promise<string> {
@@ -45,37 +67,71 @@ export async function sharedHubCache(root: string, models: readonly NamedReposit
   }
 }
 
-/** Returns the directory of a new cache, `ID-N` with the lowest free number. Its owner calls `touch` and `remove`. */
-export async function ownHubCache(root: string, models: readonly NamedRepository[]): Promise<string> {
+/** Makes a new cache, `ID-N` with the lowest free number. Its owner calls `touchHubCache` and `releaseHubCache`. */
+export async function ownHubCache(root: string, models: readonly NamedRepository[]): Promise<OwnHubCache> {
   await mkdir(root, { recursive: true });
   for (let number = 1; ; number++) {
-    const path = join(root, `${portableId(models)}-${number}`);
-    const cache = join(path, "hub");
-    const { mtimeMs = Number.POSITIVE_INFINITY } = (await stat(path).catch(() => undefined)) ?? {};
-    if (Date.now() - mtimeMs > abandonedMs) await removeHubCache(cache);
+    const directory = join(root, `${portableId(models)}-${number}`);
+    await removeIf(directory, (touchedMs) => Date.now() - touchedMs > abandonedMs);
     try {
-      await mkdir(path);
+      await mkdir(directory);
     } catch (error) {
       if (errnoOf(error) === "EEXIST") continue;
       throw error;
     }
-    await fill(cache, models);
+    const cache = { path: join(directory, "hub"), ownerFile: join(directory, ownerPrefix + randomUUID()) };
+    await writeFile(cache.ownerFile, "");
+    await fill(cache.path, models);
     return cache;
   }
 }
 
 /** Shows other runs that an own cache is in use. */
-export function touchHubCache(cache: string): Promise<void> {
-  return utimes(dirname(cache), new Date(), new Date());
+export function touchHubCache({ ownerFile }: OwnHubCache): Promise<void> {
+  return utimes(ownerFile, new Date(), new Date());
 }
 
-/** Removes an own cache, with the copies that its engine has downloaded. Its name is free at once. */
-export async function removeHubCache(cache: string): Promise<void> {
-  const removed = join(dirname(dirname(cache)), `.old-${randomUUID()}`);
-  await rename(dirname(cache), removed).catch((error: unknown) => {
-    if (errnoOf(error) !== "ENOENT") throw error;
-  });
-  await rm(removed, { recursive: true, force: true });
+/**
+ * Removes what the engine has downloaded, and frees the cache's name. The links of `models` stay, for a server that the
+ * engine has left behind and that the helper cannot see.
+ */
+export async function releaseHubCache(cache: OwnHubCache, models: readonly NamedRepository[]): Promise<void> {
+  // Fails if another run has taken the name.
+  await touchHubCache(cache);
+  const named = new Set(models.map(directoryOfRepository));
+  for (const name of await readdir(cache.path)) {
+    if (!named.has(name)) await rm(join(cache.path, name), { recursive: true, force: true });
+  }
+  for (const [name, path] of await filesBelow(cache.path)) {
+    // The links that clients make are relative.
+    const isKept = name.split("/")[1] === "refs" || isAbsolute(await readlink(path).catch(() => ""));
+    if (!isKept) await rm(path, { force: true });
+  }
+  await utimes(cache.ownerFile, releasedMs, releasedMs);
+}
+
+/** Removes the caches beside this one whose helper was killed, as happens whenever a container ends. */
+export async function removeAbandonedCaches({ ownerFile }: OwnHubCache): Promise<void> {
+  const root = dirname(dirname(ownerFile));
+  const isForgotten = (touchedMs: number): boolean => touchedMs !== releasedMs && Date.now() - touchedMs > forgottenMs;
+  for (const name of await readdir(root)) {
+    if (name.startsWith(removedPrefix)) await rm(join(root, name), { recursive: true, force: true });
+    else await removeIf(join(root, name), isForgotten);
+  }
+}
+
+/** Of several runs that find the same unused cache, only the one that removes its owner's file goes on. */
+async function removeIf(directory: string, isUnused: (touchedMs: number) => boolean): Promise<void> {
+  const removed = join(dirname(directory), removedPrefix + randomUUID());
+  try {
+    const owner = (await readdir(directory)).find((name) => name.startsWith(ownerPrefix));
+    if (owner === undefined || !isUnused((await stat(join(directory, owner))).mtimeMs)) return;
+    await unlink(join(directory, owner));
+    await rename(directory, removed);
+    await rm(removed, { recursive: true, force: true });
+  } catch {
+    // There is no such cache, another run has been first, or it belongs to another user.
+  }
 }
 
 /** Links to files rather than to the directory, so that a client's own downloads never land in the worker's cache. */

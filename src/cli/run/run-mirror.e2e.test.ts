@@ -93,14 +93,33 @@ test("an engine under run stays online", async (t) => {
           await (await engine.get("/api/repos/create", { method: "POST", headers, body: "{}" })).text();
           assert.ok(hub.requests.some(({ method, path }) => method === "POST" && path === "/api/repos/create"));
           assert.equal(await engine.text("/acme/m/resolve/main/config.json"), "tagged");
+          hub.addCommit("acme/out", { "log.txt": "before" });
+          assert.equal(await engine.text("/acme/out/resolve/main/log.txt"), "before");
+          await (await engine.get("/api/models/acme/out/commit/main", { method: "POST", headers, body: "{}" })).text();
+          hub.addCommit("acme/out", { "log.txt": "uploaded" });
+          assert.equal(await engine.text("/acme/out/resolve/main/log.txt"), "uploaded");
           await engine.text("/acme/sql/resolve/v1/adapter_model.safetensors");
           await until("the adapter is leased", async () => (await leased()).length === 2);
         }
         await until("the leases end", async () => (await leased()).length === 0);
-        assert.deepEqual(
-          readdirSync(join(cluster.directory, "engines/models")).filter((name) => !name.startsWith(".")),
-          [],
-        );
+        const [cache = ""] = readdirSync(join(cluster.directory, "engines/models"));
+        assert.deepEqual(readdirSync(join(cluster.directory, "engines/models", cache, "hub")), ["models--acme--m"]);
+      },
+    );
+
+    await t.test(
+      "an engine with a Hub of its own gets that Hub's repositories, and no pickle with safetensors",
+      async () => {
+        const own = await startFakeHub();
+        await using _closingOwn = { [Symbol.asyncDispose]: () => own.close() };
+        own.addCommit("acme/base", { "tokenizer.json": "own words" });
+        {
+          const variables = { HF_HUB_OFFLINE: "0", HF_ENDPOINT: own.endpoint };
+          await using engine = await startEngine(cluster, "acme/m@v1 --weights safetensors", "", variables);
+          assert.equal(await engine.text("/acme/base/resolve/main/tokenizer.json"), "own words");
+          assert.equal((await engine.get("/acme/m/resolve/main/pytorch_model.bin")).status, 404);
+        }
+        await until("the leases end", async () => (await leased()).length === 0);
       },
     );
 

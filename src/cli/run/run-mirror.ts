@@ -10,7 +10,7 @@ import { isModelWeights } from "../../base/models/model-files.ts";
 import type { AcquiredModel } from "../../client/connect.ts";
 import { EngineMirror, type FetchedModel } from "../../gateway/hub/engine-mirror.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
-import { HubProxy } from "../../gateway/hub/hub-proxy.ts";
+import { HubProxy, normalEndpoint } from "../../gateway/hub/hub-proxy.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -19,11 +19,11 @@ import type { Context } from "../core/context.ts";
 import { localHubSettings } from "../core/hub-path.ts";
 import { holderHere } from "../core/model-directory.ts";
 import { hubModeOf } from "./engine-environment.ts";
-import { linkFiles, removeHubCache, touchHubCache } from "./hub-cache.ts";
+import { linkFiles, type OwnHubCache, releaseHubCache, removeAbandonedCaches, touchHubCache } from "./hub-cache.ts";
 
 export type MirrorPlan = {
   /** The engine's own cache of links. */
-  readonly cache: string;
+  readonly cache: OwnHubCache;
   readonly named: readonly NamedRepository[];
   readonly worker: WorkerId;
   readonly holder: string;
@@ -31,10 +31,11 @@ export type MirrorPlan = {
 
 export type RunMirror = {
   readonly endpoint: string;
-  /** Ends the leases of what the engine has downloaded, and removes its cache. */
+  /** Ends the leases of what the engine has downloaded, and removes its copies. */
   close(): Promise<void>;
 };
 
+const publicHub = "https://huggingface.co";
 const touchMs = 60_000;
 const releaseTimeoutMs = 10_000;
 
@@ -53,24 +54,26 @@ export async function startRunMirror(context: Context, plan: MirrorPlan): Promis
     try {
       const { commit, directory } = await acquiring;
       // The client may be writing the other files at this moment.
-      await linkFiles(cache, { kind: "model", name: model.name, commit, directory }, isModelWeights);
+      await linkFiles(cache.path, { kind: "model", name: model.name, commit, directory }, isModelWeights);
     } catch (error) {
       const why = toHeadpondError(error).message;
       if (!signal.aborted) output.note(`headpond: ${model.name} is not leased, so the engine downloads a copy: ${why}`);
       throw error;
     }
   };
-  const { HF_ENDPOINT } = process.env;
-  const proxy =
-    hubModeOf(process.env) === "open"
-      ? new HubProxy({
-          endpoint: HF_ENDPOINT || "https://huggingface.co",
-          outbound: readOutboundSettings(process.env),
-          clock,
-        })
-      : undefined;
+  const isOpen = hubModeOf(process.env) === "open";
+  const ownEndpoint = (isOpen && process.env["HF_ENDPOINT"]?.trim()) || undefined;
+  const endpoint = normalEndpoint(ownEndpoint ?? publicHub);
+  const proxy = isOpen
+    ? new HubProxy({
+        endpoint,
+        mayBeMirror: endpoint !== publicHub,
+        outbound: readOutboundSettings(process.env),
+        clock,
+      })
+    : undefined;
   const refusal = "headpond run serves only downloads; with HF_HUB_OFFLINE=0 it passes other requests to the Hub";
-  const mirror = new EngineMirror({ named, lease, proxy, refusal, clock, hub: localHubSettings(context) });
+  const mirror = new EngineMirror({ named, lease, proxy, ownEndpoint, refusal, clock, hub: localHubSettings(context) });
   const handler: HttpHandler = async (request, response) => {
     if (!startsWithSecret(request.path, `${prefix}/`)) throw new HeadpondError("not-found", "there is nothing here");
     await mirror.handle(prefix, { client, hubToken: parseAuthorization(request.headers).hub }, request, response);
@@ -83,11 +86,12 @@ export async function startRunMirror(context: Context, plan: MirrorPlan): Promis
       await clock.sleep(touchMs, signal).catch(() => {});
     }
   })();
+  const sweeping = removeAbandonedCaches(cache).catch(() => {});
   const close = async (): Promise<void> => {
     closing.abort();
-    await Promise.all([touching, server.close(0), proxy?.close()]);
+    await Promise.all([touching, sweeping, server.close(0), proxy?.close()]);
     const acquired = await Promise.all(acquisitions);
-    await removeHubCache(cache).catch(() => {});
+    await releaseHubCache(cache, named).catch(() => {});
     // An unreachable worker lets the leases expire.
     await Promise.allSettled(acquired.map(async (each) => each?.release({ timeoutMs: releaseTimeoutMs })));
   };

@@ -102,7 +102,7 @@ async function prepareHub({ flags, worker, holder }: Start, models: readonly Eng
     return { cache: await sharedHubCache(root, models), kernelsCache, mirror: undefined };
   const cache = await ownHubCache(root, models);
   const mirror = { cache, named: [...models, ...(kernels?.versions ?? [])], worker, holder };
-  return { cache, kernelsCache, mirror };
+  return { cache: cache.path, kernelsCache, mirror };
 }
 
 /** Leaves the engine's own cache directories in place if nothing can be shared. */

@@ -4,13 +4,11 @@
  * Its host authenticates the requests, and owns the leases.
  */
 
-import { toHeadpondError } from "../../base/errors.ts";
+import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import type { HubSettings } from "../../base/models/hub-settings.ts";
 import type { HubRepository } from "../../base/models/hub-uri.ts";
 import type { ResolvedModel } from "../../client/connect.ts";
 import { within } from "../../client/within.ts";
-import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { AbortedDownloads } from "../aborted-downloads.ts";
@@ -20,7 +18,7 @@ import {
   type ClusterCommit,
   type EngineAccess,
   EngineRepositories,
-  type NamedRepository,
+  type EngineRepositoriesParts,
 } from "./engine-repositories.ts";
 import { entryNotFound, HubError, sendHubError } from "./error.ts";
 import { weightsToLease } from "./fetched-weights.ts";
@@ -34,15 +32,12 @@ import { type HubRoute, parseHubRoute } from "./routes.ts";
 /** Weights that the engine is about to download. */
 export type FetchedModel = ResolvedModel & { readonly name: string; readonly commit: string };
 
-type Dependencies = {
-  readonly named: readonly NamedRepository[];
+type Dependencies = EngineRepositoriesParts & {
   /** Loads the files onto this machine and leases them. After a failure, the next download tries again. */
   readonly lease: (model: FetchedModel, access: EngineAccess) => Promise<void>;
-  /** Gets uploads, and whatever the cluster does not have. If absent, those requests are refused with `refusal`. */
+  /** Gets uploads, and whatever the cluster does not provide. If absent, those requests are refused with `refusal`. */
   readonly proxy?: HubProxy | undefined;
   readonly refusal: string;
-  readonly hub?: Partial<HubSettings> | undefined;
-  readonly clock: Clock;
 };
 
 type Exchange = { readonly access: EngineAccess; readonly request: HttpRequest; readonly response: HttpResponse };
@@ -52,6 +47,8 @@ const leaseWaitMs = 6000;
 const firstBytesMs = 8000;
 /** Models that one engine leases by downloading them. It gets copies of further ones. */
 const fetchedLeasesMax = 2048;
+/** The start of a path that changes a repository. It may be that of a branch or a tag. */
+const changedRepository = /^\/api\/\w+\/[^/]+\/[^/]+/;
 
 export class EngineMirror {
   readonly #deps: Dependencies;
@@ -59,6 +56,8 @@ export class EngineMirror {
   readonly #refused: AbortedDownloads;
   /** By commit and selection. */
   readonly #leases = new Map<string, Promise<void>>();
+  /** The engine must read its own uploads, of which the cluster learns only later. By `changedRepository`. */
+  readonly #changed = new Set<string>();
 
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
@@ -76,19 +75,31 @@ export class EngineMirror {
       const route = parseHubRoute(path);
       isDownload = route.kind === "resolve" && request.method === "GET";
       const isRead = request.method === "GET" || request.method === "HEAD" || route.kind === "paths-info";
+      const mayPass = proxy !== undefined && !this.#isNamed(route);
       const isServed =
         isRead &&
+        !(mayPass && this.#wasChanged(route)) &&
         (await this.#respond(route, { access, request, response }).catch((error: unknown) => {
-          if (proxy === undefined || !(error instanceof HubError) || error.code !== "RepoNotFound") throw error;
+          if (!mayPass || response.headSent || !isNotProvided(error)) throw error;
           return false;
         }));
       if (isServed) return;
       if (proxy === undefined) throw new HubError(isRead ? 404 : 405, `${request.method} ${path}: ${refusal}`);
+      if (!isRead) this.#changed.add(changedRepository.exec(path)?.[0].toLowerCase() ?? "");
       await proxy.forward(request.target.slice(prefix.length), request, response);
     } catch (thrown) {
       if (response.headSent) throw thrown;
       sendHubError(response, thrown instanceof HubError ? thrown : toHeadpondError(thrown), isDownload);
     }
+  }
+
+  #isNamed(route: HubRoute): boolean {
+    return "repository" in route && this.#repositories.named(route.repository, revisionOf(route)) !== undefined;
+  }
+
+  #wasChanged(route: HubRoute): boolean {
+    if (!("repository" in route)) return false;
+    return this.#changed.has(`/api/${route.repository.kind}s/${route.repository.name.toLowerCase()}`);
   }
 
   /** Returns false if only the Hub itself can answer. */
@@ -191,4 +202,11 @@ export class EngineMirror {
     const timeoutMs = request.method === "HEAD" ? leaseWaitMs : leaseWaitMs / 3;
     await within(leased, clock, { timeoutMs }, "the lease").catch(() => {});
   }
+}
+
+/** Not during an outage: a repository of the Hub must not stand in for one of the cluster that has the same name. */
+function isNotProvided(error: unknown): boolean {
+  if (!(error instanceof HubError)) return isHeadpondError(error, "denied");
+  // Without a code, it is about an organisation.
+  return error.code === "RepoNotFound" || error.status === 403 || (error.status === 404 && error.code === undefined);
 }

@@ -20,6 +20,7 @@ import { type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
 import { HubCommit } from "./commit.ts";
 import { asHubAnswers, repositoryNotFound, revisionNotFound } from "./error.ts";
+import { normalEndpoint } from "./hub-proxy.ts";
 import { type LocalFile, localCommit } from "./local-files.ts";
 import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
 import { hubRootsDefault } from "./repositories.ts";
@@ -42,10 +43,12 @@ export type EngineAccess = { readonly client: HeadpondClient; readonly hubToken:
 /** `resolved` is what `acquireModel` takes for these files. */
 export type ClusterCommit = { readonly commit: HubCommit; readonly resolved: ResolvedModel };
 
-type Dependencies = {
+export type EngineRepositoriesParts = {
   readonly named: readonly NamedRepository[];
   /** Overrides the masters' `hub.*` settings. */
   readonly hub?: Partial<HubSettings> | undefined;
+  /** The Hub that the engine was told to use. If the cluster's is another, that has other repositories by these names. */
+  readonly ownEndpoint?: string | undefined;
   readonly clock: Clock;
 };
 
@@ -54,17 +57,19 @@ const call = { timeoutMs: 8000 };
 /** Loaders test for many optional files. During an outage, only the first of those requests waits for the masters. */
 const unselectedMs = 60_000;
 const commitsMax = 4096;
+const pickle = /\.(?:bin|pt|pth|ckpt)$/i;
 
 export class EngineRepositories {
-  readonly #deps: Dependencies;
+  readonly #deps: EngineRepositoriesParts;
   readonly #named: ReadonlyMap<string, readonly NamedRepository[]>;
   readonly #local = new Map<string, Promise<HubCommit<LocalFile>>>();
+  readonly #inCluster = new Map<string, Promise<ClusterCommit>>();
   readonly #unselected: BoundedMap<string, Promise<ClusterCommit | undefined>>;
   /** Commits that the engine was told of. It asks for their files next, even if the directory has changed by then. */
   readonly #told = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
   #settings: HubSettings | undefined;
 
-  constructor(dependencies: Dependencies) {
+  constructor(dependencies: EngineRepositoriesParts) {
     this.#deps = dependencies;
     this.#named = Map.groupBy(dependencies.named, (each) => keyOf(each));
     const expiry = { afterMs: unselectedMs, nowMs: () => dependencies.clock.monotonicMs() };
@@ -96,19 +101,24 @@ export class EngineRepositories {
     );
   }
 
-  /** The files of a named version in the cluster: the selected ones, or else all that were not excluded. */
-  async inCluster(named: NamedRepository, which: "selected" | "allowed", access: EngineAccess): Promise<ClusterCommit> {
+  /** The files of a named version in the cluster: the selected ones, or else all that the selection does not forbid. */
+  inCluster(named: NamedRepository, which: "selected" | "allowed", access: EngineAccess): Promise<ClusterCommit> {
+    const key = `${which} ${keyOf(named, named.commit)}`;
+    return getOrCreate(this.#inCluster, key, () =>
+      this.#list(named, which, access).catch((error: unknown) => {
+        this.#inCluster.delete(key);
+        throw error;
+      }),
+    );
+  }
+
+  async #list(named: NamedRepository, which: "selected" | "allowed", access: EngineAccess): Promise<ClusterCommit> {
     const { source, commit, selection = {} } = named;
     if (source === undefined) throw revisionNotFound(named.name, commit);
     const isSnapshot = snapshotOf(source.path) !== undefined;
     const listed = await access.client.revision(source.path, isSnapshot ? "main" : source.version, call);
-    const rule = which === "selected" ? selection : { exclude: selection.exclude ?? [] };
-    const wanted = new Set(
-      selectFiles(
-        listed.files.map(({ path }) => path),
-        rule,
-      ),
-    );
+    const paths = listed.files.map(({ path }) => path);
+    const wanted = new Set(which === "selected" ? selectFiles(paths, selection) : allowedFiles(paths, selection));
     const files = listed.files.filter(({ path }) => wanted.has(path));
     const resolved = {
       ...source,
@@ -151,7 +161,7 @@ export class EngineRepositories {
   async isTrustedPublisher(name: string, { client }: EngineAccess): Promise<boolean> {
     try {
       const settings = await this.#hubSettings(client);
-      if (settings.endpoint === "off") throw organizationNotFound(name);
+      if (!this.#asksHub(settings)) throw organizationNotFound(name);
       return await isTrustedPublisher(client, new HubMount(client, settings, call), name);
     } catch (error) {
       if (this.#deps.named.some((each) => each.kind === "kernel" && each.name.startsWith(`${name}/`))) return true;
@@ -178,13 +188,26 @@ export class EngineRepositories {
     };
     const roots = { ...hubRootsDefault, model: settings.root };
     const rootOf = (kind: HubRepository["kind"]): Path => parsePath(roots[kind]);
-    return new ModelResolver({ client, rootOf, hub: settings.endpoint === "off" ? undefined : hub, call });
+    return new ModelResolver({ client, rootOf, hub: this.#asksHub(settings) ? hub : undefined, call });
+  }
+
+  #asksHub({ endpoint }: HubSettings): boolean {
+    const { ownEndpoint = endpoint } = this.#deps;
+    return endpoint !== "off" && normalEndpoint(ownEndpoint) === normalEndpoint(endpoint);
   }
 
   async #hubSettings(client: HeadpondClient): Promise<HubSettings> {
     this.#settings ??= { ...hubSettingsDefault, ...(await client.serverInfo(call)).hub, ...this.#deps.hub };
     return this.#settings;
   }
+}
+
+/** Those that an engine may ask for by name. Whoever chooses safetensors is promised that no pickle is loaded. */
+function allowedFiles(paths: readonly string[], { include = [], exclude = [], weights }: FileSelection): string[] {
+  const allowed = selectFiles(paths, { exclude });
+  if (weights?.startsWith("safetensors") !== true) return allowed;
+  const included = new Set(selectFiles(allowed, { include }));
+  return allowed.filter((path) => !pickle.test(path) || included.has(path));
 }
 
 /** The Hub ignores the case of names. */
