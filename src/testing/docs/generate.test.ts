@@ -23,17 +23,9 @@ test("the metrics reference has every metric that the sources name", () => {
   assert.deepEqual(missing, [], "register their component in src/testing/docs/metrics-reference.ts");
 });
 
-test("limits are read with their values, units and comments", () => {
+test("limits are read with their values and units", () => {
   const source = [
-    "/** Longest name. */",
     "const nameBytesMax = 2 ** 8 - 1;",
-    "type Limits = {",
-    "  /**",
-    "   * Two",
-    "   * lines.",
-    "   */",
-    "  readonly waitMs: number;",
-    "};",
     "export const defaultLimits: Limits = {",
     "  waitMs: 2 * 60_000,",
     "  nested: otherLimits,",
@@ -42,12 +34,12 @@ test("limits are read with their values, units and comments", () => {
   ].join("\n");
   const limits = findLimits(source, new Map([["MiB", "1024 * 1024"]]));
   assert.deepEqual(
-    limits.map((limit) => [limit.name, format(limit), limit.description]),
+    limits.map((limit) => [limit.name, format(limit)]),
     [
-      ["nameBytesMax", "255 B", "Longest name."],
-      ["waitMs", "2 min", "Two lines."],
-      ["queueBytes", "16 MiB", ""],
-      ["entriesMax", "10,000", ""],
+      ["nameBytesMax", "255 B"],
+      ["waitMs", "2 min"],
+      ["queueBytes", "16 MiB"],
+      ["entriesMax", "10,000"],
     ],
   );
 });

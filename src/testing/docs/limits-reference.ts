@@ -1,45 +1,27 @@
 /**
- * Generates the limits reference from the source text, because most limits are not exported and their descriptions are
- * comments. It lists the numeric fields of top-level `…Limits` objects, and top-level constants named `…Max`.
+ * Generates the limits reference. Values come from the source text, because most limits are not exported: they are
+ * numeric fields of top-level `…Limits` objects, and top-level constants named `…Max`.
  */
 
 import type { SourceFile } from "../tidy.ts";
-import { code, table } from "./markdown.ts";
+import { table } from "./markdown.ts";
+import { userLimits } from "./user-limits.ts";
 
-export type Limit = { readonly name: string; readonly value: number; readonly description: string };
-
-/** Section titles by folder below `src/`, in page order. */
-const sections: Readonly<Record<string, string>> = {
-  base: "Paths, models and shared definitions",
-  namespace: "Namespace",
-  gateway: "Gateways",
-  client: "SDK",
-  "under-store": "Under stores",
-  worker: "Worker",
-  master: "Master",
-  journal: "Journals",
-  raft: "Raft",
-  zookeeper: "ZooKeeper client",
-  rpc: "RPC",
-  io: "Network and disk",
-  kubernetes: "Kubernetes",
-  server: "Server processes",
-  cli: "Command line",
-};
-
-const docComment = String.raw`(?:/\*\*((?:(?!\*/)[^])*)\*/\s*)?`;
+export type Limit = { readonly name: string; readonly value: number };
 
 export function limitsReference(sources: readonly SourceFile[]): string {
   const exported = constantsOf(sources.map(({ text }) => text).join("\n"), "export ");
-  const parts = Object.entries(sections).flatMap(([folder, title]) => [
-    `## ${title}`,
-    ...sources
-      .filter(({ path }) => path.startsWith(`src/${folder}/`))
-      .flatMap(({ path, text }) => {
-        const rows = findLimits(text, exported).map((limit) => [code(limit.name), format(limit), limit.description]);
-        return rows.length === 0 ? [] : [`### ${code(path)}`, table(["Limit", "Value", "Description"], rows)];
-      }),
-  ]);
+  const formatted = (constant: string): string => {
+    const [file, name] = constant.split("#");
+    const source = sources.find(({ path }) => path === `src/${file}`);
+    const limit = findLimits(source?.text ?? "", exported).find((each) => each.name === name);
+    if (limit === undefined) throw new Error(`there is no limit ${constant}: correct src/testing/docs/user-limits.ts`);
+    return format(limit);
+  };
+  const parts = Object.entries(userLimits).flatMap(([title, limits]) => {
+    const rows = limits.map(([constant, subject, beyond]) => [subject, formatted(constant), beyond]);
+    return [`## ${title}`, table(["Limit on", "Maximum", "Beyond it"], rows)];
+  });
   return parts.join("\n\n");
 }
 
@@ -48,26 +30,16 @@ export function findLimits(text: string, imported: ReadonlyMap<string, string>):
   const local = constantsOf(text, "(?:export )?");
   const lookUp = (name: string): string | undefined => local.get(name) ?? imported.get(name);
   const limits: Limit[] = [];
-  const add = (name: string, expression: string, comment = ""): void => {
+  const add = (name: string, expression: string): void => {
     const value = evaluate(expression, lookUp);
-    if (Number.isFinite(value))
-      limits.push({ name, value, description: comment.replaceAll(/\s*\n\s*\*?/g, "").trim() });
+    if (Number.isFinite(value)) limits.push({ name, value });
   };
-  const constants = new RegExp(
-    String.raw`${docComment}^(?:export )?const (\w+Max(?:Ms|Bytes|Default)?) = (.+);$`,
-    "gm",
-  );
-  for (const [, comment, name = "", expression = ""] of text.matchAll(constants)) {
-    add(name, expression, comment);
-  }
+  const constants = /^(?:export )?const (\w+Max(?:Ms|Bytes|Default)?) = (.+);$/gm;
+  for (const [, name = "", expression = ""] of text.matchAll(constants)) add(name, expression);
   const objects = /^(?:export )?const \w*[lL]imits\w*(?:: [^=]+)? = \{((?:.*(?=\}))|[^]*?\n)\}/gm;
   for (const [, body = ""] of text.matchAll(objects)) {
-    const indent = body.includes("\n") ? "^ {2}" : " ";
-    const fields = new RegExp(String.raw`${docComment}${indent}(\w+): ([^,\n]+)`, "gm");
-    for (const [, comment, name = "", expression = ""] of body.matchAll(fields)) {
-      const declaration = new RegExp(String.raw`${docComment}readonly ${name}\??: number`).exec(text);
-      add(name, expression, comment ?? declaration?.[1]);
-    }
+    const fields = body.includes("\n") ? /^ {2}(\w+): ([^,\n]+)/gm : / (\w+): ([^,\n]+)/g;
+    for (const [, name = "", expression = ""] of body.matchAll(fields)) add(name, expression);
   }
   return limits;
 }
@@ -98,7 +70,7 @@ const timeUnits = { d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000, ms: 1 };
 const sizeUnits = { TiB: 2 ** 40, GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 };
 
 /** Uses the largest unit that divides the value, if the name says that it is a time or a size. */
-export function format({ name, value }: Pick<Limit, "name" | "value">): string {
+export function format({ name, value }: Limit): string {
   const units = /Ms(Max|Min)?$/.test(name) ? timeUnits : /bytes/i.test(name) ? sizeUnits : {};
   const [unit, size] = Object.entries<number>(units).find(([, each]) => value > 0 && value % each === 0) ?? ["", 1];
   return `${(value / size).toLocaleString("en-US")} ${unit}`.trim();
