@@ -1,6 +1,7 @@
 /** `config show|check|docs`. */
 
-import { configurationReference, environmentName, type SettingKey, shownSetting } from "../base/config.ts";
+import { environmentName, type SettingKey, shownSetting } from "../base/config.ts";
+import { configurationReference } from "../base/config-reference.ts";
 import { type Commands, leaf } from "./core/command.ts";
 
 export function addConfig({ program, signal }: Commands): void {

@@ -313,7 +313,7 @@ function attributesOf({ spec }: V1Pod): Record<string, string>[] {
 
 /** The objects of one kind in the examples of the manual. */
 function documented(kind: string): V1Pod[] {
-  const page = readFileSync(join(checkout, "docs/operations/kubernetes.md"), "utf8");
+  const page = readFileSync(join(checkout, "docs/guides/models-in-pods.md"), "utf8");
   const blocks = Array.from(page.matchAll(/^```yaml\n(.*?)^```/gms), ([, text = ""]) => parseAllDocuments(text));
   return blocks
     .flatMap((block) => [...block].map((document) => document.toJS() as V1Pod))

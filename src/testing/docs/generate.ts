@@ -2,7 +2,7 @@
 
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { configurationReference } from "../../base/config.ts";
+import { configurationReference } from "../../base/config-reference.ts";
 import { cliReference } from "./cli-reference.ts";
 import { limitsReference } from "./limits-reference.ts";
 import { metricsReference } from "./metrics-reference.ts";

@@ -19,6 +19,7 @@ import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
 import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
 import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
+import { addFindingMetrics } from "../../master/services/finding-metrics.ts";
 import { addHealthMetrics } from "../../master/services/health-metrics.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
@@ -48,6 +49,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addRolloutMetrics(metrics, inert()),
     addWaitMetrics(metrics, inert()),
     addHealthMetrics(inert({ metrics }), inert()),
+    addFindingMetrics(inert({ metrics }), inert(), inert()),
     addHubMetrics(metrics, inert()),
     addArchiveMetrics(metrics, () => []),
     addBudgetMetrics(metrics, inert()),

@@ -19,7 +19,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["under-store/local/listings.ts#namesMax", "Names in one `file://` directory", "`unsupported`"],
     ["under-store/web/http-index.ts#entriesMax", "Names in one `https://` index", "`unsupported`"],
     ["under-store/hub/api.ts#treeItemsMax", "Files and directories of a Hub repository", "`unsupported`"],
-    ["base/cluster-chain.ts#chainMax", "Clusters in a chain of `headpond://` mounts", "The read fails, and names the chain"],
+    [
+      "base/cluster-chain.ts#chainMax",
+      "Clusters in a chain of `headpond://` mounts",
+      "The read fails, and names the chain",
+    ],
     ["base/worker-storage.ts#copiesMax", "`copies` of a `workers://` mount", "`invalid`"],
     [
       "namespace/archive-backlog.ts#archiveEntriesMax",
@@ -30,7 +34,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
   "Models and loads": [
     ["master/models/models.ts#modelsMax", "Models in one listing", "The others are not listed, but can be named"],
     ["master/models/models.ts#visitedMax", "Files and directories searched for that listing", "The same"],
-    ["master/models/revisions.ts#commitFilesMax", "Files of a model in a directory", "It has no commit, so the mirror cannot serve it"],
+    [
+      "master/models/revisions.ts#commitFilesMax",
+      "Files of a model in a directory",
+      "It has no commit, so the mirror cannot serve it",
+    ],
     ["master/jobs/jobs.ts#filesMax", "Files in one load", "The load is refused: load subdirectories"],
     ["master/jobs/jobs.ts#runningMax", "Running loads", "`overloaded`, except for the first few of each store"],
     ["base/models/selection-schema.ts#selectionPatternsMax", "Patterns in `include`, and in `exclude`", "`invalid`"],
@@ -69,17 +77,29 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
   ],
   "FUSE and Kubernetes": [
     ["gateway/fuse/server.ts#mountsMax", "FUSE mounts of one worker", "`overloaded`"],
-    ["gateway/fuse/write/drafts.ts#draftsMax", "Files of a mount that are open for writing or not yet published", "`ENFILE`"],
+    [
+      "gateway/fuse/write/drafts.ts#draftsMax",
+      "Files of a mount that are open for writing or not yet published",
+      "`ENFILE`",
+    ],
     [
       "gateway/fuse/growing-files.ts#openedBytesMax",
       "Size at which a reader can begin to follow a growing file",
       "It keeps the content that it opened",
     ],
     ["kubernetes/csi/volumes.ts#volumesMax", "Model volumes on one node", "The pod waits, with a `FailedMount` event"],
-    ["base/status/pods.ts#reportedMax", "Waiting pods that `why` and the console know", "Those that cannot start come first"],
+    [
+      "base/status/pods.ts#reportedMax",
+      "Waiting pods that `why` and the console know",
+      "Those that cannot start come first",
+    ],
   ],
   "The cluster": [
-    ["master/workers/worker-registry.ts#workersMax", "Workers, with those lost in the last ten minutes", "A new one cannot join"],
+    [
+      "master/workers/worker-registry.ts#workersMax",
+      "Workers, with those lost in the last ten minutes",
+      "A new one cannot join",
+    ],
     ["cli/up.ts#workersMax", "Workers of `headpond up`", "`invalid`"],
     ["base/labels.ts#labelsMax", "Labels of a worker", "`invalid`"],
     ["namespace/session-table.ts#sessionsMax", "Clients with a session", "`overloaded`"],
