@@ -56,6 +56,8 @@ export type EngineRepositoriesParts = {
 const call = { timeoutMs: 8000 };
 /** Loaders test for many optional files. During an outage, only the first of those requests waits for the masters. */
 const unselectedMs = 60_000;
+/** An engine stands still while it looks up an adapter. After one lookup has found no master, others do not wait. */
+const outageMs = 30_000;
 const commitsMax = 4096;
 const pickle = /\.(?:bin|pt|pth|ckpt)$/i;
 
@@ -67,6 +69,10 @@ export class EngineRepositories {
   readonly #unselected: BoundedMap<string, Promise<ClusterCommit | undefined>>;
   /** Commits that the engine was told of. It asks for their files next, even if the directory has changed by then. */
   readonly #told = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
+  /** What each branch, tag or alias meant when the masters last answered. */
+  readonly #last = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
+  #outageEndMs = Number.NEGATIVE_INFINITY;
+  #isProbing = false;
   #settings: HubSettings | undefined;
 
   constructor(dependencies: EngineRepositoriesParts) {
@@ -142,8 +148,30 @@ export class EngineRepositories {
   /** Resolves a version that was not named. Throws the Hub's errors. */
   async resolve(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
     if (!repository.name.split("/").every(isRepositoryNamePart)) throw repositoryNotFound(repository.name);
-    const told = this.#told.get(keyOf(repository, normalRevision(revision)));
+    const key = keyOf(repository, normalRevision(revision));
+    const told = this.#told.get(key);
     if (told !== undefined) return told;
+    const last = this.#last.get(key);
+    if (last !== undefined && this.#deps.clock.monotonicMs() < this.#outageEndMs) {
+      void this.#probe(repository, revision, access);
+      return last;
+    }
+    return this.#lookUp(repository, revision, access).catch((error: unknown) => {
+      if (last === undefined || !isOutage(error)) throw error;
+      return last;
+    });
+  }
+
+  /** Notices the end of an outage, with one lookup at a time. */
+  async #probe(repository: HubRepository, revision: string, access: EngineAccess): Promise<void> {
+    if (this.#isProbing) return;
+    this.#isProbing = true;
+    await this.#lookUp(repository, revision, access).catch(() => {});
+    this.#isProbing = false;
+  }
+
+  async #lookUp(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
+    const key = keyOf(repository, normalRevision(revision));
     try {
       const found = await (await this.#resolver(access)).find(repository, revision);
       if (found === undefined) throw repositoryNotFound(repository.name);
@@ -151,8 +179,12 @@ export class EngineRepositories {
       const commit = new HubCommit({ ...listed, commit: found.commit }, found.source === "hub");
       const answer = { commit, resolved: { ...located, version: listed.commit } };
       this.#told.set(keyOf(repository, found.commit), answer);
+      this.#last.set(key, answer);
+      this.#outageEndMs = Number.NEGATIVE_INFINITY;
       return answer;
     } catch (error) {
+      if (isOutage(error)) this.#outageEndMs = this.#deps.clock.monotonicMs() + outageMs;
+      else this.#last.delete(key);
       throw asHubAnswers(error, repository.name);
     }
   }
@@ -202,7 +234,11 @@ export class EngineRepositories {
   }
 }
 
-/** Those that an engine may ask for by name. Whoever chooses safetensors is promised that no pickle is loaded. */
+function isOutage(error: unknown): boolean {
+  return isHeadpondError(error, "unavailable", "not-leader", "timeout");
+}
+
+/** Those that an engine may ask for by name. The format `safetensors` promises that no pickle is loaded. */
 function allowedFiles(paths: readonly string[], { include = [], exclude = [], weights }: FileSelection): string[] {
   const allowed = selectFiles(paths, { exclude });
   if (weights?.startsWith("safetensors") !== true) return allowed;
