@@ -14,7 +14,7 @@ test("a cluster that strangers reach says so in its status and on its page, unti
     // Documentation's own network (RFC 5737): nobody connects to it.
     const worker = await FakeWorker.attach(master, { id: "w1", data: "192.0.2.1:7080" });
     assert.match((await warnings())?.join() ?? "", /CLUSTER IS OPEN/);
-    assert.match(await (await fetch(master.http)).text(), /Warning<\/span><span>THIS CLUSTER IS OPEN/);
+    assert.match(await (await fetch(master.http)).text(), /Warning<\/span><span>Open ports: THIS CLUSTER IS OPEN/);
     await worker.close();
     await master.client.call(methods.changeAccess, {
       isOn: true,
