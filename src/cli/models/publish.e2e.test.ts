@@ -57,7 +57,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
   await context.test("--wait says why a version is not rolled out", async () => {
     const shard = local("shard", { "config.json": "{}", "model-00001-of-00002.onnx": "half" });
     const results = [
-      await publish(shard, "acme/chat", "--wait"),
+      await publish(shard, "acme/chat", "--wait", "--force"),
       await publish("out2", "acme/chat@v1.5", "--wait"),
       await publish("out2", "acme/other", "--wait"),
     ];
@@ -76,20 +76,31 @@ test("publish", { timeout: 300_000 }, async (context) => {
     symlinkSync("gone", join(directory, local("broken", model("x")), "tokenizer.json"));
     await client.write("/models/acme/flat/model.onnx", Buffer.from("flat"));
     const before = readdirSync(store, { recursive: true });
+    const index = JSON.stringify({ weight_map: { a: "b.safetensors" } });
     const refusals: [string[], RegExp][] = [
       [["out2", "acme/chat@v1"], /never changes/],
       [["out2", "acme/chat@prod"], /not a version name/],
       [["out2", "chat"], /write org\/name/],
-      [[local("cache", { "refs/main": "ab", "snapshots/ab/model.onnx": "" }), "acme/chat"], /e.g. snapshots\/ab$/],
+      [[local("cache", { "refs/main": "ab", "snapshots/ab/model.onnx": "x" }), "acme/chat"], /e.g. snapshots\/ab$/],
+      [["shard", "acme/chat"], /1 of the 2 files/],
+      [[local("index", { ...model("x"), "model.safetensors.index.json": index }), "acme/chat"], /b.safetensors, which/],
+      [[local("cut", { ...model("x"), "config.json": '{"a' }), "acme/chat"], /config.json is truncated.*--force/],
       [["out2", "acme/flat"], /weights of its own/],
       [["broken", "acme/chat"], /tokenizer.json is a link to nothing/],
       [[local("part", { "config.json": "{}", "model.onnx.incomplete": "" }), "acme/chat"], /unfinished/],
     ];
     for (const [words, message] of refusals) assert.match((await publish(...words)).json.message, message);
-    const names = { "acme/chat@V01": /v1 exists/, "acme/chat:Q8_0": /cannot be a model's name/ };
+    const names = {
+      "acme/chat@V01": /v1 exists/,
+      "acme/chat:Q8_0": /cannot be a model's name/,
+      "acme/Chat": /acme\/chat differs .* in letter case/,
+      "ACME/new": /acme differs/,
+    };
     for (const [name, message] of Object.entries(names)) {
       await assert.rejects(publishModel(client, name, filesOf(model("x"))), message);
     }
+    const old = { serverInfo: async () => ({ version: "0.6.0" }) } as never;
+    await assert.rejects(publishModel(old, "acme/chat", filesOf(model("x"))), { code: "unsupported" });
     assert.deepEqual(readdirSync(store, { recursive: true }), before);
   });
 
@@ -146,6 +157,10 @@ test("publish", { timeout: 300_000 }, async (context) => {
     await client.write("/models/library/llama3:8b/model.gguf", Buffer.from("x"));
     const path = "/models/library/llama3:8b";
     assert.deepEqual(await client.resolveModel("library/llama3:8b"), { path, source: "cluster" });
+    const flags = ["--masters", masters, "--dir", join(directory, "engines")];
+    const engine = ["sh", "-c", 'echo "$0"; cat {model_dir}/*', "library/llama3:8b"];
+    const { stdout, stderr } = await runCli(["run", "library/llama3:8b", ...flags, "--", ...engine], directory);
+    assert.equal(stdout, "library/llama3:8b\nx", stderr);
   });
 
   await context.test(

@@ -1,13 +1,15 @@
 /** `publish`: uploads a local directory as a new version of a model, and optionally waits for its rollout. */
 
 import { createReadStream } from "node:fs";
-import { stat } from "node:fs/promises";
+import { open, stat } from "node:fs/promises";
 import { homedir } from "node:os";
 import { basename, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { HeadpondError } from "../../base/errors.ts";
-import { belongsToModel, unfinishedFile } from "../../base/models/model-files.ts";
-import type { Path } from "../../base/path.ts";
+import { Inspection } from "../../base/models/inspection.ts";
+import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
+import { essentialAmong, missingFile } from "../../base/models/uploads.ts";
+import { type Path, parsePath, rootPath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { type PublishedModel, publishModel } from "../../client/models/publish.ts";
@@ -32,9 +34,11 @@ export function addPublish({ program, signal }: Commands): void {
     .argument("<directory>", "Local directory with the model's files")
     .argument("<model>", "org/name or a path, optionally with @version, e.g. acme/chat@v7")
     .option("--wait", "Wait until the model's policy has loaded the version and moved its alias")
+    .option("--force", "Publish even if a shard is missing or a file looks damaged")
     .run(signal, async (context, flags, word: string, model: string) => {
       const directory = localPath(word);
       const files = await filesOf(directory);
+      if (flags["force"] !== true) await requireSound(directory, files, context.signal);
       const bytes = files.reduce((total, { sizeBytes }) => total + sizeBytes, 0);
       const published = await upload(context, { directory, files, bytes }, model);
       const document = { ...published, files: files.length, bytes };
@@ -94,6 +98,29 @@ async function filesOf(directory: string): Promise<LocalFile[]> {
   }
   if (files.length === 0) throw new HeadpondError("invalid", `${directory} has no files`);
   return files;
+}
+
+/** The checks that a policy makes before a rollout, since `main` moves without one. Code and tokenizers need no weights. */
+async function requireSound(directory: string, files: readonly LocalFile[], signal: AbortSignal): Promise<void> {
+  const names = files.map(({ name }) => name);
+  const inspected = files.map(({ name, path, sizeBytes }) => ({ path: parsePath(`/${name}`), id: path, sizeBytes }));
+  const inspection = new Inspection<(typeof inspected)[number]>({
+    read: ({ id }, position, length) => readRange(id, position, length),
+  });
+  const missing = essentialAmong(names).some(isModelWeights) ? missingFile(names) : undefined;
+  const defect = missing ?? (await inspection.defectOf(rootPath, inspected, signal));
+  if (defect === undefined) return;
+  throw new HeadpondError("invalid", `${directory} is not a complete model: ${defect}. Repair it, or add --force`);
+}
+
+async function readRange(path: string, position: number, length: number): Promise<Uint8Array> {
+  try {
+    await using file = await open(path);
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(length), 0, length, position);
+    return buffer.subarray(0, bytesRead);
+  } catch (error) {
+    throw explainSystemError(error, path) ?? error;
+  }
 }
 
 async function upload(

@@ -12,6 +12,7 @@ import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { ResolvedModel } from "../../client/connect.ts";
+import { statIfExists } from "../../client/models/hub-mount.ts";
 import type { NamedRepository } from "../../gateway/hub/engine-repositories.ts";
 import { enginesDirectory } from "../artifacts/compile-caches.ts";
 import type { Flags } from "../artifacts/key-flags.ts";
@@ -61,8 +62,9 @@ export function companionsOf(flags: Flags, word: string, argv: readonly string[]
   return [...given, ...implied.map((each) => ({ word: each }))];
 }
 
-export async function provideMain(start: Start, word: string): Promise<EngineModel> {
+export async function provideMain(start: Start, written: string): Promise<EngineModel> {
   const { context, flags, argv } = start;
+  const word = await unambiguous(context, written);
   const options = withEnvironmentOptions(argv, process.env);
   const resolved = await resolveModel(context, withRevision(splitQuantization(word).model, options));
   const { weights, include } = selectionOf(options, word, resolved.name);
@@ -77,7 +79,7 @@ export async function provideMain(start: Start, word: string): Promise<EngineMod
 
 export async function provideCompanion(start: Start, companion: Companion): Promise<EngineModel> {
   const { context, flags, argv } = start;
-  const { word } = companion;
+  const word = await unambiguous(context, companion.word);
   const resolved = await resolveModel(context, splitQuantization(word).model);
   const repository = repositoryOf(word, resolved);
   const isOfModels = (repository?.kind ?? "model") === "model";
@@ -120,6 +122,17 @@ async function lease(
   const name = resolved.name ?? (versionOfPath(directory)?.name ?? "").split("/").slice(0, 2).join("/");
   const source = { path, version: (commit === resolved.commit && resolved.version) || commit };
   return { word, kind: "model", name, commit, refs: refsOf(resolved), directory, source, selection };
+}
+
+/** A directory such as `library/llama3:8b` becomes its path, in which a colon is not taken for a quantization. */
+async function unambiguous(context: Context, word: string): Promise<string> {
+  if (splitQuantization(word).quantization === undefined) return word;
+  const { path, name } = await resolveModel(context, word, { offline: true });
+  if (name !== undefined) return word;
+  const status = await statIfExists(context.client(), path, { signal: context.signal, timeoutMs: listingTimeoutMs })
+    // The load of the model without the quantization reports these errors, if they apply to it.
+    .catch(() => undefined);
+  return status === undefined ? word : path;
 }
 
 /** A path names a repository if it is one of the mirror's, such as `/datasets/org/name`. */

@@ -58,8 +58,8 @@ const uploadsAtOnce = 4;
 const racesMax = 20;
 
 /**
- * `name` is `org/name`, `org/name@VERSION` or a path. Throws `invalid`, or `already-exists` if the named version
- * exists. A failed upload is removed, as far as the cluster can be reached.
+ * `name` is `org/name`, `org/name@VERSION` or a path. Throws `invalid`, `unsupported` if the masters are too old, or
+ * `already-exists` if the named version exists. A failed upload is removed, as far as the cluster can be reached.
  */
 export async function publishModel(
   client: PublisherClient,
@@ -67,11 +67,13 @@ export async function publishModel(
   files: readonly PublishedFile[],
   { suggestedName, onClaimed, ...call }: PublishOptions = {},
 ): Promise<PublishedModel> {
-  const { hub = hubSettingsDefault } = await client.serverInfo(call);
+  const { hub = hubSettingsDefault, version: release } = await client.serverInfo(call);
+  requirePublishing(release);
   const root = parsePath(hub.root);
   const { model, version: given } = parseTarget(name, root);
   if (!name.trim().startsWith("/")) requireRepositoryName(relativePath(model, root));
   requireOneModel(files);
+  if (!name.trim().startsWith("/")) await requireSameCase(client, root, model, call);
   const path = await claimVersion(client, { model, given, suggestedName }, call);
   const marker = joinPath(path, uploadMarker);
   try {
@@ -88,6 +90,32 @@ export async function publishModel(
   await recordNewest(client, model, version, call);
   const main = await client.revision(model, "main", call);
   return { model, version, path, commit, isMain: main.path === path };
+}
+
+/** Earlier masters ignore the marker and `main`, and do not say which alias a rollout has yet to move. */
+function requirePublishing(release: string): void {
+  if (!/^0\.[0-6]\./.test(release)) return;
+  const remedy = "upgrade them, or upload a version directory with `headpond fs cp -r`";
+  throw new HeadpondError("unsupported", `publishing needs masters of 0.7.0 or later, not ${release}: ${remedy}`);
+}
+
+/** To Hub clients and to an engine's mirror, `Acme/Chat` is `acme/chat`. As a new directory it would be another model. */
+async function requireSameCase(client: PublisherClient, root: Path, model: Path, call: CallOptions): Promise<void> {
+  if ((await statIfExists(client, model, call)) !== undefined) return;
+  let parent = root;
+  for (const part of relativePath(model, root).split("/")) {
+    const path = joinPath(parent, part);
+    const entries = await childrenOf(client, parent, call).catch((error: unknown) => {
+      if (!isHeadpondError(error, "denied")) throw error;
+      return [];
+    });
+    const alike = entries.map((entry) => entry.path).filter((each) => each.toLowerCase() === path.toLowerCase());
+    if (alike.length > 0 && !alike.includes(path)) {
+      const remedy = `write it the same way, or give the path ${model} for a separate model`;
+      throw new HeadpondError("invalid", `${alike[0]} differs from ${path} only in letter case: ${remedy}`);
+    }
+    parent = path;
+  }
 }
 
 /** A repository's folder in the cache of a Hub client has all its commits, and no engine can load it. */

@@ -7,6 +7,7 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { missingShard } from "../../base/models/uploads.ts";
 import type { Path } from "../../base/path.ts";
 import { egressDomain } from "../../base/place.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -19,7 +20,6 @@ import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { Model } from "./model-lines.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
-import { missingShard } from "./uploads.ts";
 import { namesOf } from "./version-order.ts";
 
 const announcedMax = 100_000;

@@ -4,10 +4,10 @@
  */
 
 import type { Revision } from "../../base/cluster.ts";
+import type { Inspection } from "../../base/models/inspection.ts";
+import { missingFile, missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
 import type { Path } from "../../base/path.ts";
-import type { Inspection } from "./inspection.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
-import { missingFile, missingRequirement, requirementsOf } from "./uploads.ts";
 import { namesOf } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
 

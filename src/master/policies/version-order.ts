@@ -3,10 +3,10 @@
  * versions whose names have no certain place in the order, and versions that lack files of the one before. Pure.
  */
 
+import { missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
 import { compareVersionNames, isVersionName, schemeOf, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path, relativePath } from "../../base/path.ts";
 import type { Version } from "./decisions.ts";
-import { missingRequirement, requirementsOf } from "./uploads.ts";
 
 /** Marks a version as complete under any policy, by the convention of Hadoop and Spark. */
 const markerDefault = "_SUCCESS";

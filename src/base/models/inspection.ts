@@ -3,34 +3,39 @@
  * and indexes that name missing files. Results are cached by content, so a change to one file rereads only that file.
  */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
-import type { FileDescriptor } from "../../base/file.ts";
-import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
-import { defectOf, parseModelJson } from "../../base/models/weight-headers.ts";
-import { type Path, relativePath } from "../../base/path.ts";
-import { MiB } from "../../base/units.ts";
-import type { FileReader } from "./file-reader.ts";
+import { BoundedMap } from "../bounded-map.ts";
+import type { FileDescriptor } from "../file.ts";
+import { type Path, relativePath } from "../path.ts";
+import { MiB } from "../units.ts";
+import { isConfiguration, isModelWeights } from "./model-files.ts";
 import { essentialAmong, indexesAmong, missingComponent, missingFromIndex } from "./uploads.ts";
+import { defectOf, parseModelJson } from "./weight-headers.ts";
+
+/** `id` identifies the content. */
+type InspectedFile = { readonly path: Path; readonly id: string; readonly sizeBytes: number };
+type Reader<File> = {
+  read(file: File, position: number, length: number, signal: AbortSignal): Promise<Uint8Array>;
+};
 
 const indexBytesMax = 64 * MiB;
 const resultsMax = 100_000;
 const filesAtOnce = 4;
 
-export class Inspection {
-  readonly #reader: Pick<FileReader, "read">;
+export class Inspection<File extends InspectedFile = FileDescriptor> {
+  readonly #reader: Reader<File>;
   readonly #results = new BoundedMap<string, { readonly defect: string | undefined }>({ entriesMax: resultsMax });
 
-  constructor(reader: Pick<FileReader, "read">) {
+  constructor(reader: Reader<File>) {
     this.#reader = reader;
   }
 
   /** Describes the first defect; undefined if there is none. Throws if a file cannot be read. */
-  async defectOf(root: Path, files: readonly FileDescriptor[], signal: AbortSignal): Promise<string | undefined> {
+  async defectOf(root: Path, files: readonly File[], signal: AbortSignal): Promise<string | undefined> {
     const byName = new Map(files.map((file) => [relativePath(file.path, root), file]));
     const names = essentialAmong([...byName.keys()]);
     const essential = new Set(names);
     const indexes = new Set(indexesAmong(names));
-    const check = async ([name, file]: [string, FileDescriptor]): Promise<string | undefined> => {
+    const check = async ([name, file]: [string, File]): Promise<string | undefined> => {
       const isIndex = indexes.has(name) || name === "model_index.json";
       if (!isIndex || file.sizeBytes === 0 || file.sizeBytes > indexBytesMax)
         return this.#fileDefect(name, file, signal);
@@ -49,7 +54,7 @@ export class Inspection {
     return undefined;
   }
 
-  async #fileDefect(name: string, file: FileDescriptor, signal: AbortSignal): Promise<string | undefined> {
+  async #fileDefect(name: string, file: File, signal: AbortSignal): Promise<string | undefined> {
     // A tokenizer may have no merges.
     if (file.sizeBytes === 0 && name.endsWith("merges.txt")) return undefined;
     const key = `${file.id} ${name}`;

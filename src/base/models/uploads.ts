@@ -1,8 +1,8 @@
 /** Detects incomplete uploads from the names of a version's files, and from the indexes among them. Pure. */
 
-import { isWeightsName } from "../../base/cluster.ts";
-import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
-import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
+import { isWeightsName } from "../cluster.ts";
+import { isConfiguration, isModelWeights } from "./model-files.ts";
+import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 
 export type UploadedFile = { readonly path: string /** Content id. */; readonly id: string };
 
