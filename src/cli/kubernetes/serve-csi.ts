@@ -70,7 +70,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: statusHandler(registry, metrics) });
   const worker = (): Promise<WorkerId> => workerIdIn(disk, config["worker.dirs"][0]?.path ?? "");
-  const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger });
+  const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger, metrics: registry });
   const mirrorServer = new HttpServer({ clock, logger, handler: mirrors.handle });
   const close = async (): Promise<void> => {
     await mirrorServer.close(0);

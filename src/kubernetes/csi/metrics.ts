@@ -39,6 +39,17 @@ export class CsiMetrics {
   }
 }
 
+/** Returns the function that counts one attempt. */
+export function podMirrorLeaseMetric(metrics: Metrics): (result: "ok" | "failed") => void {
+  const count = metrics.counter(
+    "headpond_csi_mirror_leases_total",
+    'Attempts to lease weights that a pod downloads from its mirror: `ok` or `failed`. The requests are in `headpond_gateway_requests_total{gateway="pod-mirror"}`.',
+    ["result"],
+  );
+  for (const result of ["ok", "failed"]) count(0, { result });
+  return (result) => count(1, { result });
+}
+
 /** `states` returns the state of each mount. */
 export function addKeeperMetrics(metrics: Metrics, states: () => readonly string[]): void {
   metrics.gaugeVector(

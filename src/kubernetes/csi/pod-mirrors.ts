@@ -13,11 +13,14 @@ import { type GatewayCaller, GatewayCallers, needsToken } from "../../gateway/ga
 import { EngineMirror, type FetchedModel } from "../../gateway/hub/engine-mirror.ts";
 import type { EngineAccess, NamedRepository } from "../../gateway/hub/engine-repositories.ts";
 import { sendHubError } from "../../gateway/hub/error.ts";
+import { gatewayMetrics } from "../../gateway/measured.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { HttpHandler } from "../../io/http/server.ts";
 import { type PresentedTokens, parseAuthorization } from "../../io/http/shown-tokens.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { Metrics } from "../../io/metrics.ts";
+import { podMirrorLeaseMetric } from "./metrics.ts";
 import type { Volume } from "./volume.ts";
 import type { VolumeRecord } from "./volume-store.ts";
 import type { Volumes } from "./volumes.ts";
@@ -30,6 +33,7 @@ type Dependencies = {
   readonly worker: () => Promise<WorkerId>;
   readonly clock: Clock;
   readonly logger: Logger;
+  readonly metrics: Metrics;
 };
 
 type MountedModel = NamedRepository & { readonly source: NonNullable<NamedRepository["source"]> };
@@ -49,7 +53,9 @@ const authorizeMs = 8000;
 const refusal = "a pod's mirror serves only downloads";
 
 export class PodMirrors {
+  readonly handle: HttpHandler;
   readonly #deps: Dependencies;
+  readonly #countLease: (result: "ok" | "failed") => void;
   readonly #callers: GatewayCallers;
   /** By pod, caller, Hub token and mounted models, oldest first. */
   readonly #sessions = new Map<string, Session>();
@@ -57,9 +63,11 @@ export class PodMirrors {
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
     this.#callers = new GatewayCallers({ client: dependencies.node, clock: dependencies.clock });
+    this.#countLease = podMirrorLeaseMetric(dependencies.metrics);
+    this.handle = gatewayMetrics(dependencies.metrics, dependencies.clock)("pod-mirror", this.#respond);
   }
 
-  readonly handle: HttpHandler = async (request, response) => {
+  readonly #respond: HttpHandler = async (request, response) => {
     const [prefix = "", pod = ""] = /^\/pods\/([\w-]+)/.exec(request.path) ?? [];
     const tokens = parseAuthorization(request.headers);
     try {
@@ -130,7 +138,9 @@ export class PodMirrors {
         kind: "permanent",
       } as const;
       await volume.leaseFetched(id, (key, signal) => client.acquireModel(model, { ...terms, key, signal }));
+      this.#countLease("ok");
     } catch (error) {
+      this.#countLease("failed");
       logger.warn("could not lease a model that a pod downloads", { target, model: model.name, error });
       throw error;
     }

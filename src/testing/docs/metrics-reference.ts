@@ -11,7 +11,7 @@ import { ZooKeeperElection } from "../../journal/election/zookeeper-election.ts"
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { journalMetrics } from "../../journal/state/metrics.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
-import { addKeeperMetrics, CsiMetrics } from "../../kubernetes/csi/metrics.ts";
+import { addKeeperMetrics, CsiMetrics, podMirrorLeaseMetric } from "../../kubernetes/csi/metrics.ts";
 import { addArchiveMetrics } from "../../master/archive/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
@@ -56,7 +56,11 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
   ],
   "FUSE mounts": (metrics) => [new FuseMetrics(metrics, inert())],
   "Kubernetes controller": (metrics) => [new ControllerMetrics(metrics)],
-  "CSI driver": (metrics) => [new CsiMetrics(metrics), addKeeperMetrics(metrics, () => [])],
+  "CSI driver": (metrics) => [
+    new CsiMetrics(metrics),
+    podMirrorLeaseMetric(metrics),
+    addKeeperMetrics(metrics, () => []),
+  ],
   Webhooks: (metrics) => [new IncomingHooks(inert({ metrics })), new OutgoingHooks(inert({ metrics }))],
   Journal: (metrics) => [journalMetrics(metrics, inert())],
   "Shared journal and ZooKeeper": (metrics) => [
