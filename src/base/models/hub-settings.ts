@@ -52,3 +52,11 @@ export function isAutomaticHubMount(mount: {
 export function hasOwnHubSource({ endpoint, tokenFile }: Pick<HubSettings, "endpoint" | "tokenFile">): boolean {
   return endpoint !== "off" && (tokenFile !== undefined || endpoint !== hubSettingsDefault.endpoint);
 }
+
+/** The directory whose `org/name` children are the repositories of each kind. */
+export const hubRootsDefault = {
+  model: "/models",
+  dataset: "/datasets",
+  space: "/spaces",
+  kernel: "/kernels",
+};

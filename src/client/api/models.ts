@@ -318,4 +318,23 @@ export abstract class ModelsApi extends FilesApi {
     const request = { path, to: "names", withRefs: true, ...defined({ token: options.token }) } as const;
     return (await this.#core.read(methods.authorize, request, options)).refs ?? [];
   }
+
+  /**
+   * The directory that would take the name of this Hub snapshot, if the masters confirm that nothing does.
+   * @internal
+   */
+  async vacantDirectory(
+    snapshot: string,
+    revision: string,
+    options: CallOptions & { readonly token?: string | undefined },
+  ): Promise<string | undefined> {
+    const request = {
+      path: snapshot,
+      to: "names",
+      orMount: true,
+      revision,
+      ...defined({ token: options.token }),
+    } as const;
+    return (await this.#core.read(methods.authorize, request, options)).vacant;
+  }
 }

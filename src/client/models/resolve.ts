@@ -45,6 +45,8 @@ export type HubLookup = {
   directory(repository: HubRepository): Path;
   /** Undefined leaves the name unresolved. */
   snapshot(repository: HubRepository, revision: string): Promise<HubSnapshot | undefined>;
+  /** See `client.vacantDirectory`. With it, a caller needs no grant on a directory that does not exist. */
+  readonly vacant?: (snapshot: Path, revision: string) => Promise<string | undefined>;
 };
 
 export type ModelResolverParts = {
@@ -61,6 +63,7 @@ export type ModelResolverParts = {
 };
 
 const revisionCharactersMax = 256;
+const errorsOfKnownRepository: ReadonlySet<unknown> = new Set(["GatedRepo", "RevisionNotFound"]);
 
 export class ModelResolver {
   readonly #parts: ModelResolverParts;
@@ -89,19 +92,15 @@ export class ModelResolver {
    */
   async find(repository: HubRepository, written: string): Promise<FoundRevision | undefined> {
     const revision = normalRevision(written);
-    const found = await this.#findInCluster(repository, revision);
+    const found = await this.#findInCluster(repository, revision).catch((error: unknown) => {
+      if (!isHeadpondError(error, "denied")) throw error;
+      return this.#findWithoutGrant(repository, revision, error);
+    });
     if (typeof found === "object") return found;
     const { hub } = this.#parts;
     const asksHub = hub !== undefined && (found === "no-repository" || (await this.#isMountOf(repository)));
     const snapshot = asksHub ? await hub.snapshot(repository, revision) : undefined;
-    if (hub !== undefined && snapshot !== undefined) {
-      return {
-        source: "hub",
-        repository: hub.directory(repository),
-        path: snapshot.directory,
-        commit: snapshot.commit,
-      };
-    }
+    if (hub !== undefined && snapshot !== undefined) return foundOnHub(hub.directory(repository), snapshot);
     if (found === "no-revision") throw revisionNotFound(repository.name, revision);
     return undefined;
   }
@@ -113,6 +112,19 @@ export class ModelResolver {
     const listed = found.listed ?? (await this.#list(found.path, "main"));
     if (listed === undefined) throw revisionNotFound(repository.name, revision);
     return { ...listed, commit: found.commit };
+  }
+
+  /** Throws the same `refusal` for a directory that the caller may not read, and for a name that means nothing. */
+  async #findWithoutGrant(repository: HubRepository, revision: string, refusal: Error): Promise<FoundRevision> {
+    const { hub } = this.#parts;
+    if (hub?.vacant === undefined) throw refusal;
+    const snapshot = await hub.snapshot(repository, revision).catch((error: unknown) => {
+      const isRefused = isHeadpondError(error, "not-found", "denied", "unauthenticated");
+      throw isRefused && !errorsOfKnownRepository.has(error.details?.["hubError"]) ? refusal : error;
+    });
+    const vacant = snapshot && (await hub.vacant(snapshot.directory, revision));
+    if (snapshot === undefined || vacant !== this.directory(repository)) throw refusal;
+    return foundOnHub(hub.directory(repository), snapshot);
   }
 
   async #findInCluster(
@@ -202,6 +214,10 @@ export class ModelResolver {
 
 export function isAbsent(error: unknown): boolean {
   return isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "compacted");
+}
+
+function foundOnHub(repository: Path, { directory, commit }: HubSnapshot): FoundRevision {
+  return { source: "hub", repository, path: directory, commit };
 }
 
 /** An alias stays in the path, because it keeps its commit when the directory is overwritten. */

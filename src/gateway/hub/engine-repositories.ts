@@ -8,7 +8,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
-import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
+import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
 import { normalRevision } from "../../base/models/name.ts";
 import { selectFiles } from "../../base/models/selection.ts";
@@ -16,14 +16,13 @@ import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
-import { type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
+import { type FoundRevision, type HubLookup, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
 import { HubCommit } from "./commit.ts";
 import { asHubAnswers, repositoryNotFound, revisionNotFound } from "./error.ts";
 import { normalEndpoint } from "./hub-proxy.ts";
 import { type LocalFile, localCommit } from "./local-files.ts";
 import { isTrustedPublisher, organizationNotFound } from "./publishers.ts";
-import { hubRootsDefault } from "./repositories.ts";
 
 /** A version that an engine was started with. Of several versions of one repository, `main` is the first. */
 export type NamedRepository = HubRepository & {
@@ -173,7 +172,7 @@ export class EngineRepositories {
   async #lookUp(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
     const key = keyOf(repository, normalRevision(revision));
     try {
-      const found = await (await this.#resolver(access)).find(repository, revision);
+      const found = await this.#find(repository, revision, access);
       if (found === undefined) throw repositoryNotFound(repository.name);
       const { listed = await access.client.revision(found.path, "main", call), ...located } = found;
       const commit = new HubCommit({ ...listed, commit: found.commit }, found.source === "hub");
@@ -201,13 +200,17 @@ export class EngineRepositories {
     }
   }
 
-  async #resolver({ client, hubToken }: EngineAccess): Promise<ModelResolver> {
+  async #find(
+    repository: HubRepository,
+    revision: string,
+    { client, hubToken }: EngineAccess,
+  ): Promise<FoundRevision | undefined> {
     const settings = await this.#hubSettings(client);
     const mount = new HubMount(client, settings, call);
     const options = { ...call, hub: settings, ...(hubToken === undefined ? {} : { hubToken }) };
     const hub: HubLookup = {
-      directory: (repository) => mount.directory(repository),
-      snapshot: async (repository, revision) => {
+      directory: () => mount.directory(repository),
+      snapshot: async () => {
         // Libraries still use names such as `gpt2`, which commands refuse.
         if (!repository.name.includes("/")) return mount.snapshot(repository, revision);
         const { path, commit } = await client
@@ -220,7 +223,10 @@ export class EngineRepositories {
     };
     const roots = { ...hubRootsDefault, model: settings.root };
     const rootOf = (kind: HubRepository["kind"]): Path => parsePath(roots[kind]);
-    return new ModelResolver({ client, rootOf, hub: this.#asksHub(settings) ? hub : undefined, call });
+    if (!this.#asksHub(settings)) return new ModelResolver({ client, rootOf, call }).find(repository, revision);
+    const vacant = (snapshot: Path, name: string) =>
+      client.vacantDirectory(snapshot, name, { ...call, token: hubToken });
+    return new ModelResolver({ client, rootOf, hub: { ...hub, vacant }, call }).find(repository, revision);
   }
 
   #asksHub({ endpoint }: HubSettings): boolean {

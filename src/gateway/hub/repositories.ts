@@ -8,6 +8,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { hubRootsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, withoutOrganisation } from "../../base/models/hub-uri.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
 import { commitPattern } from "../../base/models/name.ts";
@@ -25,13 +26,6 @@ import type { Repository, RepositoryKind } from "./routes.ts";
 
 /** The root directory of each kind of repository. */
 export type HubRoots = Readonly<Record<RepositoryKind, string>>;
-
-export const hubRootsDefault: HubRoots = {
-  model: "/models",
-  dataset: "/datasets",
-  space: "/spaces",
-  kernel: "/kernels",
-};
 
 export type HubRepositoriesLimits = {
   /** Maximum files and directories in all cached commits. */

@@ -6,7 +6,7 @@
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import { type InodeId, type JobId } from "../../base/ids.ts";
-import { wholeHubUri } from "../../base/models/hub-settings.ts";
+import { hubSettingsDefault, wholeHubUri } from "../../base/models/hub-settings.ts";
 import { type Path } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { normaliseUnderStoreUri, redactUnderStoreOptions } from "../../under-store/open.ts";
@@ -25,6 +25,7 @@ import { HubAccess } from "../hub/access.ts";
 import { addHubMetrics, HubMonitor } from "../hub/monitor.ts";
 import { HubMountSettings } from "../hub/mount-settings.ts";
 import { HubRecords } from "../hub/records.ts";
+import { VacantNames } from "../hub/vacant-names.ts";
 import { Jobs } from "../jobs/jobs.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { Pauses } from "../leader/pauses.ts";
@@ -194,6 +195,11 @@ export function makeServices(context: MasterContext, parts: Components) {
   const mounts: MountService = new MountService({
     hubAccess,
     hubSettings: context.hub,
+    vacantNames: new VacantNames({
+      leadership,
+      hasAlias: (path) => aliases.get(path) !== undefined,
+      settings: context.hub ?? hubSettingsDefault,
+    }),
     leadership,
     stores,
     secrets,

@@ -18,6 +18,7 @@ import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
 import { checkArchiveOptions } from "../archive/archive-target.ts";
 import type { HubAccess } from "../hub/access.ts";
 import { isHubMount } from "../hub/records.ts";
+import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import { originBudget, storeOptions, syncPolicy, verifiesBeforeRead } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
@@ -42,6 +43,7 @@ export type MountServiceDependencies = {
   readonly onChanged: () => void;
   readonly hubAccess: Pick<HubAccess, "authorize" | "refs">;
   readonly hubSettings: HubSettings | undefined;
+  readonly vacantNames: Pick<VacantNames, "directoryOf">;
   /** This cluster. */
   readonly self: ClusterLink;
 };
@@ -65,12 +67,14 @@ export class MountService {
   readonly #self: ClusterLink;
   readonly #hubAccess: MountServiceDependencies["hubAccess"];
   readonly #hubSettings: HubSettings | undefined;
+  readonly #vacantNames: MountServiceDependencies["vacantNames"];
   #relayedBytes = 0;
 
   constructor(dependencies: MountServiceDependencies) {
     this.#leadership = dependencies.leadership;
     this.#stores = dependencies.stores;
     this.#names = dependencies.names;
+    this.#vacantNames = dependencies.vacantNames;
     this.#secrets = dependencies.secrets;
     this.#onChanged = dependencies.onChanged;
     this.#self = dependencies.self;
@@ -163,6 +167,8 @@ export class MountService {
     const notes = { ...(await this.#hubAccess.authorize(mount, path, { ...access, orMount }, signal)) };
     // Lookups that failed without this caller's token may succeed now.
     if (notes["private"] !== undefined) this.#leadership.sync.forgetAbsent();
+    const vacant = request.revision && (await this.#vacantNames.directoryOf(path, request.revision));
+    if (vacant) return { notes, vacant };
     return request.withRefs === true
       ? { notes, refs: [...(await this.#hubAccess.refs(mount, path, signal))] }
       : { notes };

@@ -96,10 +96,14 @@ export const locationMethods = {
       orMount: Type.Optional(Type.Boolean()),
       /** Also return the branches and tags of a Hub repository. Since 0.3.0. */
       withRefs: Type.Optional(Type.Boolean()),
+      /** The revision that led to this snapshot of the Hub. Asks for `vacant`. Since 0.7.0. */
+      revision: Type.Optional(Type.String({ maxLength: 256 })),
     }),
     Type.Object({
       notes: Type.Record(Type.String(), Type.String()),
       refs: Type.Optional(Type.Array(Type.Object({ ref: Type.String(), commit: Type.String() }))),
+      /** The directory that would take the name from the Hub, if the cluster has nothing there. Since 0.7.0. */
+      vacant: Type.Optional(PathText),
     }),
   ),
   /** Checks that the under store really serves the content `etag` at a path, with the digest that it advertises. */

@@ -1,0 +1,57 @@
+/** With access control on, an engine's mirror serves the same repositories as a worker's Hub mirror. */
+
+import assert from "node:assert/strict";
+import { mkdtemp, rm, writeFile } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { connect } from "../../client/connect.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import { startFakeHub } from "../../testing/hub/fake-hub.ts";
+import { type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
+import { EngineRepositories } from "./engine-repositories.ts";
+
+test("read on /hub is enough for the Hub's repositories, unless the cluster has the name", async (t) => {
+  const hub = await startFakeHub();
+  t.after(() => hub.close());
+  const files = { "config.json": "{}" };
+  const commit = hub.addCommit("acme/open", files);
+  for (const tag of ["v1", "prod"]) hub.addTag("acme/open", tag, commit);
+  const data = hub.addCommit("acme/data", files, { kind: "dataset" });
+  for (const name of ["acme/hidden", "acme/cached"]) hub.addCommit(name, files);
+  const secrets = await mkdtemp(join(tmpdir(), "headpond-test-"));
+  t.after(() => rm(secrets, { recursive: true }));
+  const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_ACCESS_TOKEN_FILE: join(secrets, "node") };
+  await writeFile(environment.HEADPOND_ACCESS_TOKEN_FILE, "0123456789abcdef".repeat(4));
+  const run = async (cluster: TestCluster): Promise<void> => {
+    const { directory, masterAddress: masters } = cluster;
+    for (const name of ["acme/hidden", "acme/private", "models--acme--cached"]) {
+      await writeModel(join(directory, "store", name), files);
+    }
+    await using anybody = connect({ masters });
+    await anybody.mount("/models", `file://${join(directory, "store")}`);
+    await anybody.resolveModel("hf://acme/open");
+    await anybody.aliases.set("/models/acme/open@prod", "/models/acme/private");
+    await cluster.run("access", "on");
+    await cluster.run("access", "grant", "alice", "read", "/hub");
+    await using client = connect({ masters, token: (await cluster.run("tokens", "add", "alice")).stdout.trim() });
+    const repositories = new EngineRepositories({ named: [], clock: new NodeClock() });
+    const resolve = async (name: string, revision = "main", kind: "model" | "dataset" = "model"): Promise<string> =>
+      (await repositories.resolve({ kind, name }, revision, { client, hubToken: undefined })).commit.commit;
+
+    assert.deepEqual([await resolve("acme/open"), await resolve("acme/open", "v1")], [commit, commit]);
+    assert.equal(await resolve("acme/data", "main", "dataset"), data);
+    await assert.rejects(resolve("acme/open", "prod"), { code: "denied" });
+
+    // Neither the refusals nor the masters tell a directory of others from one that does not exist.
+    const answers = new Set<string>();
+    for (const name of ["hidden", "cached", "private", "none"]) {
+      answers.add((await resolve(`acme/${name}`).catch(String)).replaceAll(name, "NAME"));
+      const snapshot = `/hub/models--acme--${name}/snapshots/${commit}`;
+      assert.equal(await client.vacantDirectory(snapshot, "main", {}).catch(() => undefined), undefined);
+    }
+    assert.equal(answers.size, 1);
+    assert.match([...answers].join(), /alice may not/);
+  };
+  await withCluster(0, run, { environment });
+});
