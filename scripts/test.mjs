@@ -47,7 +47,7 @@ const testKinds = Object.keys(suffixes);
 /** Multi-process tests, which are idle for about half of their time. */
 const waitingFiles = /\.(integration|e2e|system)\.test\.ts$/;
 /** Small files that run longest; for the others, file size predicts run time. */
-const longFiles = /\.sim\.test\.ts$|masters-faults\.system\.test\.ts$/;
+const longFiles = /\.sim\.test\.ts$|(masters-faults|integrity|mixed-workers|mounts|engines)\.system\.test\.ts$/;
 const staticNames = staticGates.map(({ name }) => name);
 const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
 const tiers = {
