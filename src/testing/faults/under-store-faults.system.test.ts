@@ -90,7 +90,12 @@ test("readers of a store that is down, silent, broken, lying or throttling get c
     const cold = randomBytes(5 * MiB + 3);
     origin.put("repo/held.bin", held);
     const faults = ["silent", "stalls", "cuts", "broken", "throttles"] as const satisfies Fault[];
-    for (const name of [...faults, "short-range"]) origin.put(`repo/${name}.safetensors`, cold);
+    origin.put("repo/short-range.safetensors", cold);
+    // Each fault has a mount of its own. In one mount, throttling lowers the concurrency of all reads, and the others
+    // would queue behind the silent ones in an order that depends on the machine.
+    const stores = await Promise.all(faults.map(async (fault) => ({ fault, store: await FaultOrigin.start() })));
+    t.after(() => Promise.all(stores.map(({ store }) => store.close())));
+    for (const { fault, store } of stores) store.put(`repo/${fault}.safetensors`, cold);
     const dying = await FaultOrigin.start();
     dying.put("repo/down.safetensors", cold);
     await withCluster(1, async (cluster) => {
@@ -98,11 +103,12 @@ test("readers of a store that is down, silent, broken, lying or throttling get c
       await client.mkdir("/models");
       await client.mount("/models/org", origin.uri);
       await client.mount("/models/down", dying.uri);
+      for (const { fault, store } of stores) await client.mount(`/models/${fault}`, store.uri);
       assert.equal((await cluster.json<JobStatus>("load", "/models/org/repo/held.bin")).state, "succeeded");
-      for (const place of ["org", "down"]) for await (const _ of client.list(`/models/${place}/repo`));
+      for (const place of ["org", "down", ...faults]) for await (const _ of client.list(`/models/${place}/repo`));
       const { files = "", hf = "" } = cluster.workers[0]?.ready.endpoints ?? {};
       // The mirror knows the revision before the fault; what it lacks are the bytes.
-      for (const place of ["org", "down"]) {
+      for (const place of ["org", "down", ...faults]) {
         assert.equal((await ask(`${hf}/api/models/${place}/repo/revision/main`)).status, 200);
       }
 
@@ -131,7 +137,7 @@ test("readers of a store that is down, silent, broken, lying or throttling get c
         origin.faults.set("repo/short-range.safetensors", "short-range");
         assert.equal(sha256(await readWhole(client, "/models/org/repo/short-range.safetensors")), sha256(cold));
       });
-      for (const fault of faults) origin.faults.set(`repo/${fault}.safetensors`, fault);
+      for (const { fault, store } of stores) store.faults.set(`repo/${fault}.safetensors`, fault);
       const down = async (): Promise<void> => {
         const resume = await dying.down();
         await check("down", "down");
@@ -143,13 +149,12 @@ test("readers of a store that is down, silent, broken, lying or throttling get c
         await resume();
       };
       // A store that hangs does not keep others from being read: the one that is down is asked beside it.
-      await Promise.all([t.test("down", down), ...faults.map((fault) => t.test(fault, () => check("org", fault)))]);
+      await Promise.all([t.test("down", down), ...faults.map((fault) => t.test(fault, () => check(fault, fault)))]);
       await t.test("and once it is well again the bytes come, whole", async () => {
-        origin.faults.clear();
+        for (const { store } of stores) store.faults.clear();
         for (const name of [...faults, "down"]) {
-          const place = name === "down" ? "down" : "org";
-          await eventuallyReads(client, `/models/${place}/repo/${name}.safetensors`, cold);
-          const response = await fetch(`${hf}/${place}/repo/resolve/main/${name}.safetensors`);
+          await eventuallyReads(client, `/models/${name}/repo/${name}.safetensors`, cold);
+          const response = await fetch(`${hf}/${name}/repo/resolve/main/${name}.safetensors`);
           assert.equal(sha256(new Uint8Array(await response.arrayBuffer())), sha256(cold));
         }
         await dying.close();
