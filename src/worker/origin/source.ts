@@ -77,6 +77,11 @@ export type OriginDependencies = {
   readonly nameOf: (mountId: MountId) => string;
 };
 
+/** A timer that fires later than this shows that the process was not running. */
+const timerDelayMsMax = 1000;
+/** A silent read is ended a tenth of its timeout early, and at most this much. */
+const leadMsMax = 1000;
+
 /** A store that timed out is tried once more; after that the reader decides. */
 export const silentAttemptsMax = 2;
 
@@ -251,6 +256,8 @@ class ReadWatch {
   /** Until the next check. */
   #checkMs: number;
   #sinceMs: number;
+  /** When the timer was set. */
+  #armedMs: number;
   #timer: Timer;
   /** One function for all timers, because every chunk sets one. */
   readonly #onTimer = (): void => this.#check();
@@ -273,6 +280,7 @@ class ReadWatch {
     this.#isEmpty = run.filledBytes === 0;
     this.#timed = stallPolicy.late.begin(clock.monotonicMs());
     this.#sinceMs = clock.monotonicMs();
+    this.#armedMs = this.#sinceMs;
     this.#checkMs = Math.min(limits.quietMs, store.traits.silenceMsMax ?? limits.stallTimeoutMs);
     this.#timer = clock.timer(this.#checkMs, this.#onTimer);
   }
@@ -327,6 +335,7 @@ class ReadWatch {
     this.#timer.clear();
     this.#silentMs = 0;
     this.#sinceMs = clock.monotonicMs();
+    this.#armedMs = this.#sinceMs;
     this.#checkMs = Math.min(limits.quietMs, this.#store.traits.silenceMsMax ?? limits.stallTimeoutMs);
     if (!this.#attempt.signal.aborted) this.#timer = clock.timer(this.#checkMs, this.#onTimer);
   }
@@ -338,9 +347,15 @@ class ReadWatch {
     const silenceMsMax = traits.silenceMsMax ?? limits.stallTimeoutMs;
     // The store is not to blame while the ring waits for the disk.
     if (this.#run.awaitsResources) return this.#rearm();
-    // Counted in checks, so that time in which this process was not scheduled does not count as silence.
-    this.#silentMs += this.#checkMs;
-    if (this.#silentMs >= silenceMsMax) {
+    // The timers' small delays count, or they would add up until the store's own client retries first, which starts the
+    // wait anew. A long delay is time in which this process was not scheduled, and no silence.
+    const nowMs = clock.monotonicMs();
+    const delayMs = nowMs - this.#armedMs - this.#checkMs;
+    this.#silentMs += this.#checkMs + (delayMs > 0 && delayMs <= timerDelayMsMax ? delayMs : 0);
+    this.#armedMs = nowMs;
+    // The store's client has the same timeout, and would retry the request by itself.
+    const limitMs = silenceMsMax - (traits.silenceMsMax === undefined ? 0 : Math.min(leadMsMax, silenceMsMax / 10));
+    if (this.#silentMs >= limitMs) {
       const hint = traits.silenceMsMax === undefined ? "" : ": if it is only slow, raise requestTimeout of its mount";
       const message = `${file.descriptor.path}: ${uri} gave no bytes for ${silenceMsMax} ms${hint}`;
       this.#attempt.abort(new HeadpondError("under-store", message, { details: { storeSilent: true } }));
@@ -348,8 +363,7 @@ class ReadWatch {
       this.#attempt.abort(new SlotYielded());
     else if (this.isLate) this.#attempt.abort(new ReadRestarted());
     else {
-      // The last check must come before the store's own client would retry the request.
-      this.#checkMs = Math.min(limits.quietMs, silenceMsMax - this.#silentMs);
+      this.#checkMs = Math.min(limits.quietMs, limitMs - this.#silentMs);
       this.#timer = clock.timer(this.#checkMs, this.#onTimer);
     }
   }
