@@ -348,7 +348,7 @@ class ReadWatch {
     // The store is not to blame while the ring waits for the disk.
     if (this.#run.awaitsResources) return this.#rearm();
     // The timers' small delays count, or they would add up until the store's own client retries first, which starts the
-    // wait anew. A long delay is time in which this process was not scheduled, and no silence.
+    // wait again. A long delay is time in which this process was not scheduled, and no silence.
     const nowMs = clock.monotonicMs();
     const delayMs = nowMs - this.#armedMs - this.#checkMs;
     this.#silentMs += this.#checkMs + (delayMs > 0 && delayMs <= timerDelayMsMax ? delayMs : 0);
