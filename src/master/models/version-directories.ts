@@ -1,5 +1,5 @@
 /**
- * Which of a model's version directories a revision means. Only the namespace is read, and only this model's part of it.
+ * Finds the version directory that a revision means. Only the namespace is read, and only this model's part of it.
  * Aliases come first (services/alias-middleware.ts).
  */
 

@@ -1,4 +1,4 @@
-/** Which blocks of a cached file are present and verified, and whether the file is complete or suspect; no I/O. */
+/** Tracks the present and verified blocks of a cached file, and whether it is complete or suspect; no I/O. */
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { BlockIndex } from "../../base/ids.ts";
