@@ -6,8 +6,8 @@ import { version } from "../server/version.ts";
 const root = new URL("../../", import.meta.url);
 const read = (path: string): string => readFileSync(new URL(path, root), "utf8");
 
-test("the changelog starts with this version", () => {
-  assert.equal(/^## (.*)$/m.exec(read("CHANGELOG.md"))?.[1], version);
+test("the changelog starts with this version and its date", () => {
+  assert.equal(/^## (\S+) \(\d{4}-\d\d-\d\d\)$/m.exec(read("CHANGELOG.md"))?.[1], version);
 });
 
 test("the lock file has this version", () => {
