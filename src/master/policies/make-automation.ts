@@ -11,6 +11,7 @@ import { PolicyStore } from "./policy-store.ts";
 import { publishingLimits as limitsDefault, Publishing, type PublishingDependencies } from "./publishing.ts";
 import { ReadyNotices, type ReadyNoticesDependencies } from "./ready-notices.ts";
 import { RevisionTrees } from "./revision-trees.ts";
+import type { RolloutReports } from "./rollout-reports.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
 import { VersionCheck } from "./version-check.ts";
 import { VersionStore } from "./version-store.ts";
@@ -85,30 +86,30 @@ export function makeAutomation(parts: AutomationParts): Automation {
     clock,
     logger,
   });
-  addRolloutMetrics(parts.metrics, automation);
+  addRolloutMetrics(parts.metrics, automation.reports);
   return automation;
 }
 
 export function addRolloutMetrics(
   metrics: Metrics,
-  automation: Pick<Automation, "obstacles" | "targets" | "belowTargetCount">,
+  reports: Pick<RolloutReports, "obstacles" | "targets" | "belowTargetCount">,
 ): void {
   metrics.gauge(
     "headpond_master_models_below_target",
     "Model versions that are READY on fewer workers than their policies want (leader only)",
-    () => automation.belowTargetCount,
+    () => reports.belowTargetCount,
   );
   metrics.gaugeVector(
     "headpond_master_model_wanted_workers",
     `Copies of a model version that policies want, for up to ${measuredModelsMax} versions, those below target first (leader only)`,
     ["model"],
-    () => automation.targets(measuredModelsMax).map(({ path, wanted }) => ({ labels: { model: path }, value: wanted })),
+    () => reports.targets(measuredModelsMax).map(({ path, wanted }) => ({ labels: { model: path }, value: wanted })),
   );
   metrics.gaugeVector(
     "headpond_master_model_ready_workers",
     "The part of `headpond_master_model_wanted_workers` that is READY",
     ["model"],
-    () => automation.targets(measuredModelsMax).map(({ path, ready }) => ({ labels: { model: path }, value: ready() })),
+    () => reports.targets(measuredModelsMax).map(({ path, ready }) => ({ labels: { model: path }, value: ready() })),
   );
   metrics.gaugeVector(
     "headpond_master_rollouts_blocked",
@@ -116,7 +117,7 @@ export function addRolloutMetrics(
     ["cause"],
     () => {
       // An owner's pool may be scaled to zero, which is normal.
-      const blocked = automation.obstacles.filter(
+      const blocked = reports.obstacles.filter(
         ({ cause, version }) => cause !== "no-workers" || version.ownedPolicy === undefined,
       );
       const byCause = Map.groupBy(blocked, ({ cause }) => cause);

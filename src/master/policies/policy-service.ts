@@ -18,8 +18,9 @@ import type { TreeFiles } from "../models/tree-files.ts";
 import type { CopyTask } from "../replication/demand.ts";
 import type { ReplicationManager } from "../replication/replication-manager.ts";
 import type { AliasStore } from "./alias-store.ts";
-import { type Automation, nameOf } from "./automation.ts";
+import type { Automation } from "./automation.ts";
 import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
+import { nameOf } from "./demand-names.ts";
 import { governing, ownedRules } from "./policy-store.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -158,7 +159,7 @@ export class PolicyService {
       decisions.flatMap((each) => (each.governing === undefined ? [] : each.versions.map(keyOf))),
     );
     const versions = decisions.flatMap((decision) => {
-      const obstacles = automation.obstaclesOf(decision);
+      const obstacles = automation.reports.obstaclesOf(decision);
       return decision.versions
         .filter((version) => isWithin(version.path, path) || isWithin(version.series, path))
         .filter((version) => decision.governing !== undefined || !governed.has(keyOf(version)))
@@ -180,7 +181,7 @@ export class PolicyService {
             isInStore: isCurrent && files.length > 0,
             ...(publishedMs === undefined ? {} : { publishedMs }),
             ...(readyMs === undefined ? {} : { readyMs }),
-            readyOn: automation.readyOn(version),
+            readyOn: automation.readiness.readyOn(version),
             aliases: names,
             ...(policy === undefined ? {} : { policy }),
             ...(reason === undefined ? {} : { reason }),
@@ -222,7 +223,7 @@ export class PolicyService {
       const workers = [...new Set(tasks.flatMap((task) => task.workers))].sort();
       return { ...shared, kind: "load", workers, bytes: size * workers.length };
     }
-    const holding = automation.readyOn(version);
+    const holding = automation.readiness.readyOn(version);
     if (holding.length === 0) return undefined;
     const held = { ...shared, workers: holding, bytes: size * holding.length };
     if (decision.leaving.includes(version)) return { ...held, kind: "free" };
@@ -258,7 +259,7 @@ export class PolicyService {
       for (const rival of governing?.rivals ?? []) rivals.set(rival, (rivals.get(rival) ?? new Set()).add(series));
     }
     const blocked = decisions
-      .flatMap((decision) => this.#deps.automation.obstaclesOf(decision))
+      .flatMap((decision) => this.#deps.automation.reports.obstaclesOf(decision))
       .filter(({ cause }) => cause !== "progress");
     return [
       ...Array.from(

@@ -246,7 +246,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     registry,
     budgets,
     originLimits,
-    automation,
+    rollouts: automation.reports,
     models,
     id,
     knowsLeader: () => leadership.knowsLeader,

@@ -20,7 +20,7 @@ import type { EgressBudgets } from "../egress/budgets.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
-import type { Automation } from "../policies/automation.ts";
+import type { RolloutReports } from "../policies/rollout-reports.ts";
 import { isServing, type RegisteredWorker, type WorkerRegistry } from "../workers/worker-registry.ts";
 import { isClientNamed, type ReportedReader, readerWaits, reportedReaders } from "./reader-waits.ts";
 import { idleModel, loadWaits, noLeader, rolloutWait, waitCauseLimits } from "./wait-causes.ts";
@@ -45,7 +45,7 @@ export type WaitsDependencies = {
   readonly registry: Pick<WorkerRegistry, "all" | "get">;
   readonly budgets: Pick<EgressBudgets, "refusing">;
   readonly originLimits: Pick<OriginRateLimits, "states">;
-  readonly automation: Pick<Automation, "obstacles">;
+  readonly rollouts: Pick<RolloutReports, "obstacles">;
   readonly models: Pick<Models, "list" | "holding" | "recent" | "statusOf">;
   /** This master's id. */
   readonly id: string;
@@ -199,9 +199,9 @@ export class Waits {
   }
 
   #sampleRollouts(failed: readonly JobStatus[]): Rollout[] {
-    const { automation, clock } = this.#deps;
+    const { rollouts: reports, clock } = this.#deps;
     this.#sampledMs.rollout = clock.monotonicMs();
-    const { obstacles } = automation;
+    const { obstacles } = reports;
     const loads = obstacles.length === 0 ? [] : [...this.#loads, ...failed.flatMap((job) => this.#waitsOf(job))];
     const loadsOf = Map.groupBy(loads.sort(byUrgency), ({ path }) => path);
     const rollouts = obstacles.map((obstacle) => {

@@ -1,0 +1,46 @@
+/** Finds the workers on which a version is READY: those that are live and cache all of its selected files. */
+
+import type { FileDescriptor } from "../../base/file.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { Area, PlacedWorker } from "../../base/models/placement.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import { type Version, wantedFiles } from "./decisions.ts";
+
+export type ReadinessDependencies = {
+  readonly registry: Pick<WorkerRegistry, "live">;
+  readonly blockMap: Pick<BlockMap, "holders" | "isComplete">;
+};
+
+export class Readiness {
+  readonly #deps: ReadinessDependencies;
+
+  constructor(dependencies: ReadinessDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Live workers with all selected files of a version. */
+  readyOn(version: Pick<Version, "files" | "selected">): WorkerId[] {
+    const files = wantedFiles(version);
+    const [first] = files;
+    // Most versions are not cached anywhere.
+    const some = first === undefined ? [] : this.#deps.blockMap.holders(first.inodeId, first.contentVersion);
+    if (some.length === 0) return [];
+    const live = new Set(this.workers().map(({ id }) => id));
+    return some.filter((id) => live.has(id) && files.every((file) => this.isComplete(id, file))).sort();
+  }
+
+  isAt(version: Pick<Version, "files" | "selected">, areas: readonly Area[]): boolean {
+    const whole = new Set(this.readyOn(version));
+    const isIn = ({ workers, copies }: Area): boolean => [...workers].filter((id) => whole.has(id)).length >= copies;
+    return areas.length > 0 && areas.every(isIn);
+  }
+
+  isComplete(worker: WorkerId, { inodeId, contentVersion }: FileDescriptor): boolean {
+    return this.#deps.blockMap.isComplete(worker, inodeId, contentVersion);
+  }
+
+  workers(): PlacedWorker[] {
+    return this.#deps.registry.live().map(({ id, address, labels }) => ({ id, place: address.place, labels }));
+  }
+}

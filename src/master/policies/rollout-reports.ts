@@ -1,0 +1,177 @@
+/** Reports on the leader's last pass over the policies: unmet demands, failures, and the obstacles of each rollout. */
+
+import type { JobStatus } from "../../base/cluster.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { areasOf } from "../../base/models/placement.ts";
+import type { Path } from "../../base/path.ts";
+import { tooLarge } from "../../base/status/space-remedies.ts";
+import { formatBytes, formatCount } from "../../base/units.ts";
+import { sizeOf } from "../models/subsets.ts";
+import type { CopyTask, PolicyDemand } from "../replication/demand.ts";
+import type { Notices } from "../state/notices.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { AliasStore } from "./alias-store.ts";
+import type { AliasSwitches } from "./alias-switches.ts";
+import { type Decision, type Version, wantedFiles } from "./decisions.ts";
+import { nameOf } from "./demand-names.ts";
+import { type Obstacle, obstaclesOf, type Problem } from "./obstacles.ts";
+import type { Publishing } from "./publishing.ts";
+import type { Readiness } from "./readiness.ts";
+
+const remembersMax = 100_000;
+
+export type RolloutReportsDependencies = {
+  readonly aliases: Pick<AliasStore, "get">;
+  readonly switches: Pick<AliasSwitches, "errorOf">;
+  readonly publishing: Pick<Publishing, "progressOf">;
+  readonly readiness: Readiness;
+  readonly registry: Pick<WorkerRegistry, "live" | "get">;
+  /** The reason why a budget keeps loads of a path waiting, if one does. */
+  readonly budgetWait: (path: Path) => string | undefined;
+  readonly notices: Notices;
+};
+
+/** The demands of a pass, and those of them that were unmet. */
+type Demands = { readonly all: readonly PolicyDemand[]; readonly open: readonly PolicyDemand[] };
+
+export class RolloutReports {
+  readonly #deps: RolloutReportsDependencies;
+  /** The reason why each demand is unmet, by its name. */
+  readonly #problems = new Map<string, { readonly cause: "room" | "load"; readonly reason: string }>();
+  #lacking = new Set<string>();
+  #decisions: readonly Decision[] = [];
+  #demands: Demands = { all: [], open: [] };
+  /** Since this master started. */
+  failedCount = 0;
+
+  constructor(dependencies: RolloutReportsDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Those of the last pass. */
+  get decisions(): readonly Decision[] {
+    return this.#decisions;
+  }
+
+  /** Records a pass, and forgets the problems of demands that are met. */
+  record(decisions: readonly Decision[], demands: Demands): void {
+    this.#decisions = decisions;
+    this.#demands = demands;
+    const unmet = new Set(demands.open.map(({ name }) => name));
+    for (const name of this.#problems.keys()) if (!unmet.has(name)) this.#problems.delete(name);
+  }
+
+  clear(): void {
+    this.record([], { all: [], open: [] });
+    this.#lacking.clear();
+  }
+
+  onReady(version: Version): void {
+    this.#problems.delete(nameOf(version));
+  }
+
+  /** The obstacles of all rollouts, as of the last pass of this leader. */
+  get obstacles(): Obstacle[] {
+    return this.#decisions.flatMap((decision) => this.obstaclesOf(decision));
+  }
+
+  /** The number of models that lacked copies in the last pass. */
+  get belowTargetCount(): number {
+    return new Set(this.#demands.open.map(({ path }) => path)).size;
+  }
+
+  /** The copies that policies and aliases want of up to `max` models, those that lack some first. */
+  targets(max: number): { readonly path: Path; readonly wanted: number; readonly ready: () => number }[] {
+    const open = new Set(this.#demands.open);
+    const readyOf = (demand: PolicyDemand): number => {
+      const { files, within, copies } = demand;
+      if (!open.has(demand)) return copies;
+      return Math.min(
+        copies,
+        [...within].filter((id) => files.every((file) => this.#deps.readiness.isComplete(id, file))).length,
+      );
+    };
+    const byPath = Map.groupBy(new Set([...open, ...this.#demands.all]), ({ path }) => path);
+    return [...byPath].slice(0, max).map(([path, demands]) => ({
+      path,
+      wanted: demands.reduce((sum, { copies }) => sum + copies, 0),
+      ready: () => demands.reduce((sum, demand) => sum + readyOf(demand), 0),
+    }));
+  }
+
+  /** The reasons why versions of a model have not been rolled out. */
+  obstaclesOf(decision: Decision): Obstacle[] {
+    const { spread, policy } = decision.governing?.rule ?? {};
+    const alias = policy?.alias === undefined ? undefined : (`${decision.series}@${policy.alias}` as Path);
+    return obstaclesOf(decision, {
+      alias: alias === undefined ? undefined : this.#deps.aliases.get(alias),
+      areas: () => (spread === undefined ? undefined : areasOf(spread, this.#deps.readiness.workers())),
+      readyOn: (version) => this.#deps.readiness.readyOn(version),
+      problemOf: (version) => this.#problemOf(version, alias),
+    });
+  }
+
+  #problemOf(version: Version, alias: Path | undefined): Problem | undefined {
+    const { publishing, budgetWait } = this.#deps;
+    if (version.readyMs !== undefined) {
+      const reason = alias === undefined ? undefined : this.#deps.switches.errorOf(alias);
+      if (reason !== undefined) return { cause: "alias", reason };
+      // An owner also needs to know why a worker that joined later lacks the version.
+      if (version.ownedPolicy === undefined) return undefined;
+    }
+    const { failure } = publishing.progressOf(version);
+    if (version.publishedMs === undefined && failure !== undefined) {
+      return { cause: "unreadable", reason: `its files could not be checked: ${failure}` };
+    }
+    const budget = budgetWait(version.path);
+    if (budget !== undefined) return { cause: "budget", reason: budget };
+    const problem = this.#problems.get(nameOf(version));
+    return problem?.cause === "room" && !this.#lacking.has(nameOf(version)) ? undefined : problem;
+  }
+
+  onShortage(tasks: readonly CopyTask[]): void {
+    this.#lacking = new Set(tasks.flatMap(({ demand }) => demand.name ?? []));
+    for (const { demand, path, bytes, lacking } of tasks) {
+      if (demand.name === undefined) continue;
+      const copies = lacking === 1 ? "a copy" : `${lacking} copies`;
+      const targets = this.#deps.registry.live().filter(({ id }) => demand.within?.has(id) ?? true);
+      const small = targets.filter(({ capacityBytes }) => capacityBytes < bytes).length;
+      const isTooLarge = small > 0 && targets.length - small < demand.copies;
+      const excess = isTooLarge ? `, ${tooLarge.model} of ${formatCount(small, "worker")}` : "";
+      this.#fail(
+        demand.name,
+        "room",
+        `no worker has room for ${copies} of ${path}, which take ${formatBytes(bytes)} each${excess}`,
+      );
+    }
+  }
+
+  onLoadEnded(name: string, { state, reason, failed }: JobStatus): void {
+    if (state === "succeeded" || state === "cancelled") return;
+    const remaining = failed.filter(({ worker }) => this.#deps.registry.get(worker as WorkerId) !== undefined);
+    // It failed only on workers that were removed on purpose.
+    if (failed.length > 0 && remaining.length === 0) return;
+    const [first] = remaining;
+    const why = first === undefined ? (reason ?? state) : `${first.path} on ${first.worker}: ${first.message}`;
+    this.#fail(name, "load", `a load ${state === "partial" ? "succeeded only in part" : state}: ${why}`);
+  }
+
+  /** Whether freeing other versions could help. It cannot if the version is larger than every cache. */
+  lacksRoom(version: Version): boolean {
+    if (!this.#lacking.has(nameOf(version))) return false;
+    const bytes = sizeOf(wantedFiles(version));
+    return this.#deps.registry.live().some(({ capacityBytes }) => capacityBytes >= bytes);
+  }
+
+  /** Notifies once per cause. */
+  #fail(name: string, cause: "room" | "load", reason: string): void {
+    const isKnown = this.#problems.get(name)?.cause === cause;
+    if (this.#problems.size >= remembersMax) this.#problems.clear();
+    this.#problems.set(name, { cause, reason });
+    // The load is retried every minute, with a slightly different error each time.
+    if (isKnown) return;
+    this.failedCount++;
+    const [commit = ""] = name.split(/[: ]/, 1);
+    this.#deps.notices.tell({ kind: "failed", path: name.slice(name.indexOf(" ") + 1) as Path, commit, reason });
+  }
+}
