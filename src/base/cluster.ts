@@ -202,6 +202,9 @@ export const Holding = Type.Object({
 });
 export type Holding = Static<typeof Holding>;
 
+/** Base files that one file may be a delta against. */
+export const baseFilesMax = 4;
+
 /** An order from a master, delivered in sequence on the worker's `attachWorker` stream. */
 export const WorkerOrder = Type.Union([
   /** `term` is the master's current term. Workers ignore orders from a leader of an older term. */
@@ -243,6 +246,12 @@ export const WorkerOrder = Type.Union([
     files: Type.Array(FileDescriptor),
     /** The regions of all workers in this load, if there are several. They fetch cooperatively. */
     domains: Type.Optional(Type.Array(Type.String())),
+    /** Earlier files, best first, against which a file may arrive as a delta. */
+    bases: Type.Optional(
+      Type.Array(
+        Type.Object({ file: FileVersionIdSchema, bases: Type.Array(FileVersionIdSchema, { maxItems: baseFilesMax }) }),
+      ),
+    ),
     /** The load's span, in the form of the HTTP header. */
     traceparent: Type.Optional(Type.String()),
   }),

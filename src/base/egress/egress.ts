@@ -44,7 +44,14 @@ const link = {
 };
 
 /** A worker's count for one directory. */
-export const EgressCount = Type.Object({ ...link, directory: Type.String({ maxLength: 4096 }), ...amounts });
+export const EgressCount = Type.Object({
+  ...link,
+  directory: Type.String({ maxLength: 4096 }),
+  ...amounts,
+  /** How much more than `bytes` would have crossed the link without compression and deltas. Absent if nothing. */
+  encodingSavedBytes: Type.Optional(Count),
+  encodingSavedMicroDollars: Type.Optional(Count),
+});
 export type EgressCount = Static<typeof EgressCount>;
 
 /** One meter's counts since its previous report. The worker resends a report until it is committed. */
