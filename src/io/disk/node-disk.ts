@@ -161,6 +161,9 @@ class NodeFile implements DiskFile {
   readonly path: string;
   #descriptor: number;
   readonly #calls: SystemCalls | undefined;
+  /** Calls on the thread pool that have not returned. Each holds the descriptor's number. */
+  #pendingCalls = 0;
+  #closeWhenIdle: (() => void) | undefined;
 
   constructor(path: string, descriptor: number, calls?: SystemCalls) {
     this.path = path;
@@ -177,22 +180,15 @@ class NodeFile implements DiskFile {
     if (length <= inlineReadBytesMax && this.#calls?.readCached(this.#descriptor, buffer, position) === length) {
       return Promise.resolve(length);
     }
-    return new Promise((resolve, reject) => {
-      fs.read(this.#descriptor, buffer, 0, buffer.length, position, (error, count) =>
-        error === null ? resolve(count) : reject(error),
-      );
-    });
+    return this.#call((done) => fs.read(this.#descriptor, buffer, 0, length, position, done));
   }
 
   async write(buffer: Uint8Array, position: number): Promise<void> {
     for (let written = 0; written < buffer.length; ) {
       // A write may be short, for example on a full disk; the next one then reports the error.
-      written += await new Promise<number>((resolve, reject) => {
-        const at = position + written;
-        fs.write(this.#descriptor, buffer, written, buffer.length - written, at, (error, count) =>
-          error === null ? resolve(count) : reject(error),
-        );
-      });
+      written += await this.#call<number>((done) =>
+        fs.write(this.#descriptor, buffer, written, buffer.length - written, position + written, done),
+      );
     }
   }
 
@@ -207,23 +203,19 @@ class NodeFile implements DiskFile {
   }
 
   datasync(): Promise<void> {
-    return new Promise((resolve, reject) => fs.fdatasync(this.#descriptor, settle(resolve, reject)));
+    return this.#call<void>((done) => fs.fdatasync(this.#descriptor, done));
   }
 
   truncate(sizeBytes: number): Promise<void> {
-    return new Promise((resolve, reject) => fs.ftruncate(this.#descriptor, sizeBytes, settle(resolve, reject)));
+    return this.#call<void>((done) => fs.ftruncate(this.#descriptor, sizeBytes, done));
   }
 
   setModified(modifiedMs: number): Promise<void> {
-    return new Promise((resolve, reject) =>
-      fs.futimes(this.#descriptor, modifiedMs / 1000, modifiedMs / 1000, settle(resolve, reject)),
-    );
+    return this.#call<void>((done) => fs.futimes(this.#descriptor, modifiedMs / 1000, modifiedMs / 1000, done));
   }
 
-  stat(): Promise<FileStat> {
-    return new Promise((resolve, reject) => {
-      fs.fstat(this.#descriptor, (error, stats) => (error === null ? resolve(toFileStat(stats)) : reject(error)));
-    });
+  async stat(): Promise<FileStat> {
+    return toFileStat(await this.#call<fs.Stats>((done) => fs.fstat(this.#descriptor, done)));
   }
 
   statSync(): FileStat {
@@ -234,12 +226,28 @@ class NodeFile implements DiskFile {
     return this.#calls?.punch(this.#descriptor, position, lengthBytes) === 0;
   }
 
-  /** Idempotent, because the descriptor number may have been reused by then. */
+  /**
+   * Idempotent, because the descriptor number may have been reused by then. For the same reason the descriptor outlives
+   * pending calls, which would otherwise fail or reach another file. The caller does not wait for them: they may hang.
+   */
   async close(): Promise<void> {
     const descriptor = this.#descriptor;
     if (descriptor === -1) return;
     this.#descriptor = -1;
-    await closeDescriptor(descriptor);
+    if (this.#pendingCalls === 0) await closeDescriptor(descriptor);
+    else this.#closeWhenIdle = () => fs.close(descriptor, () => {});
+  }
+
+  #call<T>(start: (done: (error: Error | null, result: T) => void) => void): Promise<T> {
+    return new Promise((resolve, reject) => {
+      start((error, result) => {
+        if (--this.#pendingCalls === 0) this.#closeWhenIdle?.();
+        if (error) reject(error);
+        else resolve(result);
+      });
+      // After the start, which throws if the file is closed.
+      this.#pendingCalls++;
+    });
   }
 }
 

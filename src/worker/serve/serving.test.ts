@@ -349,6 +349,8 @@ test("small reads, verify and free over RPC share the port with HTTP", async () 
     assert.deepEqual(await client.call(verify, {}), { blocks: 4, bytes: file.sizeBytes, damaged: 1 });
     assert.ok(worker.cache.get(file.id)?.has(1 as BlockIndex), "the damaged block came back");
     assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
+    // The response arrives before the worker closes the file, and an open file is freed later.
+    await cluster.until("the file is closed", () => worker.cache.get(file.id)?.isOpen === false);
     assert.deepEqual(await client.call(free, { ids: [file.id] }), { bytes: file.sizeBytes });
     await client.close();
   });
