@@ -12,6 +12,7 @@ import { type FakeHub, startFakeHub } from "./hub/fake-hub.ts";
 import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
+import { startKeyedBucket } from "./under-stores/keyed-bucket.ts";
 
 const options = { skip: whyNoMounts(), timeout: 300_000 };
 const weights = (fill: string): Buffer => Buffer.alloc(MiB, fill);
@@ -225,3 +226,37 @@ test(
     });
   },
 );
+
+test("after an S3 key is rotated, new pods start without a restart or a refetch", options, async () => {
+  const files = ["new/config.json", "new/model.safetensors", "old/config.json", "old/model.safetensors"];
+  const objects = Object.fromEntries(files.map((name) => [name, JSON.stringify({ name })]));
+  await using bucket = await startKeyedBucket(objects, { id: "FIRST", secret: "first-secret" });
+  await withNode(async (node) => {
+    const [idFile, secretFile] = [join(node.cluster.directory, "key-id"), join(node.cluster.directory, "key-secret")];
+    const updateSecret = (): void => {
+      writeFileSync(idFile, bucket.key.id, { mode: 0o600 });
+      writeFileSync(secretFile, bucket.key.secret, { mode: 0o600 });
+    };
+    const start = async (pod: string, model: string): Promise<string> =>
+      readFileSync(join(await node.publish(pod, { model: `/models/acme/${model}` }), "model.safetensors"), "utf8");
+    updateSecret();
+    const keys = [`accessKeyId=file:${idFile}`, `secretAccessKey=file:${secretFile}`];
+    const mount = ["/models/acme", "s3://weights", "--read-only", "--option", `endpoint=${bucket.endpoint}`, ...keys];
+    assert.equal((await node.cluster.run("unmount", "/models")).code, 0);
+    const mounted = await node.cluster.run("mount", ...mount, "region=us-east-1");
+    assert.equal(mounted.code, 0, mounted.stderr);
+    assert.equal(await start("before", "old"), objects["old/model.safetensors"]);
+
+    bucket.key = { id: "SECOND", secret: "second-secret" };
+    updateSecret();
+    bucket.reads.length = 0;
+    // The kubelet repeats a refused mount, and the key's files are read again only every few seconds.
+    let uncached: unknown;
+    for (const endMs = Date.now() + 60_000; typeof uncached !== "string" && Date.now() < endMs; await sleep(500))
+      uncached = await start("uncached", "new").catch((error: unknown) => error);
+    assert.equal(uncached, objects["new/model.safetensors"]);
+    assert.equal(await start("cached", "old"), objects["old/model.safetensors"]);
+    assert.deepEqual(bucket.reads.toSorted(), ["new/config.json", "new/model.safetensors"]);
+    for (const pod of ["before", "uncached", "cached"]) await node.unpublish(pod);
+  });
+});
