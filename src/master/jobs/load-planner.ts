@@ -19,6 +19,7 @@ import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.t
 import { tooLarge } from "../../base/status/space-remedies.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
+import { describeLeasedSpace, type LeasedModel } from "./leased-space.ts";
 import { exceededBudgets } from "./load-budgets.ts";
 import { LoadPrice, type LoadPrices, type PricedLoad } from "./load-price.ts";
 
@@ -29,6 +30,7 @@ export type PlannedWorker = {
   readonly capacityBytes: number;
   /** Cached bytes that cannot be evicted (pinned or being read). */
   readonly keptBytes?: number;
+  readonly leases?: readonly LeasedModel[] | undefined;
   /** The largest file that the worker can cache, if known. */
   readonly fileBytesMax?: number;
   /** Space reserved by running jobs, excluding the files in `except`. Called only for candidate workers. */
@@ -271,6 +273,7 @@ export class LoadPlanner {
     const othersBytes = Math.max(0, keptBytes - this.#cachedOn(worker));
     if (this.#bytes + othersBytes + promisedBytes <= capacityBytes) return undefined;
     const excess = this.#bytes > capacityBytes ? `, ${tooLarge.model}` : "";
+    const leased = othersBytes === 0 ? undefined : describeLeasedSpace(worker.leases ?? []);
     const taken = [
       ...(othersBytes === 0 ? [] : [`${formatBytes(othersBytes)} are pinned or in use`]),
       ...(promisedBytes === 0 ? [] : [`${formatBytes(promisedBytes)} are reserved by running jobs`]),
@@ -278,7 +281,8 @@ export class LoadPlanner {
     return (
       `worker ${id} has a cache of ${formatBytes(capacityBytes)} (${capacityBytes} B), ` +
       `${taken.length === 0 ? "" : `of which ${taken.join(" and ")}, `}the load takes ` +
-      `${formatBytes(this.#bytes)} (${this.#bytes} B)${excess}: enlarge the cache, or choose other workers`
+      `${formatBytes(this.#bytes)} (${this.#bytes} B)${excess}: enlarge the cache, or choose other workers` +
+      (leased === undefined ? "" : ` (${leased})`)
     );
   }
 

@@ -80,13 +80,15 @@ export class JobPlanner {
     const { registry, promisedBytes } = this.#deps;
     const selector = parsePlaceSelector(to);
     const named = selector.kind === "workers" ? registry.leaving().filter(({ id }) => selector.ids.includes(id)) : [];
-    return [...registry.live(), ...named].map(({ id, address, labels, capacityBytes, keptBytes, fileBytesMax }) => {
+    return [...registry.live(), ...named].map((worker) => {
+      const { id, address, labels, capacityBytes, keptBytes, fileBytesMax, leases } = worker;
       return {
         id,
         place: address.place,
         labels,
         capacityBytes,
         keptBytes,
+        leases,
         ...(fileBytesMax === undefined ? {} : { fileBytesMax }),
         promisedBytes: (except) => (promisedBytes?.(id, except) ?? 0) + this.#acceptedBytes(id, except),
       };
