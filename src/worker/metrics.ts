@@ -16,6 +16,8 @@ export class WorkerMetrics {
   readonly peerIn: RateMeter;
   readonly peerOut: RateMeter;
   readonly served: RateMeter;
+  /** The part of `served` that was cached when it was requested. */
+  readonly hits: RateMeter;
   damagedBlocks = 0;
   readonly originBytes: (file: FileVersionId, bytes: number, mount: string) => void;
   /** Reads of the under store were held back for so long. */
@@ -43,6 +45,7 @@ export class WorkerMetrics {
     this.peerIn = new RateMeter(clock);
     this.peerOut = new RateMeter(clock);
     this.served = new RateMeter(clock);
+    this.hits = new RateMeter(clock);
     const origin = metrics.counter(name("origin_bytes_total"), "Bytes read from under stores.", ["mount"]);
     const originWaits = metrics.counter(
       name("origin_wait_seconds_total"),
@@ -84,6 +87,7 @@ export class WorkerMetrics {
     };
     this.readBytes = (bytes, hit) => {
       this.served.add(bytes);
+      if (hit) this.hits.add(bytes);
       read(bytes, hit ? hitLabels : missLabels);
     };
     this.filled = (source) => fills(1, { source });

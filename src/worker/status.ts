@@ -150,6 +150,7 @@ export class WorkerStatus implements WorkerView {
       .slice(0, storeRequestLimits.mountsReportedMax)
       .map(({ mountId, requests }) => ({ mountId, requests, bytesPerSecond: origins.of(mountId).bytesPerSecond }));
     const evictions = history.evictions();
+    const readRate = metrics.served.rate();
     const { usedBytes, capacityBytes } = cache.usage();
     const limit = this.#deps.bottleneck?.limit();
     const readers = this.#deps.readers.list().slice(0, waitLimits.readersReportedMax);
@@ -164,6 +165,7 @@ export class WorkerStatus implements WorkerView {
       originBytes: metrics.origin.totalBytes,
       originRate: metrics.origin.rate(),
       peerRate: metrics.peerIn.rate(),
+      ...(readRate === 0 ? {} : { readRate, hitRate: metrics.hits.rate() }),
       problems: this.#problems().slice(0, problemsReportedMax),
       ...(files === undefined ? {} : { shown: files.shown(), leases: files.leases.statuses(this.id) }),
       ...(limit === undefined ? {} : { limit }),

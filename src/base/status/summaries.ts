@@ -20,7 +20,15 @@ export const ModelSummary = Type.Object({
 export type ModelSummary = Static<typeof ModelSummary>;
 
 /** Bytes per second that all workers together receive. */
-export const ThroughputSample = Type.Object({ timeMs: TimeMs, originRate: Type.Number(), peerRate: Type.Number() });
+export const ThroughputSample = Type.Object({
+  timeMs: TimeMs,
+  originRate: Type.Number(),
+  peerRate: Type.Number(),
+  /** The share of the bytes served to readers that were cache hits, from 0 to 1. Absent while nothing is read. */
+  hitRatio: Type.Optional(Type.Number()),
+  /** The longest current wait of a pod for a model volume. Absent without a current report from the controller. */
+  podWaitMs: Type.Optional(Count),
+});
 export type ThroughputSample = Static<typeof ThroughputSample>;
 
 /** Files of one Hub repository or directory that a worker has evicted together. */

@@ -1,4 +1,4 @@
-/** Draws the cluster's throughput over time as a stacked area chart in SVG. */
+/** Draws the cluster's history in SVG: throughput as stacked areas, hit rate and pod wait time as lines. */
 
 import type { ThroughputSample } from "../../base/status/summaries.ts";
 import { formatBytes } from "../../base/units.ts";
@@ -49,6 +49,71 @@ export function throughputChart(samples: readonly ThroughputSample[], nowMs: num
 <svg viewBox="0 0 ${width} ${height}" preserveAspectRatio="none" role="img" aria-label="Throughput in the last ${span}, with a peak of ${rate(peak)}">
 <path class="grid" d="M0 0H${width}M0 ${height / 2}H${width}M0 ${height}H${width}"/>${series("peers", totalOf)}${series("origin", ({ originRate }) => originRate)}${readouts}</svg>${timeAxis(nowMs, spanMs)}
 <figcaption><span class="legend"><span class="key peers">From peers ${rate(last.peerRate)}</span><span class="key origin">From origins ${rate(last.originRate)}</span></span><span>Times in UTC</span></figcaption></figure>`;
+}
+
+export function hitRateChart(samples: readonly ThroughputSample[], nowMs: number): Html {
+  return lineChart(samples, nowMs, {
+    name: "Bytes served from the cache",
+    none: "No worker has served a read in this period. Engines read exported files and volumes directly from disk.",
+    measure: ({ hitRatio }) => hitRatio,
+    worst: Math.min,
+    topFor: () => 1,
+    format: (ratio) => `${Math.floor(100 * ratio)}%`,
+  });
+}
+
+export function podWaitChart(samples: readonly ThroughputSample[], nowMs: number): Html {
+  return lineChart(samples, nowMs, {
+    name: "Longest wait for a volume",
+    none: "This master has no history of pods. The controller reports them to the leader.",
+    measure: ({ podWaitMs }) => podWaitMs,
+    worst: Math.max,
+    // An even number of minutes gives round labels.
+    topFor: (peakMs) => 120_000 * Math.max(1, Math.ceil(peakMs / 120_000)),
+    format: (ms) => (ms === 0 ? "0" : duration(ms / 1000)),
+  });
+}
+
+type Line = {
+  readonly name: string;
+  /** Shown instead of a chart without values. */
+  readonly none: string;
+  /** Undefined leaves a gap. */
+  readonly measure: (sample: ThroughputSample) => number | undefined;
+  /** Chooses the value that stands for an interval. */
+  readonly worst: (...values: number[]) => number;
+  readonly topFor: (peak: number) => number;
+  readonly format: (value: number) => string;
+};
+
+function lineChart(samples: readonly ThroughputSample[], nowMs: number, line: Line): Html {
+  const { name, measure, worst, format } = line;
+  const step = Math.ceil(samples.length / readoutsMax);
+  const spanMs = Math.max(spanMsMin, nowMs - (samples[0]?.timeMs ?? nowMs));
+  const xOf = (timeMs: number): number => Math.round(width * (1 - (nowMs - timeMs) / spanMs));
+  const intervals = [...Map.groupBy(samples, (_, i) => Math.floor(i / step)).values()].flatMap((group, i, all) => {
+    const values = group.flatMap((sample) => measure(sample) ?? []);
+    const [startMs, endMs] = [group[0]?.timeMs ?? nowMs, all[i + 1]?.[0]?.timeMs ?? nowMs];
+    return values.length === 0 ? [] : { startMs, left: xOf(startMs), right: xOf(endMs), value: worst(...values) };
+  });
+  if (intervals.length === 0) return empty(line.none);
+  const values = intervals.map(({ value }) => value);
+  const top = line.topFor(Math.max(...values));
+  const steps = intervals.map(({ left, right, value }, i) => {
+    const move = intervals[i - 1]?.right === left ? "L" : "M";
+    return `${move}${left} ${(height * (1 - value / top)).toFixed(1)}H${right}`;
+  });
+  const readouts = intervals.map(
+    ({ startMs, left, right, value }) =>
+      html`<rect class="readout" x="${left}" width="${Math.max(0, right - left)}" height="${height}"><title>${clockTime(startMs, true)} UTC: ${format(value)}</title></rect>`,
+  );
+  const last = samples.at(-1);
+  const current = last && measure(last);
+  return html`<figure class="chart">
+<div class="axis" aria-hidden="true"><span>${format(top)}</span><span>${format(top / 2)}</span><span>0</span></div>
+<svg viewBox="0 0 ${width} ${height}" preserveAspectRatio="none" role="img" aria-label="${name} in the last ${duration(spanMs / 1000)}: ${format(worst(...values))} at worst">
+<path class="grid" d="M0 0H${width}M0 ${height / 2}H${width}M0 ${height}H${width}"/><path class="line peers" d="${steps.join("")}"/>${readouts}</svg>${timeAxis(nowMs, spanMs)}
+<figcaption><span class="legend"><span class="key peers">${name}${current === undefined ? "" : `: ${format(current)}`}</span></span><span>Times in UTC</span></figcaption></figure>`;
 }
 
 /** Clock times, which an engineer can compare with logs and alerts. */

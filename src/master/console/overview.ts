@@ -5,7 +5,7 @@ import { checkCluster, type Finding, worstFindings } from "../../base/status/che
 import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { collectFacts } from "../../rpc/cluster-facts.ts";
-import { rate, throughputChart } from "./chart.ts";
+import { hitRateChart, rate, throughputChart } from "./chart.ts";
 import {
   ago,
   badge,
@@ -77,6 +77,7 @@ export const overview: View = async (visit) => {
   const regions = new Set(serving.map(({ place }) => place.split("/", 2).join("/")));
   const lost = cluster.workers.filter(({ state }) => state === "lost").length;
   const rangeMs = chartRanges.get(visit.query.get("range") ?? "") ?? Number.POSITIVE_INFINITY;
+  const samples = activity.samples.filter(({ timeMs }) => nowMs - timeMs <= rangeMs);
   const running = known.filter(({ state }) => state === "running" || state === "planning");
   return {
     title: "Overview",
@@ -109,12 +110,10 @@ export const overview: View = async (visit) => {
       waitCard(visit, waits, waitsShownMax),
       card(
         "Throughput",
-        throughputChart(
-          activity.samples.filter(({ timeMs }) => nowMs - timeMs <= rangeMs),
-          nowMs,
-        ),
+        throughputChart(samples, nowMs),
         choices(visit, "range", [...Array.from(chartRanges.keys(), (range) => [range, range] as const), ["", "1h"]]),
       ),
+      card("Hit rate", hitRateChart(samples, nowMs)),
       html`<div class="columns">${card(
         "Running loads",
         orReason(visit, jobs, () => runningLoads(visit, running, all)),

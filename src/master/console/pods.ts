@@ -2,6 +2,7 @@
 
 import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
+import { podWaitChart } from "./chart.ts";
 import { ago, badge, card, filterForm, link, paged, quiet, sentence, table, withCode } from "./components.ts";
 import { type Content, html } from "./html.ts";
 import { matches, type View, type Visit } from "./view.ts";
@@ -13,7 +14,11 @@ const holderPrefix = "pod ";
 export const pods: View = async (visit) => {
   const { api, context, query } = visit;
   const term = query.get("q") ?? "";
-  const [status, { leases }] = await Promise.all([api.kubernetesStatus({}, context), api.leases({}, context)]);
+  const [status, { leases }, { samples }] = await Promise.all([
+    api.kubernetesStatus({}, context),
+    api.leases({}, context),
+    api.activity({}, context),
+  ]);
   const pending = status.pods.filter(({ pod, node, model }) => matches(term, pod, node, model));
   const volumes = leases.filter(
     ({ holder, worker, path }) => holder.startsWith(holderPrefix) && matches(term, holder, worker, path),
@@ -36,6 +41,7 @@ export const pods: View = async (visit) => {
         pendingTable(visit, pending, status.hasReported ? "No pod is waiting." : "No controller has reported pods."),
         filterForm(visit, "Filter by pod, node or model"),
       ),
+      card("Pod wait time", podWaitChart(samples, visit.nowMs)),
       card(formatCount(volumes.length, "volume"), [table("Volumes", rows, columns, "No pod has a volume."), pager]),
     ],
   };

@@ -1,6 +1,7 @@
 /**
- * An hour of the cluster's throughput and its latest events, in this master's memory. Events are found by comparing
- * successive samples, so no other component has to report them. Longer history is Prometheus's job.
+ * An hour of the cluster's throughput, hit rate and pod waits, and its latest events, in this master's memory. Events
+ * are found by comparing successive samples, so no other component has to report them.
+ * Longer history is Prometheus's job.
  */
 
 import type { JobStatus, WorkerState } from "../../base/cluster.ts";
@@ -12,6 +13,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { NewestNotices, Notice } from "../state/notices.ts";
 import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
+import type { KubernetesReports } from "./kubernetes-reports.ts";
 
 export const activityLimits = {
   sampleMs: 2000,
@@ -30,6 +32,7 @@ export type ActivityDependencies = {
   readonly registry: Pick<WorkerRegistry, "all">;
   readonly jobs: Pick<Jobs, "ended">;
   readonly notices: Pick<NewestNotices, "newest">;
+  readonly kubernetes: Pick<KubernetesReports, "longestWaitMs">;
   /** The id or address of the current leader. */
   readonly leader: () => string | undefined;
   readonly clock: Clock;
@@ -65,15 +68,10 @@ export class Activity {
 
   /** Call at least once per `sampleMs`. */
   tick(isLeading: boolean): void {
-    const { registry, clock } = this.#deps;
+    const { clock } = this.#deps;
     if (clock.monotonicMs() - this.#sampledMs < activityLimits.sampleMs) return;
     this.#sampledMs = clock.monotonicMs();
-    const sample = { timeMs: clock.wallMs(), originRate: 0, peerRate: 0 };
-    for (const { state, originRate, peerRate } of registry.all()) {
-      if (!isServing(state)) continue;
-      sample.originRate += originRate;
-      sample.peerRate += peerRate;
-    }
+    const sample = this.#sample();
     if (this.#samples.push(sample) > activityLimits.samplesMax) this.#samples.shift();
     const events = [
       ...this.#leaderEvents(),
@@ -84,6 +82,21 @@ export class Activity {
     ];
     this.#events.push(...events.map((event) => ({ ...event, timeMs: sample.timeMs })));
     this.#events.splice(0, Math.max(0, this.#events.length - activityLimits.eventsMax));
+  }
+
+  #sample(): ThroughputSample {
+    const { registry, kubernetes, clock } = this.#deps;
+    const serving = [...registry.all()].filter(({ state }) => isServing(state));
+    const total = (rate: "originRate" | "peerRate" | "readRate" | "hitRate"): number =>
+      serving.reduce((sum, worker) => sum + (worker[rate] ?? 0), 0);
+    const [readRate, podWaitMs] = [total("readRate"), kubernetes.longestWaitMs()];
+    return {
+      timeMs: clock.wallMs(),
+      originRate: total("originRate"),
+      peerRate: total("peerRate"),
+      ...(readRate === 0 ? {} : { hitRatio: Math.min(1, total("hitRate") / readRate) }),
+      ...(podWaitMs === undefined ? {} : { podWaitMs }),
+    };
   }
 
   #leaderEvents(): Event[] {

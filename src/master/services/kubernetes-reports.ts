@@ -19,6 +19,14 @@ export class KubernetesReports {
     this.#heard = { term: this.#term(), atMs: this.#clock.monotonicMs(), report };
   }
 
+  /** Of the pods that wait now: 0 if none does, undefined without a current report. */
+  longestWaitMs(): number | undefined {
+    if (this.#heard?.report === undefined || this.#heard.term !== this.#term()) return undefined;
+    if (this.#clock.monotonicMs() - this.#heard.atMs >= podLimits.silentMs) return undefined;
+    const nowMs = this.#clock.wallMs();
+    return Math.round(Math.max(0, ...this.#heard.report.pods.map(({ sinceMs }) => nowMs - sinceMs)));
+  }
+
   status(): KubernetesStatus {
     const [term, nowMs] = [this.#term(), this.#clock.monotonicMs()];
     // In between, the reports went to another leader.

@@ -234,7 +234,9 @@ export function makeServices(context: MasterContext, parts: Components) {
   });
   const policies = new PolicyService({ aliases, automation, replication, jobs, files, leadership, access });
   const { readLeases } = parts.state;
+  const kubernetes = new KubernetesReports({ clock, term: () => leadership.journal.status().term });
   const activity = new Activity({
+    kubernetes,
     registry,
     jobs,
     notices: parts.state.notices,
@@ -266,7 +268,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   addHealthMetrics(context, { masters: () => members.statuses(), mounts: health, backups });
   const handlers = masterHandlers({
     waits,
-    kubernetes: new KubernetesReports({ clock, term: () => leadership.journal.status().term }),
+    kubernetes,
     mountHealth: health,
     archiver,
     activity,

@@ -98,6 +98,8 @@ export type Heartbeat = {
   readonly originBytes: number;
   readonly originRate: number;
   readonly peerRate: number;
+  readonly readRate?: number;
+  readonly hitRate?: number;
   readonly problems: readonly string[];
   readonly shown?: readonly ShownModel[];
   readonly leases?: readonly LeaseStatus[];
@@ -143,6 +145,9 @@ export type RegisteredWorker = {
   originBytes: number;
   originRate: number;
   peerRate: number;
+  /** Bytes per second served to readers, and the part of them that were cache hits. */
+  readRate?: number;
+  hitRate?: number;
   problems: readonly string[];
   /** Model commits that it exports as ordinary files. Undefined if it does not export. */
   shown: readonly ShownModel[] | undefined;
@@ -429,6 +434,8 @@ export class WorkerRegistry {
     worker.originBytes = beat.originBytes;
     worker.originRate = beat.originRate;
     worker.peerRate = beat.peerRate;
+    worker.readRate = beat.readRate ?? 0;
+    worker.hitRate = beat.hitRate ?? 0;
     worker.problems = beat.problems;
     worker.limit = beat.limit;
     worker.uploads = beat.uploads;

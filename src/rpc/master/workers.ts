@@ -82,6 +82,9 @@ export const workerMethods = {
       /** Recent throughput from under stores and from peers, in bytes per second; 0 if not measured. */
       originRate: Type.Number(),
       peerRate: Type.Number(),
+      /** Bytes per second served to readers, and the part of them that were cache hits. Absent: none. */
+      readRate: Type.Optional(Type.Number()),
+      hitRate: Type.Optional(Type.Number()),
       problems: Type.Array(Type.String(), { maxItems: 100 }),
       /** The worker's wall clock. */
       wallMs: Type.Optional(TimeMs),
