@@ -53,6 +53,9 @@ export const defaultClientLimits: ClientLimits = {
   streamWindowBytes: 1024 * 1024,
 };
 
+/** The master's service, which workers offer too. */
+const relayedService = "headpond.master";
+
 export type CallOptions = {
   readonly signal?: AbortSignal | undefined;
   /** Infinity for none. Default: the limit `timeoutMs` for calls, none for streams. */
@@ -77,6 +80,8 @@ export type RpcClientOptions = {
   readonly limits?: Partial<ClientLimits>;
   /** Checks the server's hello. Returns the reason, if any, not to use this server. */
   readonly refuses?: (server: PeerInfo) => string | undefined;
+  /** The server may be a worker that relays the service. */
+  readonly acceptsWorker?: boolean | undefined;
   /** Calls are pending, and the server has been silent or has not answered the hello for `quietMs`. */
   readonly onQuiet?: () => void;
   /** The unary methods whose calls join the current trace. Default: all. Streams never do, because they outlive it. */
@@ -93,6 +98,7 @@ export class RpcClient implements CallOwner {
   #hello: ClientHello;
   readonly #token: TokenSource | undefined;
   readonly #name: string;
+  readonly #acceptsWorker: boolean;
   readonly #onQuiet: () => void;
   readonly #tracedMethods: readonly AnyMethod[] | undefined;
   readonly #refuses: (server: PeerInfo) => string | undefined;
@@ -122,6 +128,7 @@ export class RpcClient implements CallOwner {
     this.#onQuiet = options.onQuiet ?? (() => {});
     this.#refuses = options.refuses ?? (() => undefined);
     this.#token = options.token;
+    this.#acceptsWorker = options.acceptsWorker === true || service.name === workerService.name;
     this.#tracedMethods = options.tracedMethods;
     this.#name = `${service.name} at ${formatAddress(address)}`;
     this.#hello = {
@@ -304,7 +311,7 @@ export class RpcClient implements CallOwner {
           return;
         }
         // Checked before the hello, which carries the token.
-        if (connection.certificate?.limitedTo === "worker" && this.#hello.service !== workerService.name) {
+        if (connection.certificate?.limitedTo === "worker" && !this.#acceptsWorker) {
           connection.destroy();
           const message = `it has a worker certificate (${connection.certificate.name}), which cannot act as a master`;
           this.#attemptFailed(attempt, timer, new HeadpondError("unauthenticated", message, { retryable: true }));
@@ -320,9 +327,12 @@ export class RpcClient implements CallOwner {
     let readyMs: number | undefined;
     const events: ClientConnectionEvents = {
       onReady: (hello) => {
-        const refusal = this.#refuses(hello.peer);
+        const isMisplaced = hello.peer.role === "worker" && hello.service === relayedService && !this.#acceptsWorker;
+        const refusal = isMisplaced
+          ? "it is a worker's data port, not a master: check the address"
+          : this.#refuses(hello.peer);
         if (refusal !== undefined) {
-          client.break(new HeadpondError("unavailable", refusal));
+          client.break(new HeadpondError(isMisplaced ? "unsupported" : "unavailable", refusal));
           return;
         }
         timer.clear();

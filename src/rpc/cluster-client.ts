@@ -84,6 +84,8 @@ export type ClusterClientOptions = {
   readonly limits?: Partial<ClusterClientLimits>;
   /** False: use only the first address, and return `not-leader` to the caller. */
   readonly follow?: boolean;
+  /** The address may be that of a worker which relays the calls. */
+  readonly acceptsWorker?: boolean;
   /** Called when a configured master belongs to another cluster than the one that this client is bound to. */
   readonly onClusterReplaced?: ((error: HeadpondError) => void) | undefined;
   /** Called before each wait between attempts. The call is retried for at most `remainingMs`. */
@@ -125,6 +127,7 @@ export class ClusterClient {
       limits: this.#limits,
       clientLimits: { backoffMaxMs: this.#limits.retryMaxMs, ...this.#limits },
       mastersMethod: this.#follow ? options.mastersMethod : undefined,
+      acceptsWorker: options.acceptsWorker,
       onClusterReplaced: options.onClusterReplaced,
     });
   }
@@ -132,6 +135,11 @@ export class ClusterClient {
   /** The master that is tried first: the presumed leader. */
   get target(): Address {
     return parseAddress(this.#masters.target);
+  }
+
+  /** The target's identity, once it has answered a hello. */
+  get server(): PeerInfo | undefined {
+    return this.#masters.isClosed ? undefined : this.#masters.client(this.#masters.target).server;
   }
 
   call<Request, Reply>(

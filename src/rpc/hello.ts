@@ -39,6 +39,8 @@ export const PeerInfo = Type.Object({
   /** If both peers name a cluster, it must be the same. */
   clusterId: Type.Optional(shortText),
   token: Type.Optional(Type.String({ maxLength: 16_384 })),
+  /** The host whose calls a worker relays on this connection. The worker's certificate then identifies nobody. */
+  relayedFor: Type.Optional(shortText),
 });
 export type PeerInfo = Static<typeof PeerInfo>;
 

@@ -41,6 +41,7 @@ export type MasterClientsOptions = {
   readonly clientLimits: Partial<ClientLimits>;
   /** The method that streams the master list. Without it, the masters are not watched. */
   readonly mastersMethod: StreamMethod<object, MasterList> | undefined;
+  readonly acceptsWorker?: boolean | undefined;
   readonly onClusterReplaced?: ((error: HeadpondError) => void) | undefined;
 };
 
@@ -101,7 +102,7 @@ export class MasterClients {
       const { network, service, self, token, clock, logger, random, clientLimits: limits } = this.#options;
       const onQuiet = (): void => this.#onQuiet(address);
       const refuses = (server: PeerInfo): string | undefined => this.cluster.refusal(address, server);
-      const events = { onQuiet, refuses };
+      const events = { onQuiet, refuses, acceptsWorker: this.#options.acceptsWorker };
       const parts = {
         network,
         address: parseAddress(address),

@@ -30,7 +30,7 @@ const lingerMs = 1_000;
 
 export class ServerConnection {
   readonly #connection: Connection;
-  readonly #host: ServerHost;
+  #host: ServerHost;
   readonly #onGone: (connection: ServerConnection) => void;
   readonly #parser: FrameParser;
   readonly #outbox: Outbox;
@@ -156,6 +156,7 @@ export class ServerConnection {
   #onHello(buffer: Buffer, start: number, end: number): void {
     if (this.#peer !== undefined) throw new HeadpondError("invalid", "a second hello came");
     const hello = readClientHello(reader.reset(buffer, start, end));
+    this.#host = this.#host.route(hello, this.#connection.certificate);
     const answer = this.#host.welcome(hello);
     this.#peer = hello.peer;
     this.#clientFrameBytesMax = hello.frameBytesMax;

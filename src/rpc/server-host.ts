@@ -2,6 +2,7 @@
 
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
+import type { PeerCertificate } from "../io/network.ts";
 import type { Tracer } from "../io/tracing/tracer.ts";
 import type { Codec } from "./codec.ts";
 import type { ClientHello, ServerHello } from "./hello.ts";
@@ -38,6 +39,8 @@ export interface ServerHost {
   readonly tracer: Tracer | undefined;
   /** By number on the wire. */
   readonly methods: readonly ServerMethod[];
+  /** The host that serves a connection with this hello: this one, or that of another service on the same port. */
+  route(hello: ClientHello, certificate: PeerCertificate | undefined): ServerHost;
   /** Validates a client's hello and returns the server's. Throws the error to send to the client. */
   welcome(hello: ClientHello): ServerHello;
   /** Takes a slot for a request or stream. Throws `overloaded` or `unavailable` if there is none. */

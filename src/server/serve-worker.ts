@@ -197,6 +197,7 @@ async function startWorker(
     tracer: parts.tracer,
     masters: config["worker.masters"].map(connectMaster),
     connectMaster,
+    relayTo: { network, masters: config["worker.masters"].map((text) => parseAddressSetting(text)) },
     openUnderStore: ({ uri, options }) => openUnderStore(uri, options),
     data: config["worker.data"],
     http: config["worker.http"],

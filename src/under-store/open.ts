@@ -18,7 +18,6 @@ import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import type { Network } from "../io/network.ts";
 import { type OutboundSettings, withAuthority } from "../io/outbound/settings.ts";
-import { TcpNetwork } from "../io/tcp-network.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { azureOptions, azureSchemes, formatAzureUri, parseAzureUri } from "./azure/uri.ts";
 import { formatClusterUri, parseClusterUri } from "./cluster/uri.ts";
@@ -102,8 +101,6 @@ const googleOptions: OptionTable = {
 };
 const requestsMaxLimit = 1024;
 const requestTimeoutMsDefault = 30_000;
-/** Another cluster counts as unavailable after this long without a leader. */
-const leaderTimeoutMs = 5000;
 const googleEndpoint = "https://storage.googleapis.com";
 /** Google's minimum for all chunks but the last. */
 const googlePartSizeBytesMin = 256 * KiB;
@@ -147,7 +144,7 @@ const schemes: Readonly<Record<string, Scheme>> = {
     open: openHub,
   },
   headpond: {
-    options: { tls: "text", token: "secret", ...limitOptions },
+    options: { tls: "text", ca: "text", serverName: "text", token: "secret", ...limitOptions },
     normalise: (uri) => formatClusterUri(parseClusterUri(uri)),
     open: openHeadpond,
   },
@@ -365,33 +362,45 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
   const place = parseClusterUri(uri);
   // By default, assume that the other cluster uses TLS if this one does, with a CA that both trust.
   const isLikeHere = options.oneOf("tls", ["on", "off"], "on") === "on";
-  const tls = isLikeHere ? dependencies.network?.tls : undefined;
-  const { guard } = dependencies;
-  const network =
-    guard === undefined ? (isLikeHere ? dependencies.network : undefined) : new TcpNetwork({ tls, guard });
+  const [ca, serverName] = [await options.authority(), options.text("serverName")];
+  if (ca === undefined ? serverName !== undefined : !isLikeHere) {
+    throw new HeadpondError("invalid", "option serverName needs option ca, and ca cannot be used with tls=off");
+  }
   const requestsMax = requestsMaxOf(options);
-  const [{ connect }, { HeadpondUnderStore }] = await Promise.all([
+  const [{ connectThrough }, { HeadpondUnderStore }, { connectRemote }] = await Promise.all([
     import("../client/connect.ts"),
     import("./cluster/headpond.ts"),
+    import("./cluster/remote.ts"),
   ]);
   const metrics = underStoreMetrics(dependencies.metrics);
   const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
   const token = await rereading(clock, () => options.secret("token"));
   const hasToken = (await token()) !== undefined;
+  const remote = connectRemote({
+    addresses: place.masters,
+    ca,
+    serverName,
+    token: hasToken ? async () => (await token()) ?? "" : undefined,
+    network: isLikeHere ? dependencies.network : undefined,
+    guard: dependencies.guard,
+    timeoutMs: requestTimeoutMs,
+    clock,
+    logger,
+  });
+  const { network } = remote;
   return new HeadpondUnderStore({
     place,
-    client: connect({
-      masters: place.masters,
+    remote,
+    random: opening.random,
+    client: connectThrough(remote, {
       clientName: "under store",
-      timeoutMs: Math.min(leaderTimeoutMs, requestTimeoutMs),
       clock,
       logger,
-      ...(network === undefined ? {} : { network }),
+      network,
       ...(near === undefined ? {} : { place: near }),
-      ...(hasToken ? { token: async () => (await token()) ?? "" } : {}),
     }),
     // Extra connections keep liveness probes from queueing behind the block reads that they check on.
-    http: httpClient(dependencies, 2 * requestsMax, { parts: network?.tls }),
+    http: httpClient(dependencies, 2 * requestsMax, { parts: network.tls }),
     gate: requestGate(opening, formatClusterUri(place), place.masters.join()),
     clock,
     metrics,

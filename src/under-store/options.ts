@@ -108,11 +108,17 @@ export class OptionReader {
    */
   async outbound(): Promise<OutboundSettings> {
     const settings = readOutboundSettings(this.#environment);
-    const value = this.text("ca");
     // A file is passed on by its path, so that it is read again when it changes.
+    const source = await this.authority();
+    return withAuthority(settings, "option ca", source);
+  }
+
+  /** Option `ca` as a path or PEM text. Throws `invalid` unless it has certificates. */
+  async authority(): Promise<string | undefined> {
+    const value = this.text("ca");
     const source = value?.startsWith("env:") ? await this.secret("ca") : value?.replace(/^file:/, "");
     if (source !== undefined) readAuthorities({ name: "option ca", source });
-    return withAuthority(settings, "option ca", source);
+    return source;
   }
 
   async #secretFile(name: string, path: string): Promise<string> {

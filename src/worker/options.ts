@@ -35,6 +35,7 @@ import type { WorkerMetrics } from "./metrics.ts";
 import type { OpenUnderStore } from "./origin/under-stores.ts";
 import type { AccessState } from "./serve/access-state.ts";
 import type { Admission } from "./serve/admission.ts";
+import type { RelayTarget } from "./serve/master-relay.ts";
 
 export type WorkerOptions = {
   /** Absent: the id stored in the cache directories, or a new one derived from the incarnation. */
@@ -62,6 +63,8 @@ export type WorkerOptions = {
   readonly masters: readonly MasterConnection[];
   /** Connects to a further master that those announce; absent if they are all. */
   readonly connectMaster?: (address: string) => MasterConnection;
+  /** Where the data port relays other clusters' calls to. Absent: it relays nothing. */
+  readonly relayTo?: RelayTarget;
   readonly openUnderStore: OpenUnderStore;
   /** Where the data port listens. Port 0: any. */
   readonly data: Address;

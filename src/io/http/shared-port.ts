@@ -25,6 +25,8 @@ export type SharedPortOptions = {
   readonly reusePort?: boolean;
   /** The cluster's TLS settings. If TLS is on, clients need a cluster certificate. */
   readonly tls?: MutualTls | undefined;
+  /** Whether clients without a certificate are admitted too, because the handlers authenticate them. */
+  readonly knowsCallers?: () => boolean;
   readonly plainException?: PlainException | undefined;
   /** Threads that terminate TLS. */
   readonly threads?: IoThreads | undefined;
@@ -63,11 +65,11 @@ export async function listenShared(address: Address, options: SharedPortOptions)
     socket.on("close", decided);
     socket.on("readable", onReadable);
   };
-  const { tls, threads, plainException, connectionsMax = 20_000 } = options;
+  const { tls, threads, plainException, knowsCallers, connectionsMax = 20_000 } = options;
   const tlsListener =
     tls === undefined
       ? undefined
-      : new TlsListener({ tls, admits: "parts", onSocket, threads, plainException, connectionsMax });
+      : new TlsListener({ tls, admits: "parts", onSocket, threads, plainException, knowsCallers, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {
     if (tlsListener === undefined) onSocket(socket);
     else tlsListener.receive(socket);

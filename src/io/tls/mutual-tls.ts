@@ -90,10 +90,18 @@ export class MutualTls {
     });
   }
 
+  /**
+   * For a client without a certificate, which reaches another cluster under any name, such as a load balancer's. It
+   * accepts every server certificate of `ca`, or only those with `serverName`.
+   */
+  static trusting(options: Pick<MutualTlsOptions, "ca" | "serverName" | "clock" | "logger">): MutualTls {
+    return new MutualTls({ ...options, certificate: "", key: "", isTrustOnly: true });
+  }
+
   /** The options for creating an equal instance in another thread. */
   get options(): TlsOptions {
-    const { ca, certificate, key, serverName, mode } = this.#options;
-    return { ca, certificate, key, serverName, mode: mode ?? this.mode };
+    const { ca, certificate, key, serverName, mode, isTrustOnly } = this.#options;
+    return { ca, certificate, key, serverName, mode: mode ?? this.mode, ...(isTrustOnly === true && { isTrustOnly }) };
   }
 
   /** The current certificates, reloaded if the files have changed. */
@@ -169,13 +177,14 @@ export class MutualTls {
     this.#refresh();
     const { checkServerIdentity } = process.getBuiltinModule("node:tls");
     this.#context ??= contextOf(this.#identity);
-    const { serverName } = this.#options;
+    const { serverName, isTrustOnly } = this.#options;
     return {
       secureContext: this.#context,
       // SNI does not allow an IP address, but it is still verified.
       ...(net.isIP(host) === 0 ? { servername: host } : {}),
       checkServerIdentity: (_name, shown) => {
         const seen = shown as tls.PeerCertificate;
+        if (isTrustOnly === true) return serverName === undefined ? undefined : checkServerIdentity(serverName, seen);
         const isOfCluster = serverName !== undefined && checkServerIdentity(serverName, seen) === undefined;
         return isOfCluster ? undefined : checkServerIdentity(host, seen);
       },
@@ -231,7 +240,8 @@ function contextOf({ anchors, cert, key }: Identity): tls.SecureContext {
   return process.getBuiltinModule("node:tls").createSecureContext({ ca: anchors, cert, key, minVersion: "TLSv1.2" });
 }
 
-function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key">): Identity {
+function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key" | "isTrustOnly">): Identity {
+  if (options.isTrustOnly === true) return withoutCertificate(read("ca", options.ca));
   const { createPrivateKey } = process.getBuiltinModule("node:crypto");
   const [ca, cert, key] = [read("ca", options.ca), read("certificate", options.certificate), read("key", options.key)];
   const authorities = certificatesIn("tls.ca", ca);
@@ -262,6 +272,13 @@ function readIdentity(options: Pick<TlsOptions, "ca" | "certificate" | "key">): 
     expiresWithCa: first !== own,
     renewalDueMs: renewalDueMs(own),
   };
+}
+
+function withoutCertificate(ca: string): Identity {
+  const never = Number.POSITIVE_INFINITY;
+  const anchors = trustAnchors(certificatesIn("option ca", ca));
+  const times = { expiresMs: never, overdueMs: never, renewalDueMs: never, expiresWithCa: false };
+  return { ca, anchors, cert: "", key: "", holder: { name: "", isPart: false }, ...times };
 }
 
 function byExpiry(one: X509Certificate, other: X509Certificate): number {

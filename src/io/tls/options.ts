@@ -14,6 +14,11 @@ export type TlsOptions = {
   readonly serverName?: string | undefined;
   /** Default: `require`. */
   readonly mode?: TlsMode;
+  /**
+   * See `MutualTls.trusting`.
+   * @internal
+   */
+  readonly isTrustOnly?: boolean | undefined;
 };
 
 /** The peer's identity, from a certificate issued by a trusted CA. */

@@ -2,7 +2,7 @@
  * Accepts connections while TLS is on. The first byte distinguishes TLS from plain text, so one port serves both during
  * a migration. Rejected clients are sent the reason. Once TLS is required, `admits` decides who may connect.
  *
- * `parts`: only TLS clients with a cluster certificate.
+ * `parts`: only TLS clients with a cluster certificate, and those without any while `knowsCallers`.
  *
  * `anyone`: all TLS clients, and plain text from loopback.
  *
@@ -28,7 +28,7 @@ export type PlainException = { readonly prefix: string; readonly onSocket: (sock
 export type TlsListenerOptions = {
   readonly tls: MutualTls;
   readonly admits: Admission;
-  /** For `pages`: whether the handler authenticates callers itself. */
+  /** For `parts` and `pages`: whether the handler authenticates callers itself. */
   readonly knowsCallers?: (() => boolean) | undefined;
   /** Receives each admitted connection, before any of its data is read. */
   readonly onSocket: (socket: net.Socket) => void;
@@ -141,11 +141,12 @@ export class TlsListener {
   }
 
   #onSecure(socket: net.Socket): void {
-    const { tls, admits, onSocket } = this.#options;
+    const { tls, admits, onSocket, knowsCallers } = this.#options;
     tls.watch(socket);
     const { certificate, hasShownCertificate, doubt } = present(handshakeOf(socket), "a handshake");
     if (this.#isClosed) socket.destroy();
     else if (certificate !== undefined || admits !== "parts") onSocket(socket);
+    else if (!hasShownCertificate && knowsCallers?.() === true) onSocket(socket);
     else this.#refuse(socket, whyNotTaken(doubt, hasShownCertificate), 403);
   }
 

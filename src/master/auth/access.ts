@@ -284,8 +284,8 @@ export class Access {
     return { isOn, caller, grants, version, ...(expiresMs === Number.POSITIVE_INFINITY ? {} : { expiresMs }) };
   }
 
-  #byCertificate({ certificate }: RequestContext): Requester {
-    if (certificate === undefined) return new Requester(anonymousCaller, this.policy);
+  #byCertificate({ certificate, peer }: RequestContext): Requester {
+    if (certificate === undefined || peer.relayedFor !== undefined) return new Requester(anonymousCaller, this.policy);
     return new Requester({ name: certificate.name, isPart: certificate.isPart, groups: [] }, this.policy);
   }
 

@@ -93,9 +93,10 @@ function record(
   const caller = callerOf(access, context);
   const isRead = kind === "read" && !isRefusal(outcome);
   if (caller.isPart && kind !== "change") return;
+  const { relayedFor } = context.peer;
   audit.record({
     caller: caller.name,
-    from: context.remote,
+    from: relayedFor === undefined ? context.remote : `${relayedFor} via ${context.remote}`,
     door: "master",
     action,
     target: targetOf(request as Fields),

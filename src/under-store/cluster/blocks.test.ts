@@ -84,6 +84,8 @@ async function withWorkers(
   const metrics = underStoreMetrics(new Metrics());
   const client = { workers: async () => ({ version: 3, workers: [...workers] }) };
   const blocks = new HeadpondBlocks({
+    remote: { relayAddress: async () => undefined },
+    relayed: { run: () => assert.fail("no address relays") },
     client,
     http,
     gate: new RequestGate({ clock, random: new Random(1), metrics, store: "x", limits: { backoffMinMs: 20 } }),

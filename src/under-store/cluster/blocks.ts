@@ -2,7 +2,7 @@
  * Reads single blocks from another cluster's workers over the peer protocol (docs/formats/blocks.md), also while a
  * block is still arriving there. The source is a worker that has the block cached, or else its owner in the nearest
  * region, which fetches it for that cluster too. So each byte leaves the remote under store once, and the remote
- * workers once.
+ * workers once. Through one address, whichever worker answers serves the block.
  *
  * Bytes are delivered unverified. The checksum follows them, and the caller must compare it.
  */
@@ -23,8 +23,9 @@ import { ownerOrder } from "../../base/rendezvous.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import { WorkerHealth } from "../../client/worker-health.ts";
 import type { Clock } from "../../io/clock.ts";
-import type { HttpClient } from "../../io/http/client.ts";
+import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
+import { relayRoute } from "../../rpc/relay.ts";
 import {
   checksumHeader,
   clusterParameter,
@@ -35,6 +36,8 @@ import {
 } from "../../rpc/worker-service.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { CallerError, handOver, type ReadOptions } from "../under-store.ts";
+import type { RelayedReads, RelayedRequest } from "./relayed-reads.ts";
+import type { RemoteMasters } from "./remote.ts";
 
 /** A worker that has `all` of a file cached, or these blocks. */
 export type Holder = { readonly worker: WorkerAddress; readonly blocks: "all" | BlockBitmap };
@@ -48,8 +51,14 @@ export type BlockRead = Pick<ReadOptions, "signal" | "onChunk" | "onUnused" | "i
   readonly length: number;
 };
 
+type RangeRead = Pick<ReadOptions, "position" | "length" | "signal" | "onChunk" | "budget"> & {
+  readonly file: FileDescriptor;
+};
+
 export type HeadpondBlocksParts = {
   readonly client: Pick<HeadpondClient, "workers">;
+  readonly remote: Pick<RemoteMasters, "relayAddress">;
+  readonly relayed: Pick<RelayedReads, "run">;
   /** Closed by its creator. */
   readonly http: HttpClient;
   readonly gate: RequestGate;
@@ -80,6 +89,14 @@ type Source = {
   readonly skipped: readonly WorkerId[];
 };
 
+/** Where one request for a block goes. `name` is for messages. */
+type Target = {
+  readonly name: string;
+  readonly url: string;
+  readonly query: Readonly<Record<string, string>>;
+  readonly request: Omit<HttpClientRequest, "method" | "url">;
+};
+
 /** State of one read across attempts. */
 type Progress = {
   doneBytes: number;
@@ -107,12 +124,50 @@ export class HeadpondBlocks {
    */
   async read(read: BlockRead): Promise<Uint8Array | undefined> {
     const progress: Progress = { doneBytes: 0, refused: new Set(), misses: 0, end: undefined };
+    const address = await this.#parts.remote.relayAddress(read.signal);
+    if (address !== undefined) {
+      const url = `http://${address}/v1/${relayRoute}/${read.file.id}/${read.block}`;
+      return this.#relayed(read, progress, (request) =>
+        this.#take(read, { name: address, url, query: {}, request }, progress),
+      );
+    }
     const checksum = await this.#parts.gate.run("read", read.signal, () => this.#attempt(read, progress), read.budget);
     if (checksum !== undefined || progress.end === undefined) return checksum;
     if (!otherWayCodes.has(progress.end.code)) throw progress.end;
     if (progress.doneBytes === 0 && read.from === 0) return undefined;
     // The delivered bytes are unverified and the client path has no checksum for them, so the block must restart.
     throw new HeadpondError("under-store", progress.end.message, { cause: progress.end, retryable: false });
+  }
+
+  /** Delivers any range of a file through one address. The remote worker verifies it, and no checksum follows. */
+  async readRange(address: string, read: RangeRead): Promise<void> {
+    const { file, position, length, signal, onChunk } = read;
+    const progress = { doneBytes: 0 };
+    await this.#relayed(read, progress, async (request) => {
+      if (progress.doneBytes === length) return;
+      const range = `bytes=${position + progress.doneBytes}-${position + length - 1}`;
+      const url = `http://${address}/v1/files/${file.id}`;
+      const headers = { ...request.headers, range };
+      const response = await this.#parts.http.request({ ...request, method: "GET", url, headers, signal });
+      if (response.status !== 206) throw await refusal(response);
+      await response.consume((chunk) => {
+        if (progress.doneBytes + chunk.length > length)
+          throw new HeadpondError("corrupt", `${address} sent too many bytes`);
+        progress.doneBytes += chunk.length;
+        return handOver(onChunk, chunk);
+      });
+      if (progress.doneBytes < length) throw new HeadpondError("corrupt", `${address} ended ${file.path} early`);
+    });
+  }
+
+  #relayed<T>(
+    { file, signal, budget }: BlockRead | RangeRead,
+    progress: Pick<Progress, "doneBytes">,
+    attempt: (request: RelayedRequest) => Promise<T>,
+  ): Promise<T> {
+    const { gate, relayed } = this.#parts;
+    const read = { id: file.id, signal, doneBytes: () => progress.doneBytes };
+    return gate.run("read", signal, () => relayed.run(read, attempt), budget);
   }
 
   async #attempt(read: BlockRead, progress: Progress): Promise<Uint8Array | undefined> {
@@ -128,7 +183,7 @@ export class HeadpondBlocks {
     }
     const { worker } = source;
     try {
-      const checksum = await this.#take(read, source, list.version, progress);
+      const checksum = await this.#take(read, this.#targetOf(read, source, list.version), progress);
       this.#health.succeeded(worker.id);
       return checksum;
     } catch (thrown) {
@@ -195,27 +250,37 @@ export class HeadpondBlocks {
     return first === undefined ? undefined : sourceOf(first, false, []);
   }
 
-  async #take(read: BlockRead, source: Source, listVersion: number, progress: Progress): Promise<Uint8Array> {
+  #targetOf({ file, block }: BlockRead, { worker, isHolder, skipped }: Source, listVersion: number): Target {
+    return {
+      name: worker.id,
+      url: `http://${worker.data}/v1/blocks/${file.id}/${block}`,
+      query: {
+        workers: String(listVersion),
+        ...(isHolder ? { held: "1" } : {}),
+        ...(skipped.length > 0 ? { after: skipped.join(",") } : {}),
+      },
+      request: {
+        headers: { [descriptorHeader]: Buffer.from(JSON.stringify(file)).toString("base64url") },
+        connectTimeoutMs,
+        idleTimeoutMs: quietMs,
+        goesOn: () => this.#isAlive(worker),
+      },
+    };
+  }
+
+  /** Every request for a block is made here. */
+  async #take(read: BlockRead, target: Target, progress: Progress): Promise<Uint8Array> {
     const { file, block, from, length, signal, onChunk, into } = read;
-    const { worker, isHolder, skipped } = source;
+    const { name } = target;
     // If the connection broke just before the checksum, request the last byte again: an empty range is not served.
     const again = progress.doneBytes === length ? 1 : 0;
     const first = from + progress.doneBytes - again;
-    const query = new URLSearchParams({ workers: String(listVersion), [tailParameter]: "1" });
+    const query = new URLSearchParams({ ...target.query, [tailParameter]: "1" });
     const clusterId = this.#parts.clusterId();
     if (clusterId !== undefined) query.set(clusterParameter, clusterId);
-    if (isHolder) query.set("held", "1");
-    if (skipped.length > 0) query.set("after", skipped.join(","));
     if (first > 0) query.set("from", String(first));
-    const response = await this.#parts.http.request({
-      method: "GET",
-      url: `http://${worker.data}/v1/blocks/${file.id}/${block}?${query}`,
-      headers: { [descriptorHeader]: Buffer.from(JSON.stringify(file)).toString("base64url") },
-      signal,
-      connectTimeoutMs,
-      idleTimeoutMs: quietMs,
-      goesOn: () => this.#isAlive(worker),
-    });
+    const url = `${target.url}?${query}`;
+    const response = await this.#parts.http.request({ ...target.request, method: "GET", url, signal });
     if (response.status !== 200) throw await refusal(response);
     response.onLost = read.onUnused;
     const tail: number[] = [];
@@ -227,7 +292,7 @@ export class HeadpondBlocks {
         unwanted -= given.length - chunk.length;
         const count = Math.min(chunk.length, length - progress.doneBytes);
         if (chunk.length > count) tail.push(...chunk.subarray(count, count + tailBytes + 1));
-        if (tail.length > tailMax) throw new HeadpondError("corrupt", `${worker.id} sent more bytes than it should`);
+        if (tail.length > tailMax) throw new HeadpondError("corrupt", `${name} sent more bytes than it should`);
         if (count === 0) return undefined;
         progress.doneBytes += count;
         return handOver(onChunk, count === chunk.length ? chunk : chunk.subarray(0, count));
@@ -235,12 +300,12 @@ export class HeadpondBlocks {
       into === undefined || again > 0 ? {} : { into: into.subarray(progress.doneBytes, length) },
     );
     if (progress.doneBytes < length) {
-      throw new HeadpondError("corrupt", `${worker.id} ended block ${block} of ${file.path} early`);
+      throw new HeadpondError("corrupt", `${name} ended block ${block} of ${file.path} early`);
     }
     if (tailMax > 0 && tail.length === tailMax) return Uint8Array.from(tail);
     const text = response.trailers[checksumHeader] ?? response.headers[checksumHeader];
     if (text !== undefined && /^[0-9a-f]{16}$/.test(text)) return Buffer.from(text, "hex");
-    throw new HeadpondError("corrupt", `${worker.id} sent a block without a checksum`);
+    throw new HeadpondError("corrupt", `${name} sent a block without a checksum`);
   }
 
   async #isAlive({ data }: WorkerAddress): Promise<boolean> {

@@ -29,6 +29,7 @@ test("headpond contents: a block that is gone half-way goes on with the checksum
     }),
   } as unknown as HeadpondContentsParts["client"];
   const blocks: HeadpondContentsParts["blocks"] = {
+    readRange: () => assert.fail("no address relays"),
     read: async ({ from, length, onChunk }) => {
       asked.push([from, length]);
       await onChunk(new Uint8Array(2));
@@ -36,7 +37,8 @@ test("headpond contents: a block that is gone half-way goes on with the checksum
       throw new HeadpondError("compacted", "gone");
     },
   };
-  const contents = new HeadpondContents({ client, blocks, http, clock, requestTimeoutMs: 1000 });
+  const remote = { relayAddress: async () => undefined };
+  const contents = new HeadpondContents({ client, remote, blocks, http, clock, requestTimeoutMs: 1000 });
   try {
     const options = { position: 0, length: 4, etag: "e", onChunk: () => {}, onChecksum: () => void checksums++ };
     await contents.read(path, options);

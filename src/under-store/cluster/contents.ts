@@ -16,6 +16,7 @@ import type { HttpClient } from "../../io/http/client.ts";
 import type { FileLocation } from "../../rpc/master/locations.ts";
 import { handOver, type ReadOptions } from "../under-store.ts";
 import type { HeadpondBlocks, Holder } from "./blocks.ts";
+import type { RemoteMasters } from "./remote.ts";
 
 /** Size of the version cache, and the age at which an entry's locations are refreshed. */
 const openedMax = 4096;
@@ -26,7 +27,8 @@ const holdingsTimeoutMs = 1000;
 
 export type HeadpondContentsParts = {
   readonly client: Pick<HeadpondClient, "location" | "openVersion" | "sync">;
-  readonly blocks: Pick<HeadpondBlocks, "read">;
+  readonly blocks: Pick<HeadpondBlocks, "read" | "readRange">;
+  readonly remote: Pick<RemoteMasters, "relayAddress">;
   /** Closed by its creator. */
   readonly http: HttpClient;
   readonly clock: Clock;
@@ -80,6 +82,7 @@ export class HeadpondContents {
       progress.doneBytes += chunk.length;
       return handOver(onChunk, chunk);
     };
+    const relayAddress = await this.#parts.remote.relayAddress(signal);
     const block = Math.floor(position / file.blockSizeBytes) as BlockIndex;
     const whole = blockRange(block, file.sizeBytes, file.blockSizeBytes);
     const isBlock = onChecksum !== undefined && position + length === whole.position + whole.length;
@@ -100,7 +103,7 @@ export class HeadpondContents {
       });
       // With authentication on, the remote cluster serves blocks only to its own nodes: read as a client instead.
       const xxh64 = await asked.catch((error: unknown) => {
-        if (isHeadpondError(error, "unauthenticated")) return undefined;
+        if (relayAddress === undefined && isHeadpondError(error, "unauthenticated")) return undefined;
         throw error;
       });
       if (xxh64 !== undefined) {
@@ -109,8 +112,11 @@ export class HeadpondContents {
       }
       progress.isUnchecked = false;
     }
-    await budget?.beforeRequest(signal);
     const rest = { position: position + progress.doneBytes, length: length - progress.doneBytes };
+    if (relayAddress !== undefined) {
+      return this.#parts.blocks.readRange(relayAddress, { ...options, ...rest, file, onChunk: counted });
+    }
+    await budget?.beforeRequest(signal);
     const range = signal === undefined ? rest : { ...rest, signal };
     for await (const chunk of this.#parts.client.openVersion(file).borrowedStream(range)) {
       await counted(chunk);
@@ -153,6 +159,7 @@ export class HeadpondContents {
   }
 
   async #holders(file: FileDescriptor, given: FileLocation["holders"]): Promise<readonly Holder[]> {
+    if ((await this.#parts.remote.relayAddress()) !== undefined) return [];
     const whole = given.filter(({ complete }) => complete).map(({ worker }) => ({ worker, blocks: "all" as const }));
     if (whole.length > 0) return whole;
     const parts = given.toSorted((a, b) => b.bytes - a.bytes).slice(0, partHoldersMax);

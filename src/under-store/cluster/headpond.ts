@@ -13,6 +13,7 @@ import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type ClusterId, fileVersionId } from "../../base/ids.ts";
 import { isWithin, type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
+import type { Random } from "../../base/random.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
@@ -41,12 +42,17 @@ import { HeadpondBlocks } from "./blocks.ts";
 import { HeadpondChain } from "./chain.ts";
 import { etagOf, HeadpondContents } from "./contents.ts";
 import { HeadpondListings } from "./listing.ts";
+import { RelayedReads } from "./relayed-reads.ts";
+import type { RemoteMasters } from "./remote.ts";
 import { type ClusterPlace, formatClusterUri } from "./uri.ts";
 
 export type HeadpondUnderStoreDependencies = {
   readonly place: ClusterPlace;
   /** Client of the remote cluster; its `timeoutMs` bounds the search for a leader. Closed with the store. */
   readonly client: HeadpondClient;
+  /** The calls that `client` makes. */
+  readonly remote: RemoteMasters;
+  readonly random: Random;
   /** For block reads. Both are closed with the store. */
   readonly http: HttpClient;
   readonly gate: RequestGate;
@@ -86,7 +92,7 @@ export class HeadpondUnderStore implements UnderStore {
   readonly #contents: HeadpondContents;
 
   constructor(dependencies: HeadpondUnderStoreDependencies) {
-    const { place, client, http, gate, clock, metrics, near, requestTimeoutMs } = dependencies;
+    const { place, client, remote, random, http, gate, clock, metrics, near, requestTimeoutMs } = dependencies;
     this.uri = formatClusterUri(place);
     this.#root = place.directory;
     this.#client = client;
@@ -113,8 +119,18 @@ export class HeadpondUnderStore implements UnderStore {
       toInfo: (status, key) => entryOf(status, key),
       clock,
     });
-    const blocks = new HeadpondBlocks({ client, http, gate, clock, place: near, clusterId: () => this.#clusterId });
-    this.#contents = new HeadpondContents({ client, blocks, http, clock, requestTimeoutMs });
+    const relayed = new RelayedReads({ masters: remote, clock, random, requestTimeoutMs });
+    const blocks = new HeadpondBlocks({
+      client,
+      remote,
+      relayed,
+      http,
+      gate,
+      clock,
+      place: near,
+      clusterId: () => this.#clusterId,
+    });
+    this.#contents = new HeadpondContents({ client, remote, blocks, http, clock, requestTimeoutMs });
   }
 
   async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {

@@ -10,10 +10,13 @@ import { type HttpLimits, HttpServer } from "../../io/http/server.ts";
 import { listenShared } from "../../io/http/shared-port.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Listener } from "../../io/network.ts";
+import type { Listener, PeerCertificate } from "../../io/network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
+import { whyNotTaken } from "../../io/tls/reasons.ts";
 import type { Tracer } from "../../io/tracing/tracer.ts";
 import { partHeader, ticketHeader } from "../../rpc/access-updates.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { relayRoute } from "../../rpc/relay.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
 import type { TicketSubject } from "../../rpc/tickets.ts";
 import { type WorkerMethods, workerService } from "../../rpc/worker-service.ts";
@@ -27,6 +30,7 @@ import type { Admission, Redact } from "./admission.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
 import type { DataSpans } from "./data-spans.ts";
 import type { FileRoutes } from "./file-routes.ts";
+import { type MasterRelay, relayLimits } from "./master-relay.ts";
 import type { ObjectRoutes } from "./object-routes.ts";
 import type { PeerRoutes } from "./peer-routes.ts";
 
@@ -48,6 +52,9 @@ export type DataServerOptions = {
   readonly bench: Pick<WorkerBench, "serve">;
   readonly admission: Admission;
   readonly rpc: Handlers<WorkerMethods>;
+  /** Absent: the master's service is not offered here. */
+  readonly relay: MasterRelay | undefined;
+  readonly isAccessOn: () => boolean;
   readonly connectionsMax: number;
   readonly tls?: MutualTls | undefined;
   /** Absent unless blocks may be sent in plain text although TLS is on. */
@@ -74,10 +81,21 @@ export class DataServer {
       ...common,
       handler: (request, response) => this.#servePlain(request, response),
     });
+    const self = { software: options.software, role: "worker", name: options.workerId };
+    const { relay } = options;
+    const limits = {
+      requestsMax: relayLimits.callsMax,
+      streamsMax: relayLimits.callsMax,
+      requestFrameBytesMax: relayLimits.requestBytesMax,
+    };
+    const relaying =
+      relay && new RpcServer({ service: masterService, handlers: relay.handlers, self, clock, logger, limits });
     this.#rpc = new RpcServer({
+      alongside: relaying as RpcServer | undefined,
+      checkCertificate: (certificate) => this.#requireCertificate(certificate),
       service: workerService,
       handlers: options.rpc,
-      self: { software: options.software, role: "worker", name: options.workerId },
+      self,
       clock,
       logger,
       tracer: options.tracer,
@@ -92,6 +110,7 @@ export class DataServer {
       clock: this.#options.clock,
       connectionsMax: this.#options.connectionsMax,
       tls: this.#options.tls,
+      knowsCallers: this.#options.isAccessOn,
       threads: this.#options.threads,
       plainException: this.#options.plainBlocks && {
         prefix: `GET ${plainBlocksPath}`,
@@ -113,7 +132,13 @@ export class DataServer {
   async close(graceMs: number): Promise<void> {
     await this.#listener?.close();
     await Promise.all([this.#http.close(graceMs), this.#plainHttp.close(graceMs), this.#rpc.close()]);
+    await this.#options.relay?.close();
     this.#options.spans?.close();
+  }
+
+  /** Clients without a certificate may connect while access control is on, but only to read through the relay. */
+  #requireCertificate(certificate: PeerCertificate | undefined): void {
+    if (certificate === undefined && this.#options.tls?.mode === "require") throw whyNotTaken("", false);
   }
 
   async #serve(request: HttpRequest, response: HttpResponse): Promise<void> {
@@ -122,8 +147,10 @@ export class DataServer {
     const [empty, version, kind, first, second, ...rest] = request.path.split("/");
     const isRead = method === "GET" || method === "HEAD";
     if (empty !== "" || version !== "v1" || rest.length > 0) throw noRoute(request);
-    if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
     const { headers, certificate } = request;
+    const takesTicket = isRead && (kind === relayRoute || kind === "files") && this.#options.isAccessOn();
+    if (!takesTicket) this.#requireCertificate(certificate);
+    if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
     return admission.admit({
       shown: { certificate, part: headers[partHeader], ticket: headers[ticketHeader] },
       subject: subjectOf(request, kind, first),
@@ -155,6 +182,9 @@ export class DataServer {
     }
     if (kind === "blocks" && method === "GET" && first !== undefined && second !== undefined) {
       return peers.serveBlock(request, response, first, second);
+    }
+    if (kind === relayRoute && method === "GET" && first !== undefined && second !== undefined) {
+      return peers.serveRelayed(request, response, [first, second], redact);
     }
     if (kind === "damaged" && method === "POST" && first !== undefined && second !== undefined) {
       return peers.serveDamaged(response, first, second);
@@ -197,7 +227,7 @@ export class DataServer {
 
 /** Readers and writers need a ticket; all other routes are for masters and workers only. */
 function subjectOf(request: HttpRequest, kind: string | undefined, name = ""): TicketSubject | undefined {
-  if (kind === "files") return { read: name as FileVersionId };
+  if (kind === "files" || kind === relayRoute) return { read: name as FileVersionId };
   if (kind !== "objects") return undefined;
   const [file, key] = [request.query.get("file") ?? "", request.query.get("key") ?? ""];
   return { write: file as FileVersionId, mountId: Number(name) as MountId, key };

@@ -1,5 +1,6 @@
 /** Builds the data port, for readers, writers and peers. */
 
+import type { Metrics } from "../../io/metrics.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { partHeader } from "../../rpc/access-updates.ts";
 import { WorkerBench } from "../bench/worker-bench.ts";
@@ -21,6 +22,7 @@ import { FileRoutes } from "./file-routes.ts";
 import { workerHandlers } from "./handlers.ts";
 import { HeldFiles } from "./held-files.ts";
 import { leaseHandlers } from "./lease-handlers.ts";
+import { MasterRelay } from "./master-relay.ts";
 import { ObjectRoutes } from "./object-routes.ts";
 import { PeerLoads } from "./peer-loads.ts";
 import { PeerRoutes } from "./peer-routes.ts";
@@ -36,7 +38,7 @@ type Parts = {
   readonly waiting: WaitParts;
 };
 
-export function makeServing(context: WorkerContext, parts: Parts) {
+export function makeServing(context: WorkerContext, parts: Parts, registry: Metrics) {
   const { id, software, cache, sender, threads, tracer, clock, logger, limits, metrics } = context;
   const { admission, descriptors, links, prices } = context;
   const { peering, origin } = parts;
@@ -76,7 +78,15 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     keepsModelsTogether: context.files !== undefined,
   });
   const objects = new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax });
+  const { relayTo, access } = context;
+  const self = { software, name: id };
+  const countRelayed = registry.counter(
+    "headpond_worker_relayed_bytes_total",
+    "Bytes of blocks sent to other clusters that use this worker as their only address.",
+  );
   const server = new DataServer({
+    relay: relayTo && new MasterRelay({ ...relayTo, access, self, clock, logger, metrics: registry }),
+    isAccessOn: () => access.isOn,
     bench,
     workerId: id,
     software,
@@ -107,6 +117,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
       streamsMax: limits.peerStreamsMax,
       listWaitMs: limits.fetcher.listWaitMs,
       onSent: (bytes) => metrics.peerBytesOut(bytes),
+      onRelayed: (bytes) => countRelayed(bytes),
       onSentOn: () => metrics.sentOn(),
     }),
     claims,

@@ -2,7 +2,7 @@
  * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum in a
  * trailer, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
  * or arriving from the under store. `POST /v1/damaged/<id>/<block>` reports a block that did not match its checksum.
- * `HEAD /v1/alive` is the liveness probe.
+ * `HEAD /v1/alive` is the liveness probe. `GET /v1/relay/<id>/<block>` serves a block to another cluster, whoever owns it.
  */
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
@@ -39,6 +39,7 @@ import type { Pace } from "../peers/pace.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
+import type { Redact } from "./admission.ts";
 import { answerReadError } from "./file-routes.ts";
 import type { PeerLoads } from "./peer-loads.ts";
 import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
@@ -57,6 +58,7 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly listWaitMs: number;
   /** A requester was redirected to another worker. */
   readonly onSentOn: () => void;
+  readonly onRelayed: (bytes: number) => void;
 };
 
 const groupRequestBytesMax = 64 * 1024;
@@ -65,6 +67,7 @@ const runBlocksMax = 64;
 const streamReserve = { perStore: 16, forReaders: 16 };
 /** Regions that may wait for one block. */
 const waitingMax = 256;
+const relayedParameters: readonly string[] = ["from", tailParameter];
 const onlyBlock = 0 as BlockIndex;
 
 type BlockRequest = {
@@ -90,21 +93,28 @@ type BlockRequest = {
   readonly waiting: readonly string[] | undefined;
   /** The regions that load the file concurrently. */
   readonly together: readonly string[];
+  /** The requester is another cluster that cannot choose the worker. */
+  readonly isRelayed: boolean;
 };
 
 export class PeerRoutes {
   readonly #deps: PeerRoutesDependencies;
   readonly #sender: BlockSender;
+  readonly #relaySender: BlockSender;
   readonly #streams: Slots;
+  /** Separate, because a relayed block may wait for a peer that needs one of `#streams`. */
+  readonly #relayStreams: Slots;
 
   constructor(dependencies: PeerRoutesDependencies) {
     this.#deps = dependencies;
     this.#streams = new Slots({ name: "streams", limit: dependencies.streamsMax, reserve: streamReserve });
+    this.#relayStreams = new Slots({ name: "streams", limit: dependencies.streamsMax, reserve: streamReserve });
     this.#sender = new BlockSender(dependencies);
+    this.#relaySender = new BlockSender({ ...dependencies, onSent: dependencies.onRelayed });
   }
 
   get openStreams(): number {
-    return this.#streams.takenCount;
+    return this.#streams.takenCount + this.#relayStreams.takenCount;
   }
 
   async serveHoldings(response: HttpResponse, idText: string): Promise<void> {
@@ -143,10 +153,25 @@ export class PeerRoutes {
   async serveBlock(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): Promise<void> {
     const { members } = this.#deps;
     try {
-      await this.#serveBlock(request, response, idText, blockText);
+      await this.#serveBlock(request, response, idText, parseBlockRequest(request, blockText));
     } catch (error) {
       if (response.headSent) throw error;
       answerReadError(response, error, { [workersHeader]: String(members.version) });
+    }
+  }
+
+  /** Fetches the block like a local reader would, so it still leaves the under store once. */
+  async serveRelayed(
+    request: HttpRequest,
+    response: HttpResponse,
+    [idText, blockText]: readonly [string, string],
+    redact: Redact,
+  ): Promise<void> {
+    try {
+      await this.#serveBlock(request, response, idText, relayedRequest(request, blockText));
+    } catch (error) {
+      if (response.headSent) throw error;
+      answerReadError(response, redact(error));
     }
   }
 
@@ -193,10 +218,9 @@ export class PeerRoutes {
     }
   }
 
-  async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, blockText: string): Promise<void> {
+  async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, asked: BlockRequest): Promise<void> {
     const { cache, descriptors, fetcher, loads, members, pace, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
-    const asked = parseBlockRequest(request, blockText);
     const { block } = asked;
     const clusterId = request.query.get(clusterParameter);
     if (clusterId !== null && cache.clusterId !== undefined && clusterId !== cache.clusterId) {
@@ -207,7 +231,8 @@ export class PeerRoutes {
     }
     const held = await this.#held(id);
     if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
-    const descriptor = held?.descriptor ?? (await descriptors.find(id, request.headers[descriptorHeader]));
+    const claimed = asked.isRelayed ? undefined : request.headers[descriptorHeader];
+    const descriptor = held?.descriptor ?? (await descriptors.find(id, claimed));
     const count = blockCount(descriptor.sizeBytes, descriptor.blockSizeBytes);
     if (block >= count) throw new HeadpondError("invalid", `${id} has ${count} blocks: ${block} is not one of them`);
     const read = held !== undefined && asked.heldOnly ? readOf(held) : await cache.reads.beginBlock(descriptor, block);
@@ -239,6 +264,10 @@ export class PeerRoutes {
         takeTurn(true);
         if (await this.#sendHeld(request, response, file, asked)) return;
         turn?.end();
+      }
+      if (asked.isRelayed) {
+        const fill = fetcher.start(file, block, { priority: asked.priority });
+        return await this.#sendGrowing(request, response, fill, asked);
       }
       const running = fetcher.current(file, block);
       if (running !== undefined && running.phase !== "failed" && isToJoin(running, asked)) {
@@ -274,12 +303,19 @@ export class PeerRoutes {
     }
   }
 
-  #takeStream({ descriptor }: CachedFile, { priority }: BlockRequest): Release {
-    const release = this.#streams.tryTake({ store: descriptor.mountId, priority: () => priority });
+  #takeStream({ descriptor }: CachedFile, { priority, isRelayed }: BlockRequest): Release {
+    const release = (isRelayed ? this.#relayStreams : this.#streams).tryTake({
+      store: descriptor.mountId,
+      priority: () => priority,
+    });
     if (release !== undefined) return release;
     throw new HeadpondError("overloaded", `this worker is already sending ${this.#deps.streamsMax} blocks to peers`, {
       details: { retryAfterMs: 100 },
     });
+  }
+
+  #senderFor({ isRelayed }: BlockRequest): BlockSender {
+    return isRelayed ? this.#relaySender : this.#sender;
   }
 
   /** Redirects a request from another region to the worker of this region that has or is fetching the block. */
@@ -366,7 +402,7 @@ export class PeerRoutes {
       "content-length": file.blockLength(block) - from,
       [checksumHeader]: Buffer.from(checksum).toString("hex"),
     });
-    await this.#sender.send(response, sendOf(request, file, asked));
+    await this.#senderFor(asked).send(response, sendOf(request, file, asked));
     response.end();
     return true;
   }
@@ -386,7 +422,7 @@ export class PeerRoutes {
     const check = (): void => {
       if (pace.isSlow && canGoElsewhere(fill, asked)) throw slowHere(fill);
     };
-    await this.#sender.send(response, { ...sendOf(request, fill.file, asked), hasTails: takesTail, check });
+    await this.#senderFor(asked).send(response, { ...sendOf(request, fill.file, asked), hasTails: takesTail, check });
     if (takesTail) return response.end();
     await fill.verified;
     response.end({ [checksumHeader]: Buffer.from(fill.checksum ?? []).toString("hex") });
@@ -420,8 +456,13 @@ async function smallBytesOf(file: CachedFile, bytesMax: number): Promise<Uint8Ar
   return file.has(onlyBlock) ? bytes : undefined;
 }
 
-function parseBlockRequest(request: HttpRequest, blockText: string): BlockRequest {
-  const { query } = request;
+/** Another cluster has no say in how the workers here share their work, so most parameters are ignored. */
+function relayedRequest(request: HttpRequest, blockText: string): BlockRequest {
+  const query = new URLSearchParams([...request.query].filter(([name]) => relayedParameters.includes(name)));
+  return { ...parseBlockRequest({ query }, blockText), isRelayed: true };
+}
+
+function parseBlockRequest({ query }: Pick<HttpRequest, "query">, blockText: string): BlockRequest {
   const workersVersion = Number(query.get("workers") ?? 0);
   const priority = Number(query.get("urgency") ?? readerPriority);
   const block = parseBlockIndex(blockText);
@@ -448,6 +489,7 @@ function parseBlockRequest(request: HttpRequest, blockText: string): BlockReques
     claimant: (query.get("claimant")?.slice(0, 128) ?? undefined) as WorkerId | undefined,
     waiting: namesIn(query.get(waitingParameter)),
     together: namesIn(query.get(togetherParameter)) ?? [],
+    isRelayed: false,
   };
 }
 

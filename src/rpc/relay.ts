@@ -1,0 +1,28 @@
+/**
+ * What a worker's data port offers to another cluster that can reach nothing else (docs/formats/relay.md). The port may
+ * face other networks, so it relays only these methods of the master. The master's rules still decide each call.
+ */
+
+import type { MasterMethods } from "./master-service.ts";
+
+type MethodName = keyof MasterMethods;
+
+/** Need a valid token while access control is on. */
+export const relayedMethods: readonly MethodName[] = [
+  "authorize",
+  "checkChain",
+  "confirm",
+  "describe",
+  "identify",
+  "list",
+  "location",
+  "mounts",
+  "stat",
+  "sync",
+];
+
+/** Relayed without a token, because the request carries its own proof. */
+export const tokenlessMethods: readonly MethodName[] = [];
+
+/** `GET /v1/relay/<id>/<block>` serves any block to the holder of a read ticket. */
+export const relayRoute = "relay";

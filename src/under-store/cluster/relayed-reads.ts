@@ -1,0 +1,103 @@
+/**
+ * Runs reads of file contents through one address, behind which any worker may answer. It supplies the read tickets and
+ * retries on new connections. A liveness probe could reach another worker than the read, so a quiet read is simply
+ * resumed; the remote cluster goes on fetching the block meanwhile.
+ */
+
+import { backoffMs } from "../../base/backoff.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { FileVersionId } from "../../base/ids.ts";
+import type { Random } from "../../base/random.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { MasterCalls } from "../../client/master-calls.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { HttpClientRequest } from "../../io/http/client.ts";
+import { ticketHeader } from "../../rpc/access-updates.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { ticketMs } from "../../rpc/tickets.ts";
+import { CallerError } from "../under-store.ts";
+
+/** The part of a request that is the same for every relayed read. */
+export type RelayedRequest = Required<
+  Pick<HttpClientRequest, "headers" | "connectTimeoutMs" | "idleTimeoutMs" | "pool">
+>;
+
+export type RelayedRead = {
+  readonly id: FileVersionId;
+  readonly signal: AbortSignal | undefined;
+  /** The bytes that all attempts have delivered. */
+  readonly doneBytes: () => number;
+};
+
+export type RelayedReadsParts = {
+  readonly masters: Pick<MasterCalls, "call">;
+  readonly clock: Clock;
+  readonly random: Random;
+  /** A read fails after this long without a byte. */
+  readonly requestTimeoutMs: number;
+};
+
+type Ticket = { readonly text: Promise<string | undefined>; readonly askedMs: number };
+
+const ticketsMax = 4096;
+const connectTimeoutMs = 2500;
+const quietMs = 4000;
+const retryMinMs = 20;
+const retryMaxMs = 1000;
+
+export class RelayedReads {
+  readonly #parts: RelayedReadsParts;
+  readonly #tickets = new BoundedMap<FileVersionId, Ticket>({ entriesMax: ticketsMax });
+  /** Numbers the connection pool. After a failure, other idle connections may lead to the same lost worker. */
+  #pool = 0;
+
+  constructor(parts: RelayedReadsParts) {
+    this.#parts = parts;
+  }
+
+  /** Repeats `attempt`, which must continue where the previous one ended, until it succeeds or is refused. */
+  async run<T>({ id, signal, doneBytes }: RelayedRead, attempt: (request: RelayedRequest) => Promise<T>): Promise<T> {
+    const { clock, random, requestTimeoutMs } = this.#parts;
+    const idleTimeoutMs = Math.min(quietMs, requestTimeoutMs / 4);
+    let progressMs = clock.monotonicMs();
+    for (let failures = 0; ; failures++) {
+      const [pool, before, ticket] = [this.#pool, doneBytes(), this.#ticket(id)];
+      try {
+        const text = await untilAborted(ticket.text, signal);
+        const headers = text === undefined ? {} : { [ticketHeader]: text };
+        const connectMs = Math.min(connectTimeoutMs, idleTimeoutMs);
+        return await attempt({ headers, connectTimeoutMs: connectMs, idleTimeoutMs, pool: `relay ${pool}` });
+      } catch (thrown) {
+        if (thrown instanceof CallerError || signal?.aborted === true) throw thrown;
+        const error = toHeadpondError(thrown);
+        if (error.details?.["ticket"] === true) this.#forget(id, ticket);
+        else if (!isHeadpondError(error, "unavailable", "timeout", "corrupt", "overloaded", "no-space")) throw error;
+        else if (pool === this.#pool) this.#pool++;
+        if (doneBytes() > before) [failures, progressMs] = [0, clock.monotonicMs()];
+        if (clock.monotonicMs() - progressMs >= requestTimeoutMs) {
+          const message = `no bytes came for ${requestTimeoutMs} ms: ${error.message}`;
+          throw new HeadpondError("unavailable", message, { cause: error, outcome: "none" });
+        }
+      }
+      await clock.sleep(backoffMs(failures, retryMinMs, retryMaxMs, random), signal);
+    }
+  }
+
+  /** Concurrent reads share one request, which none of their signals can abort. */
+  #ticket(id: FileVersionId): Ticket {
+    const { masters, clock } = this.#parts;
+    const known = this.#tickets.get(id);
+    const askedMs = clock.monotonicMs();
+    if (known !== undefined && askedMs - known.askedMs < ticketMs) return known;
+    const text = masters.call(masterService.methods.describe, { id }, { readOnly: true }).then(({ ticket }) => ticket);
+    const ticket = { text, askedMs };
+    this.#tickets.set(id, ticket);
+    text.catch(() => this.#forget(id, ticket));
+    return ticket;
+  }
+
+  #forget(id: FileVersionId, ticket: Ticket): void {
+    if (this.#tickets.get(id) === ticket) this.#tickets.delete(id);
+  }
+}
