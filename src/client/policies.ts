@@ -1,6 +1,7 @@
 /** SDK for policies, which load, alias and retire published model versions automatically. */
 
 import type { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
+import type { SiteReports } from "../base/status/site-reports.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 
@@ -51,6 +52,12 @@ export class Policies {
     options: CallOptions = {},
   ): Promise<PolicyPlan> {
     return this.#masters.call(methods.planPolicies, change, { ...options, readOnly: true });
+  }
+
+  /** The last report of each site, with its versions at or below `path` if one is given. Needs masters of 0.8.0. */
+  sites(options: CallOptions & { readonly path?: string } = {}): Promise<SiteReports> {
+    const { path } = options;
+    return this.#masters.call(methods.siteReports, path === undefined ? {} : { path }, { ...options, readOnly: true });
   }
 
   /** Lists the versions that policies or aliases manage at or below `path`, oldest first for each model. */

@@ -10,6 +10,7 @@ import type { MasterMethods } from "../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../rpc/server.ts";
 import type { Archiver } from "./archive/archiver.ts";
 import type { AccessService } from "./auth/access-service.ts";
+import type { FollowService } from "./follow/follow-service.ts";
 import type { HookService } from "./hooks/hook-service.ts";
 import type { Jobs } from "./jobs/jobs.ts";
 import type { Leadership } from "./leader/leadership.ts";
@@ -60,6 +61,7 @@ export type Services = {
   readonly leases: LeaseService;
   readonly aliases: AliasService;
   readonly policies: PolicyService;
+  readonly follow: FollowService;
   readonly summaries: ModelSummaries;
   readonly activity: Activity;
   readonly waits: Waits;
@@ -219,6 +221,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     policies: settled((_request, context) => services.policies.list(context.signal)),
     setPolicy: leader((request, context) => services.policies.set(request, context)),
     removePolicy: leader((request, context) => services.policies.remove(request, context)),
+    followHome: settled((request, context) => services.follow.follow(request, context)),
+    reportSite: leader((request, context) => services.follow.report(request, context)),
+    siteReports: current((request) => services.follow.reports(request)),
     planPolicies: settled((request, context) => services.policies.plan(request, context)),
 
     masters: (_request, context) => lists.watch(context.signal),

@@ -1,6 +1,7 @@
 /** Limits of the master itself, and overrides of its components' defaults. */
 
 import type { ArchiveLimits } from "./archive/archiver.ts";
+import type { FollowLimits } from "./follow/home-follower.ts";
 import type { StoreRefreshLimits } from "./hooks/store-refresh.ts";
 import type { HubMonitorLimits } from "./hub/monitor.ts";
 import type { JobLimits } from "./jobs/jobs.ts";
@@ -38,6 +39,7 @@ export type MasterLimits = {
   readonly events: Partial<EventLimits>;
   readonly storeLooks: Partial<StoreRefreshLimits>;
   readonly hubMonitor: Partial<HubMonitorLimits>;
+  readonly follow: Partial<FollowLimits>;
 };
 
 export const masterLimits: MasterLimits = {
@@ -59,4 +61,5 @@ export const masterLimits: MasterLimits = {
   events: {},
   storeLooks: {},
   hubMonitor: {},
+  follow: {},
 };

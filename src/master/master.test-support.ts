@@ -58,6 +58,7 @@ export class TestMaster {
   readonly #requestsPerSecond: number;
   readonly #issuers: MasterOptions["issuers"];
   readonly #outside: Outside | undefined;
+  readonly #siteLinks: MasterOptions["siteLinks"];
   readonly #certificates: Pick<MasterOptions, "hub" | "signCertificate">;
 
   constructor(
@@ -78,7 +79,7 @@ export class TestMaster {
       readonly outside?: Outside;
       /** Start on the data of an older release, which left the cluster at this level. */
       readonly featureLevel?: number;
-    } & Pick<MasterOptions, "hub" | "signCertificate"> = {},
+    } & Pick<MasterOptions, "hub" | "signCertificate" | "siteLinks"> = {},
   ) {
     this.clusterId = (options.clusterId ?? clusterId) as ClusterId;
     this.clock = options.clock ?? new NodeClock();
@@ -92,6 +93,7 @@ export class TestMaster {
     this.#requestsPerSecond = options.requestsPerSecond ?? 0;
     this.#issuers = options.issuers;
     this.#outside = options.outside;
+    this.#siteLinks = options.siteLinks;
     this.#certificates = { hub: options.hub, signCertificate: options.signCertificate };
     this.#limits = { settleMs: 10, listDelayMs: 1, ...options.limits };
   }
@@ -164,6 +166,7 @@ export class TestMaster {
       audit: new AuditLog({ disk, clock, logger: silentLogger, directory: "/audit" }),
       callerRates: new CallerRates(this.#requestsPerSecond, () => clock.monotonicMs()),
       issuers: this.#issuers,
+      siteLinks: this.#siteLinks,
       configuredAccess: this.configuredAccess ?? { grants: [] },
       ...this.#certificates,
       storeNames: {

@@ -199,6 +199,7 @@ export class Master {
     orders.settleIn(this.#limits.settleMs - openMs, this.#limits.settleMaxMs - openMs);
     leader.intents.start();
     jobs.start();
+    this.#parts.follow.start();
     replication.manager.start();
     housekeeping.start();
     this.#parts.archiver.start();
@@ -273,7 +274,7 @@ export class Master {
     this.#parts.archiver.stop();
     leader.sync.close();
     orders.pushRole();
-    const running = [replication.manager, jobs, housekeeping, leader.intents, hooks];
+    const running = [replication.manager, jobs, housekeeping, leader.intents, hooks, this.#parts.follow];
     await Promise.all(running.map((part) => part.stop()));
   }
 

@@ -22,6 +22,7 @@ import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import { type RecoveryToken } from "./auth/access.ts";
 import type { ConfiguredAccess } from "./auth/configured-access.ts";
 import type { AccessMemory } from "./auth/enforced-policy.ts";
+import type { SiteLinks } from "./follow/make-follow.ts";
 import { type Outside } from "./hooks/outbound-client.ts";
 import type { OpenModelLayer } from "./http/model-layer.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
@@ -93,6 +94,8 @@ export type MasterOptions = {
   readonly storeNames?: StoreNames;
   /** A worker counts as lost this long after its stream breaks. */
   readonly workerTimeoutMs?: number;
+  /** Default: no sites, and no home. */
+  readonly siteLinks?: SiteLinks | undefined;
   readonly rates?: LoadRates;
   /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */
   readonly hubRoot?: Path;

@@ -5,9 +5,12 @@ import { hubRootDefault } from "../base/models/model-roots.ts";
 import type { FileSelection } from "../base/models/selection-schema.ts";
 import type { Path } from "../base/path.ts";
 import { HttpServer } from "../io/http/server.ts";
+import type { MasterMethods } from "../rpc/master-service.ts";
 import { masterService } from "../rpc/master-service.ts";
+import type { Handlers } from "../rpc/server.ts";
 import { RpcServer } from "../rpc/server.ts";
 import { makeEgress } from "./egress/make-egress.ts";
+import { makeFollow, noSiteLinks } from "./follow/make-follow.ts";
 import { makeHooks } from "./hooks/make-hooks.ts";
 import { Admin } from "./http/admin.ts";
 import { Forwarding } from "./http/forwarding.ts";
@@ -20,7 +23,9 @@ import { makeModels } from "./models/make-models.ts";
 import { type MasterContext } from "./options.ts";
 import { OriginRateLimits } from "./origin/rate-limits.ts";
 import { AliasStore } from "./policies/alias-store.ts";
+import { HomeMirror } from "./policies/home-mirror.ts";
 import { makeAutomation } from "./policies/make-automation.ts";
+import type { Problem } from "./policies/obstacles.ts";
 import { governing, ownedRules } from "./policies/policy-store.ts";
 import { SelectionStore } from "./policies/selection-store.ts";
 import { makeReplication } from "./replication/make-replication.ts";
@@ -75,7 +80,8 @@ export function makeMaster(context: MasterContext) {
   const pauses = new Pauses({ namespace, proposer, leaderClock, clocks, workers: known, clock, logger, workersWaitMs });
   const originLimits = new OriginRateLimits({ leadership, registry, clock });
   const jobs = makeJobs(context, state, leader, workers, models, egress, orders, selections);
-  const aliases = new AliasStore({ documents: () => namespace.documents, proposer });
+  const mirror = new HomeMirror({ documents: () => namespace.documents, proposer });
+  const aliases = new AliasStore({ documents: () => namespace.documents, proposer }, mirror);
   const automation = makeAutomation({
     namespace,
     proposer,
@@ -103,6 +109,8 @@ export function makeMaster(context: MasterContext) {
     budgetWait: (path) => egress.budgets.waitsFor(path),
     isSubscribed: (): boolean => hooks.isSubscribed("ready"),
     publishingLimits: limits.publishing,
+    mirror,
+    siteWait: (version, policy): Problem | undefined => follow.tracker.waitOf(version, policy),
   });
   const replication = makeReplication(context, state, leader, workers, models, {
     orders,
@@ -145,7 +153,19 @@ export function makeMaster(context: MasterContext) {
     beforeReadySubscription: () => automation.skipReadyModels(),
     limits: limits.storeLooks,
   });
+  const follow = makeFollow({
+    ...(context.siteLinks ?? noSiteLinks),
+    ...{ automation, aliases, mirror, revisions, leadership, namespace, slices, metrics, clock, logger },
+    models: models.models,
+    refresh: hooks.refresh,
+    handlers: (): Handlers<MasterMethods> => services.unguarded,
+    settled: () => orders.settled,
+    leads: () => leadership.leads,
+    closing: life.closing,
+    limits: limits.follow,
+  });
   const parts = {
+    follow,
     state,
     leader,
     workers,
@@ -162,7 +182,8 @@ export function makeMaster(context: MasterContext) {
     automation,
     hooks,
   };
-  const { handlers, activity, waits, housekeeping, archiver, access, accessService } = makeServices(context, parts);
+  const services = makeServices(context, parts);
+  const { handlers, activity, waits, housekeeping, archiver, access, accessService } = services;
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics, tracer: context.tracer });
   const forwarding = new Forwarding({

@@ -47,6 +47,9 @@ export const changeTimesLevel = 9;
 /** From this level on, a `workers://` mount may have an archive. */
 export const archiveLevel = 10;
 
+/** From this level on, a cluster may have sites, or be one. */
+const sitesLevel = 11;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,
@@ -72,6 +75,7 @@ const newerSettings = /^(?:alias|policy|hook|budget)\//;
 export function featureLevelOf(command: Command): number {
   if (command.kind === "set-setting" && command.value !== null && command.key.startsWith("read-lease/"))
     return readLeasesLevel;
+  if (concernsSites(command)) return sitesLevel;
   if (command.kind === "mount") {
     if (archiveOf(command) !== undefined) return archiveLevel;
     if (command.replaces === true) return hubRecordsLevel;
@@ -94,6 +98,13 @@ function hasSelection(command: Command): boolean {
   if (command.kind === "put-job") return command.document.includes(field);
   if (command.kind !== "set-setting" || command.value === null) return false;
   return command.key.startsWith("selection/") || (command.key.startsWith("policy/") && command.value.includes(field));
+}
+
+/** An older leader would move aliases without waiting for sites, and at a site would not follow home. */
+function concernsSites(command: Command): boolean {
+  if (command.kind !== "set-setting" || command.value === null) return false;
+  if (command.key.startsWith("home/")) return true;
+  return command.key.startsWith("policy/") && /"(?:sites|siteTo|waitForSitesMs)":/.test(command.value);
 }
 
 /** An older leader would let an owner's policy displace the others, and could not parse a label term. */

@@ -6,7 +6,7 @@ import type { ClusterFacts } from "../base/status/checks.ts";
 import type { MasterMethods } from "./master-service.ts";
 import type { ReplyOf, RequestOf } from "./method.ts";
 
-type Asked = "egressBudgets" | "policies" | "hooks" | "prices" | "why" | "kubernetesStatus";
+type Asked = "egressBudgets" | "policies" | "hooks" | "prices" | "why" | "kubernetesStatus" | "siteReports";
 export type AskLeader = <Name extends Asked>(
   name: Name,
   request: RequestOf<MasterMethods[Name]>,
@@ -26,16 +26,17 @@ export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: A
       return undefined;
     }
   };
-  const [budgets, policies, hooks, prices, why, kubernetes] = await Promise.all([
+  const [budgets, policies, hooks, prices, why, kubernetes, siteReports] = await Promise.all([
     optional("egressBudgets", {}),
     optional("policies", {}),
     optional("hooks", {}),
     optional("prices", {}),
     optional("why", { withReaders: true }),
     optional("kubernetesStatus", {}),
+    optional("siteReports", {}),
   ]);
   return {
-    ...{ cluster, nowMs, leaderError, kubernetes },
+    ...{ cluster, nowMs, leaderError, kubernetes, siteReports },
     ...{ budgets: budgets?.budgets, policies: policies?.policies, hooks: hooks?.hooks },
     ...{ unpriced: prices?.unpriced, waits: why?.waits },
   };

@@ -10,6 +10,7 @@ import { accessMethods } from "./master/access.ts";
 import { administrationMethods } from "./master/administration.ts";
 import { diagnosticsMethods } from "./master/diagnostics.ts";
 import { egressMethods } from "./master/egress.ts";
+import { followMethods } from "./master/follow.ts";
 import { hookMethods } from "./master/hooks.ts";
 import { jobMethods } from "./master/jobs.ts";
 import { locationMethods } from "./master/locations.ts";
@@ -31,5 +32,6 @@ export const masterService = service("headpond.master", 1, {
   ...accessMethods,
   ...egressMethods,
   ...workerMethods,
+  ...followMethods,
 });
 export type MasterMethods = typeof masterService.methods;

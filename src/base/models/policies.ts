@@ -48,7 +48,23 @@ export const laterPolicyFields = {
    * version is loaded onto the targets of each, and retained while any of them retains it. It cannot have a `marker`.
    */
   owner: Type.Optional(Type.String({ minLength: 1, maxLength: 512, pattern: "^[!-~]+$" })),
+  /** The sites that the policy drives. Absent: all. Since 0.8.0, like the following. */
+  sites: Type.Optional(Type.Array(Type.String({ minLength: 1, maxLength: 63 }), { maxItems: 100 })),
+  /** Placement at each site. Default: `to`. */
+  siteTo: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
+  /** The alias also waits until the sites are READY, except for those that have been silent for this long. */
+  waitForSitesMs: Type.Optional(Count),
 };
+
+/** The owner of the policies that a site has from its home. */
+export const homeOwner = "headpond:home";
+export const waitForSitesMsDefault = 300_000;
+/** A connected site reports every five seconds, and must not count as silent in between. */
+export const waitForSitesMsMin = 15_000;
+
+export function drivesSite({ sites }: Pick<Policy, "sites">, site: string): boolean {
+  return sites?.includes(site) ?? true;
+}
 
 export const Policy = Type.Object({ ...firstPolicyFields, ...laterPolicyFields });
 export type Policy = Static<typeof Policy>;
@@ -82,6 +98,22 @@ export type PolicyStatus = Static<typeof PolicyStatus>;
 export const VersionState = oneOf("waiting", "loading", "ready", "kept", "replaced");
 export type VersionState = Static<typeof VersionState>;
 
+/** A version at one site that its policy drives. If the site is `silent`, the figures are those of its last report. */
+export const SiteRollout = Type.Object({
+  site: Type.String(),
+  state: oneOf("ready", "loading", "blocked", "absent", "silent"),
+  readyWorkers: Count,
+  wantedWorkers: Count,
+  /** The aliases that point to the version there. */
+  aliases: Type.Array(Type.String()),
+  /** The age of the site's report. */
+  ageMs: Count,
+  /** Whether the policy waits for this site. */
+  isAwaited: Type.Boolean(),
+  reason: Type.Optional(Type.String()),
+});
+export type SiteRollout = Static<typeof SiteRollout>;
+
 /** One version of a model, as one policy or an alias sees it. */
 export const VersionStatus = Type.Object({
   /** The path common to all versions of the model. */
@@ -106,6 +138,8 @@ export const VersionStatus = Type.Object({
   cause: Type.Optional(Type.String()),
   /** The alias that its policy moves. Since 0.7.0. */
   policyAlias: Type.Optional(Type.String()),
+  /** For a version that its policy rolls out or retains. Since 0.8.0. */
+  sites: Type.Optional(Type.Array(SiteRollout)),
 });
 export type VersionStatus = Static<typeof VersionStatus>;
 

@@ -11,6 +11,7 @@ import { describeFeatureLevel } from "../feature-level-status.ts";
 import { formatCount, formatDuration } from "../units.ts";
 import { checkArchive } from "./archives.ts";
 import { describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
+import { checkSiteReports, type SiteReports } from "./site-reports.ts";
 import { isStopped, type Wait } from "./waits.ts";
 
 export type Finding = {
@@ -48,6 +49,7 @@ export type ClusterFacts = {
   readonly unpriced?: Maybe<readonly { readonly mount: string; readonly from: string }[]>;
   readonly waits?: Maybe<readonly Wait[]>;
   readonly kubernetes?: Maybe<KubernetesStatus>;
+  readonly siteReports?: Maybe<SiteReports>;
 };
 
 /** More lost workers, or more stuck pods, are one finding. */
@@ -67,6 +69,7 @@ export function checkCluster(facts: ClusterFacts): Finding[] {
     ...unchecked.map(warning("unchecked", "leader")),
     ...checkWorkers(cluster),
     ...checkKubernetes(facts),
+    ...checkSiteReports(facts.siteReports ?? { sites: [] }),
     ...checkUpgrade(cluster),
     ...(cluster.archives ?? []).map((archive) => ({ code: "archive", ...checkArchive(archive) })),
     ...budgets.map(checkBudget),

@@ -135,6 +135,8 @@ export const Wait = Type.Object({
   readers: Type.Optional(Type.Array(NamedReader)),
   /** The worker that sends too slowly. Since 0.4.0. */
   peer: Type.Optional(WorkerIdSchema),
+  /** The site that has reported the wait. Since 0.8.0. */
+  site: Type.Optional(Type.String()),
 });
 export type Wait = Static<typeof Wait>;
 

@@ -19,6 +19,7 @@ import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { queryClusters } from "../core/many-clusters.ts";
 import type { Column, Output } from "../core/output.ts";
+import { egressOfSites, showEgressOfSites, sitesOf } from "../core/site-views.ts";
 
 type Row = EgressStatement["rows"][number];
 
@@ -61,9 +62,14 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
             { signal },
           );
           if (statement.rows.length === 0) await noteIfNotRecorded(one);
-          return statement;
+          const sites = isCsv ? [] : egressOfSites(await sitesOf(one));
+          return { ...statement, ...(sites.length > 0 && { sites }) };
         },
-        show: (statement) => (isCsv ? output.raw(csvOf(statement, by)) : showStatement(output, statement, by)),
+        show: (statement) => {
+          if (isCsv) return output.raw(csvOf(statement, by));
+          showStatement(output, statement, by);
+          showEgressOfSites(context, statement.sites ?? []);
+        },
         rows: ({ rows, total }) => (rows.length === 0 ? [total] : rows),
         columns: [...groupColumns(by), ...sumColumns],
         order: (a, b) => b.dollars - a.dollars,

@@ -10,6 +10,7 @@ import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { resolveModel } from "../core/hub-path.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
+import { estimatesAtSites, showEstimatesAtSites, sitesOf } from "../core/site-views.ts";
 import { parseCount } from "../fs/list.ts";
 
 const workersShownMax = 20;
@@ -46,7 +47,14 @@ export function addEstimate({ program, signal }: Commands): void {
       ...(replicas === undefined ? {} : { replicas }),
       signal,
     });
-    context.output.result(estimate, () => show(context, estimate, flags["all"] === true));
+    const sites = estimatesAtSites(await sitesOf(context, estimate.path), {
+      path: estimate.path,
+      bytes: estimate.bytes,
+    });
+    context.output.result({ ...estimate, ...(sites.length > 0 && { sites }) }, () => {
+      show(context, estimate, flags["all"] === true);
+      showEstimatesAtSites(context, sites);
+    });
     return estimate.workers.filter(({ problem }) => problem === undefined).length >= (replicas ?? 1) ? 0 : 1;
   });
 }

@@ -6,13 +6,14 @@ import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { VersionStatus } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { egressDomain } from "../../base/place.ts";
-import { formatBytes } from "../../base/units.ts";
+import { formatBytes, formatDuration } from "../../base/units.ts";
 import { theModel } from "../../client/models/directory.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
 import { type Question, queryClusters } from "../core/many-clusters.ts";
+import { modelAtSites, showModelsAtSites, sitesOf } from "../core/site-views.ts";
 
 /** Holders of leases that `models ls` names in one row. */
 const holdersShownMax = 3;
@@ -25,7 +26,7 @@ export function addModels({ program, signal }: Commands): void {
       return queryClusters(context, {
         ask: async (one) => {
           const path = word === undefined ? {} : { path: await allVersionsPath(one, word) };
-          return one.client().models({ ...path, signal });
+          return withSites(one, await one.client().models({ ...path, signal }), "path" in path ? path.path : "/");
         },
         show: (list) => showModels(context, list),
         ...picture(context),
@@ -38,7 +39,7 @@ export function addModels({ program, signal }: Commands): void {
         ask: async (one) => {
           const path = await knownModelPath(one, word);
           const model = theModel(await one.client().models({ path, signal }), path);
-          if (model !== undefined) return model;
+          if (model !== undefined) return (await withSites(one, [model], model.path))[0] ?? model;
           throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
         },
         show: (model) => showModels(context, [model]),
@@ -53,6 +54,19 @@ export function addModels({ program, signal }: Commands): void {
       const versions = await context.client().policies.versions({ ...path, signal });
       context.output.result(versions, () => showVersions(context, versions));
     });
+}
+
+/** Adds `sites` to each model that a site was invited to. */
+async function withSites(
+  context: Context,
+  models: readonly ModelStatus[],
+  path: string,
+): Promise<readonly ModelStatus[]> {
+  const atSites = modelAtSites(await sitesOf(context, path));
+  return models.map((model) => {
+    const sites = atSites(model);
+    return sites.length === 0 ? model : { ...model, sites };
+  });
 }
 
 /** One table row: a model on all workers of one region. */
@@ -126,6 +140,7 @@ function showModels(context: Context, models: readonly ModelStatus[]): void {
     ],
     "no model is known there: headpond fs ls and headpond load look into the under store",
   );
+  showModelsAtSites(context, models);
 }
 
 /** One row per complete selection, and one for the whole model unless only selections of it are READY. */
@@ -178,6 +193,15 @@ function showVersions(context: Context, versions: readonly VersionStatus[]): voi
       value: ({ readyOn }) => (readyOn.length > 4 ? `${readyOn.length} workers` : readyOn.join(" ") || "-"),
     },
     { title: "POLICY", value: ({ policy = "-" }) => policy },
+    ...(versions.some(({ sites }) => sites !== undefined) ? [{ title: "SITES", value: sitesColumn }] : []),
     { title: "", value: ({ reason = "" }) => reason },
   ]);
+}
+
+/** For example `2/3 ready; eu silent for 5m`. */
+function sitesColumn({ sites = [] }: VersionStatus): string {
+  const others = sites
+    .filter(({ state }) => state !== "ready")
+    .map(({ site, state, ageMs }) => `${site} ${state}${state === "silent" ? ` for ${formatDuration(ageMs)}` : ""}`);
+  return sites.length === 0 ? "-" : [`${sites.length - others.length}/${sites.length} ready`, ...others].join("; ");
 }

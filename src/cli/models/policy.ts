@@ -5,10 +5,12 @@ import { HeadpondError } from "../../base/errors.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
   freeAfterMsDefault,
+  homeOwner,
   type PlannedStep,
   type Policy,
   type PolicyPlan,
   type PolicyStatus,
+  waitForSitesMsDefault,
 } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { egressDomain } from "../../base/place.ts";
@@ -57,6 +59,12 @@ export function addPolicy({ program, signal }: Commands): void {
     .option("--alias <name>", "Move this alias to each new version once it is ready on all its workers")
     .option("--marker <file>", "Treat a version as published only when it contains this file")
     .option("--owner <name>", "Apply in addition to the other policies of a model, on behalf of this owner")
+    .option("--sites <names>", "Sites to drive: all (default), none, or names with commas")
+    .option("--site-to <places>", "Workers at each site, if they differ from --to")
+    .option(
+      "--wait-for-sites [silence]",
+      "Move the alias once the sites are ready too; skip a site that is silent this long (default: 5m)",
+    )
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
@@ -90,6 +98,12 @@ export function addPolicy({ program, signal }: Commands): void {
       }
       if (policy.owner !== undefined && stored.owner === undefined) {
         context.output.note("the policy competes with the others: owners need release 0.3.0 on the masters");
+      }
+      if (
+        (policy.sites ?? policy.siteTo ?? policy.waitForSitesMs) !== undefined &&
+        (stored.sites ?? stored.siteTo ?? stored.waitForSitesMs) === undefined
+      ) {
+        context.output.note("the options for sites were ignored: they need release 0.8.0 on the masters");
       }
       context.output.result(stored, () => {
         showPlan(context, plan);
@@ -138,8 +152,27 @@ async function policyOf(
     ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
     ...selectionOfNames(named, selectionOfFlags(flags).selection),
     ...(flags["owner"] === undefined ? {} : { owner: String(flags["owner"]) }),
+    ...siteFieldsOf(flags),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
+}
+
+function siteFieldsOf({ sites = "all", siteTo, waitForSites: wait }: Flags): Partial<Policy> {
+  const names =
+    sites === "none"
+      ? []
+      : String(sites)
+          .split(",")
+          .map((name) => name.trim());
+  if (names.includes(""))
+    throw new HeadpondError("invalid", "--sites has an empty name: write all, none or e.g. eu,us");
+  return {
+    ...(sites === "all" ? {} : { sites: names }),
+    ...(siteTo === undefined ? {} : { siteTo: String(siteTo) }),
+    ...(wait === undefined
+      ? {}
+      : { waitForSitesMs: wait === true ? waitForSitesMsDefault : parseDurationMs(String(wait)) }),
+  };
 }
 
 /** Warns if `--to` selects no worker: they may be added later, or it may be a typo. */
@@ -176,9 +209,23 @@ function showPolicies(context: Context, policies: readonly PolicyStatus[]): void
   for (const { name, problems } of policies) for (const problem of problems) output.line(`${name}: ${problem}`);
 }
 
-function alsoOf({ freeAfterMs, makeRoom, ttlMs, priority, marker, selection, owner }: Policy): string {
+function alsoOf({
+  freeAfterMs,
+  makeRoom,
+  ttlMs,
+  priority,
+  marker,
+  selection,
+  owner,
+  sites,
+  siteTo,
+  waitForSitesMs,
+}: Policy): string {
   const also = [
-    ...(owner === undefined ? [] : [`owned by ${owner}`]),
+    ...(owner === undefined ? [] : [owner === homeOwner ? "from home" : `owned by ${owner}`]),
+    ...(sites === undefined ? [] : [`sites ${sites.join(" ") || "none"}`]),
+    ...(siteTo === undefined ? [] : [`at sites to ${siteTo}`]),
+    ...(waitForSitesMs === undefined ? [] : [`waits for sites (silent: ${formatDuration(waitForSitesMs)})`]),
     ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
     ...(makeRoom === true ? ["makes room"] : []),
     ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),

@@ -54,6 +54,9 @@ export function addPublish({ program, signal }: Commands): void {
         const ready = `${published.version} is READY on ${formatCount(readyOn.length, "worker")}`;
         const moved = aliases.map((alias) => `${published.model}@${alias} points to it`);
         context.output.message({ ...document, rollout }, [ready, ...moved].join(", and "));
+        for (const { site, state, reason } of context.output.json ? [] : (rollout.sites ?? [])) {
+          context.output.line(`site ${site}: ${reason ?? state}`);
+        }
         return 0;
       }
       const { state, cause, reason } = rollout;

@@ -1,13 +1,18 @@
 /** Waits until the policies of a model have rolled out one of its versions, or finds the reason why they will not. */
 
-import type { VersionStatus } from "../../base/models/policies.ts";
+import type { SiteRollout, VersionStatus } from "../../base/models/policies.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HeadpondClient } from "../client.ts";
 
 export type Rollout =
   /** `aliases` is empty if no policy has one: the version is then READY on the policies' targets. */
-  | { readonly state: "done"; readonly aliases: readonly string[]; readonly readyOn: readonly string[] }
+  | {
+      readonly state: "done";
+      readonly aliases: readonly string[];
+      readonly readyOn: readonly string[];
+      readonly sites?: readonly SiteRollout[];
+    }
   | { readonly state: "running"; readonly reason: string }
   /** `mayPass`: the masters keep trying, and may succeed without an operator. */
   | { readonly state: "blocked"; readonly cause: string; readonly reason: string; readonly mayPass: boolean };
@@ -60,13 +65,15 @@ export function rolloutOf(
   const open = awaited.flatMap((row) => obstacleOf(row, governed) ?? []);
   const aliases = [...new Set(awaited.flatMap(({ policyAlias }) => policyAlias ?? []))];
   const readyOn = [...new Set(awaited.flatMap((row) => row.readyOn))];
-  return open.find(({ state }) => state === "blocked") ?? open[0] ?? { state: "done", aliases, readyOn };
+  const sites = awaited.flatMap((row) => row.sites ?? []);
+  const done = { state: "done", aliases, readyOn, ...(sites.length > 0 && { sites }) } as const;
+  return open.find(({ state }) => state === "blocked") ?? open[0] ?? done;
 }
 
 /** Undefined if the row's policy has rolled the version out. */
 function obstacleOf(row: VersionStatus, versions: readonly VersionStatus[]): Rollout | undefined {
   const { state, policy, policyAlias, aliases, readyMs, cause, reason } = row;
-  if (policyAlias === undefined ? readyMs !== undefined : aliases.includes(policyAlias)) return undefined;
+  if (policyAlias === undefined ? readyMs !== undefined : aliases.includes(policyAlias)) return obstacleAtSites(row);
   if (cause !== undefined && cause !== "progress") {
     return { state: "blocked", cause, reason: reason ?? cause, mayPass: !lastingCauses.has(cause) };
   }
@@ -77,6 +84,20 @@ function obstacleOf(row: VersionStatus, versions: readonly VersionStatus[]): Rol
   // Only the last version of a model has a cause.
   if (state === "waiting" && cause === undefined && reason !== undefined) return blocked("incomplete", reason);
   return { state: "running", reason: reason ?? (state === "ready" ? "the alias is about to move" : `it is ${state}`) };
+}
+
+/** Undefined once every awaited site has the version, under the policy's alias. */
+function obstacleAtSites({ sites = [], policyAlias }: VersionStatus): Rollout | undefined {
+  const open = sites.filter(
+    ({ isAwaited, state, aliases }) =>
+      isAwaited && (state !== "ready" || (policyAlias !== undefined && !aliases.includes(policyAlias))),
+  );
+  const first = open.find(({ state }) => state === "blocked") ?? open[0];
+  if (first === undefined) return undefined;
+  const reason = `site ${first.site}: ${first.reason ?? (first.state === "ready" ? "the alias is about to move" : "it is loading")}`;
+  return first.state === "blocked"
+    ? { state: "blocked", cause: "site", reason, mayPass: true }
+    : { state: "running", reason };
 }
 
 function blocked(cause: string, reason: string): Rollout {

@@ -29,6 +29,8 @@ export type CachedModelSpec = {
   readonly alias?: string;
   readonly priority?: number;
   readonly serviceAccountName?: string;
+  readonly sites?: readonly string[];
+  readonly waitForSitesSeconds?: number;
 };
 
 export type Condition = {
@@ -59,6 +61,7 @@ export type CachedModelStatus = {
   /** The most urgent cause that `headpond why` gives for the model's loads. */
   readonly cause?: string;
   readonly pendingNodes?: readonly PendingNode[];
+  readonly sites?: readonly { readonly name: string; readonly state: string; readonly reason?: string }[];
   readonly size?: string;
   readonly nodes?: string;
   readonly progress?: string;
@@ -102,7 +105,7 @@ export function callerOf({ metadata: { namespace }, spec }: CachedModel): Caller
 
 /** `path` is the resolved model. Throws `invalid`. */
 export function policyOf(resource: CachedModel, path: Path): Policy & { readonly to: string } {
-  const { keep, alias, priority, files } = resource.spec;
+  const { keep, alias, priority, files, sites, waitForSitesSeconds } = resource.spec;
   const pattern = PathPattern.parse(path, rootPath);
   if (pattern.base !== path) throw new HeadpondError("invalid", `spec.model has a wildcard: name one model`);
   const selection = normalizeSelection(files);
@@ -114,6 +117,8 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     ...(priority === undefined ? {} : { priority }),
     ...(alias === undefined ? {} : { alias }),
     ...(selection === undefined ? {} : { selection }),
+    ...(sites === undefined ? {} : { sites: [...sites] }),
+    ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),
   };
 }
 

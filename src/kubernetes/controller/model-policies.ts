@@ -86,6 +86,18 @@ function missingRight(resource: CachedModel, { match, alias }: Policy, { isOn, g
 
 /** Equal for policies that have the same effect. */
 function textOf(policy: Policy): string {
-  const fields = ["match", "to", "keep", "pin", "freeAfterMs", "makeRoom", "ttlMs", "priority", "alias"] as const;
+  const fields = [
+    "match",
+    "to",
+    "keep",
+    "pin",
+    "freeAfterMs",
+    "makeRoom",
+    "ttlMs",
+    "priority",
+    "alias",
+    "sites",
+    "waitForSitesMs",
+  ] as const;
   return JSON.stringify([...fields.map((field) => policy[field]), describeSelection(policy.selection ?? {})]);
 }

@@ -36,6 +36,7 @@ const failureReasons: Readonly<Record<string, string>> = {
   unreadable: "Unreadable",
   name: "AmbiguousVersion",
   alias: "AliasFailed",
+  site: "SiteBlocked",
 };
 
 export type ClusterView = {
@@ -94,11 +95,26 @@ export function observe(
     policy: policyNameOf(resource),
     ...(only === undefined ? {} : { path: only.path, commit: only.commit }),
     ...progress,
+    ...sitesOf(newest),
     ...(wait === undefined ? {} : { cause: wait.cause }),
   };
   const { alias } = policy;
   const holders = alias === undefined ? ready : holdersOf(versions.filter(({ aliases }) => aliases.includes(alias)));
   return { status, holders, awaited: verdict.state === "Progressing" ? awaited : none };
+}
+
+/** Each site's first version that is not ready, or else `ready`. */
+function sitesOf(newest: readonly VersionStatus[]): Pick<CachedModelStatus, "sites"> {
+  const bySite = Map.groupBy(
+    newest.flatMap(({ sites = [] }) => sites),
+    ({ site }) => site,
+  );
+  // The reason of a silent site has its age, which would change the status in every pass.
+  const sites = Array.from(bySite, ([name, rows]) => {
+    const { state = "ready", reason } = rows.find((row) => row.state !== "ready") ?? {};
+    return { name, state, ...(state === "blocked" && reason !== undefined && { reason }) };
+  });
+  return sites.length === 0 ? {} : { sites };
 }
 
 function holdersOf(versions: readonly VersionStatus[]): ReadonlySet<WorkerId> {
@@ -178,6 +194,16 @@ function verdictOf({ match, to, alias }: Policy, { versions, newest, readyNodes,
   const unswitched = newest.find(
     ({ aliases, cause }) => alias !== undefined && !aliases.includes(alias) && cause !== "held",
   );
+  const awaited = newest
+    .flatMap(({ sites = [] }) => sites)
+    .filter(({ isAwaited, state }) => isAwaited && state !== "ready");
+  const site = awaited.find(({ state }) => state === "blocked") ?? awaited[0];
+  // After a rollback or a change of leader, the alias does not depend on the sites.
+  if (isEverywhere && site !== undefined && (alias === undefined || unswitched !== undefined)) {
+    return site.state === "blocked"
+      ? { state: "Degraded", reason: "SiteBlocked", message: `site ${site.site}: ${site.reason}` }
+      : { state: "Progressing", reason: "WaitingForSites", message: `site ${site.site} is ${site.state}` };
+  }
   if (isEverywhere && unswitched === undefined) {
     return { state: "Ready", reason: "Cached", message: `cached on ${readyNodes} of ${wantedNodes} nodes` };
   }

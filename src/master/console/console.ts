@@ -29,6 +29,7 @@ import { files, mounts } from "./mounts.ts";
 import { overview, search } from "./overview.ts";
 import { pods } from "./pods.ts";
 import { contextOf, type PageSessions, randomId } from "./sessions.ts";
+import { sites } from "./sites.ts";
 import { style } from "./style.ts";
 import { type Page, parameter, type View, type Visit } from "./view.ts";
 import { waiting } from "./waits.ts";
@@ -44,6 +45,7 @@ const views: ReadonlyMap<string, View> = new Map(
     models,
     model,
     pods,
+    sites,
     loads,
     load,
     workers,

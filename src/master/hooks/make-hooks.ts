@@ -70,6 +70,7 @@ export function makeHooks(dependencies: HooksDependencies) {
   const checkPattern = (text: string): void => void pattern(text);
   return {
     book: store,
+    refresh: looks,
     service: new HookService({ store, leadership, outgoing, looks, checkPattern, beforeReadySubscription }),
     incoming: new IncomingHooks({
       store,

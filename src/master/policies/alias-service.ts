@@ -57,6 +57,7 @@ export class AliasService {
     const { aliases, leadership, newestFor } = this.#deps;
     const path = parsePath(request.path);
     const { series } = splitAlias(path);
+    aliases.requireOwn(path);
     if (leadership.namespace.find(path) !== undefined) {
       throw new HeadpondError("already-exists", `${path} already exists: an alias would hide it`);
     }

@@ -15,6 +15,7 @@ import {
 } from "../../base/models/aliases.ts";
 import { joinPath, type Path, pathNames, rootPath } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import type { HomeMirror } from "./home-mirror.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 export const aliasesMax = 10_000;
@@ -28,12 +29,16 @@ export type Followed = {
   readonly path: Path;
 };
 
+type Home = Pick<HomeMirror, "covers" | "model">;
+
 export class AliasStore {
   readonly #stored: StoredDocuments<Alias>;
+  readonly #home: Home | undefined;
   #tag: string | undefined;
   #byTarget: ReadonlyMap<Path, readonly Alias[]> | undefined;
 
-  constructor(parts: StoredDocumentsParts) {
+  constructor(parts: StoredDocumentsParts, home?: Home) {
+    this.#home = home;
     this.#stored = new StoredDocuments(parts, "alias/", aliasesMax);
   }
 
@@ -109,6 +114,7 @@ export class AliasStore {
   ): Promise<Alias> {
     const { series } = splitAlias(path);
     return this.#change(path, (now) => {
+      this.requireOwn(path);
       const isThere = isSameVersion(now?.target, to, series);
       if (now !== undefined && isThere && now.next === undefined) return now;
       if (!isThere) checkVersion(path, now, ifVersion);
@@ -129,6 +135,7 @@ export class AliasStore {
   await(path: Path, next: Alias["next"], ifVersion?: number): Promise<Alias> {
     const { series } = splitAlias(path);
     return this.#change(path, (now) => {
+      this.requireOwn(path);
       if (now === undefined) throw absent(path);
       if (isSameVersion(now.next, next, series)) return now;
       checkVersion(path, now, ifVersion);
@@ -139,12 +146,28 @@ export class AliasStore {
 
   /** Returns false if the alias did not exist. */
   async remove(path: Path): Promise<boolean> {
+    // An alias from before the cluster became a site can still be removed.
+    if (this.#home?.model(splitAlias(path).series) !== undefined) this.requireOwn(path);
     let wasThere = false;
     await this.#change(path, (now) => {
       wasThere = now !== undefined;
       return undefined;
     });
     return wasThere;
+  }
+
+  /** Throws `denied` at a site, for an alias in home's paths. */
+  requireOwn(path: Path): void {
+    if (this.#home?.covers(splitAlias(path).series) !== true) return;
+    throw new HeadpondError(
+      "denied",
+      `${path} is managed by this site's home: change it there, and every site follows`,
+    );
+  }
+
+  /** Stores an alias as home has it, or removes it. */
+  async mirror(path: Path, alias: Alias | undefined): Promise<void> {
+    await this.#change(path, (now) => (JSON.stringify(now) === JSON.stringify(alias) ? now : alias));
   }
 
   async #change(path: Path, step: (now: Alias | undefined) => Alias | undefined): Promise<Alias | undefined> {

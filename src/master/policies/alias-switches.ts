@@ -16,6 +16,7 @@ import type { AliasStore } from "./alias-store.ts";
 import { type Decision, type Version, wantedFiles } from "./decisions.ts";
 import { nameOf, priorityDefault } from "./demand-names.ts";
 import { differInChangeTimes, heldTarget, isNewer } from "./holds.ts";
+import type { HomeMirror } from "./home-mirror.ts";
 import type { Readiness } from "./readiness.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
 import type { SelectionStore } from "./selection-store.ts";
@@ -29,6 +30,7 @@ export type AliasSwitchesDependencies = {
   readonly selections: Pick<SelectionStore, "of">;
   readonly trees: Pick<RevisionTrees, "filesOf">;
   readonly readiness: Readiness;
+  readonly mirror: Pick<HomeMirror, "covers">;
   readonly logger: Logger;
 };
 
@@ -126,6 +128,7 @@ export class AliasSwitches {
     for (const { path, next } of aliases.all()) {
       if (next === undefined) continue;
       const { series } = splitAlias(path);
+      if (this.#deps.mirror.covers(series)) continue;
       const version = versionAt(decisions, next, series);
       if (version === undefined) continue;
       if (

@@ -5,8 +5,9 @@
  */
 
 import type { JobStatus, Revision } from "../../base/cluster.ts";
-import { type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { areasOf } from "../../base/models/placement.ts";
+import type { StoredPolicy } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { Path } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -20,9 +21,12 @@ import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { AliasSwitches, leadingFor, newestFor } from "./alias-switches.ts";
+import type { Line } from "./decisions.ts";
 import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
 import { nameOf, priorityDefault } from "./demand-names.ts";
+import type { HomeMirror } from "./home-mirror.ts";
 import type { ModelLines } from "./model-lines.ts";
+import type { Problem } from "./obstacles.ts";
 import type { PolicyStore, Rule } from "./policy-store.ts";
 import type { Publishing } from "./publishing.ts";
 import { Readiness } from "./readiness.ts";
@@ -58,6 +62,9 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly slices: Pick<TimeSlices, "forEach" | "pause">;
   readonly proposer: Pick<Proposer, "nowMs">;
   readonly notices: Notices;
+  readonly mirror: HomeMirror;
+  /** Why a version's alias must wait for the sites, if it must. */
+  readonly siteWait: (version: Version, policy: StoredPolicy) => Problem | undefined;
 };
 
 type Idle = {
@@ -90,13 +97,20 @@ export class Automation implements PolicyDemands {
   /** Per model: the current commit when its older commits were last renewed. */
   readonly #renewedAt = new Map<Path, string>();
   #readyCount = 0;
+  /** The revision of the mirror at the start of the last pass. */
+  #mirrorRevision = 0;
 
   constructor(dependencies: AutomationDependencies) {
     this.#deps = dependencies;
     this.#retention = new Retention(dependencies);
     this.readiness = new Readiness(dependencies);
     this.#switches = new AliasSwitches({ ...dependencies, readiness: this.readiness });
-    this.reports = new RolloutReports({ ...dependencies, readiness: this.readiness, switches: this.#switches });
+    this.reports = new RolloutReports({
+      ...dependencies,
+      readiness: this.readiness,
+      switches: this.#switches,
+      siteWait: (decision) => this.#siteWait(decision),
+    });
     dependencies.blockMap.onChange(({ version, before, after }) => {
       if (before.complete === after.complete) return;
       const isLost = before.complete && dependencies.held.has(version.id);
@@ -111,6 +125,7 @@ export class Automation implements PolicyDemands {
   }
 
   #isDue(): boolean {
+    if (this.#mirrorRevision !== this.#deps.mirror.revision) return true;
     return this.#isWaiting || this.#deps.clock.monotonicMs() >= this.#againMs;
   }
 
@@ -129,6 +144,10 @@ export class Automation implements PolicyDemands {
 
   get policies(): PolicyStore {
     return this.#deps.policies;
+  }
+
+  get versions(): VersionStore {
+    return this.#deps.versions;
   }
 
   rootsOf(rules: readonly Rule[]): Path[] {
@@ -213,7 +232,11 @@ export class Automation implements PolicyDemands {
       isChecked: (version: Version): boolean => assumeSound || this.#isChecked(version),
     };
     const decisions: Decision[] = [];
-    await slices.forEach(found, (line) => void decisions.push(decide(line, circumstances)), signal);
+    const visit = (line: Line): void => {
+      const own = this.#deps.mirror.restrict(line);
+      if (own !== undefined) decisions.push(decide(own, circumstances));
+    };
+    await slices.forEach(found, visit, signal);
     return decisions;
   }
 
@@ -267,6 +290,8 @@ export class Automation implements PolicyDemands {
     const { policies, aliases, lines, held, namespace, clock } = this.#deps;
     const rules = policies.rules();
     this.#roots = lines.rootsOf(rules);
+    if (this.#mirrorRevision !== this.#deps.mirror.revision) this.#idle = undefined;
+    this.#mirrorRevision = this.#deps.mirror.revision;
     if (rules.length === 0 && aliases.all().length === 0) {
       this.reports.clear();
       this.#isWaiting = false;
@@ -395,11 +420,28 @@ export class Automation implements PolicyDemands {
       // Another policy may assign the same alias to other versions of the model.
       const leading = alias === undefined ? [] : leadingFor(alias, ofModels.get(series));
       if (alias !== undefined && leading.includes(newest) && leading.every(isReady)) {
+        const sharing = (ofModels.get(series) ?? []).filter(
+          (each) => each.governing?.rule.policy.alias === policy.alias,
+        );
+        if (sharing.some((each) => this.#siteWait(each) !== undefined)) {
+          this.#isWaiting = true;
+          continue;
+        }
         hasAdvanced = (await this.#switches.follow(alias, newest, policy.name)) || hasAdvanced;
       }
       signal.throwIfAborted();
     }
     return (await this.#switches.switchAwaited(decisions, ofModels)) || hasAdvanced;
+  }
+
+  /** Undefined also if the alias is not about to move to the newest version. */
+  #siteWait({ series, newest, governing }: Decision): Problem | undefined {
+    const policy = governing?.rule.policy;
+    if (newest === undefined || policy?.alias === undefined || policy.waitForSitesMs === undefined) return undefined;
+    const { target, heldAt } = this.#deps.aliases.get(`${series}@${policy.alias}` as Path) ?? {};
+    if (isSameVersion(target, newest, series) || isSameVersion(heldAt, newest, series)) return undefined;
+    const problem = this.#deps.siteWait(newest, policy);
+    return problem && { ...problem, isAtSite: true };
   }
 
   async #markReady(version: Version, { policy, spread }: Rule): Promise<void> {

@@ -70,6 +70,8 @@ export function makeAutomation(parts: AutomationParts): Automation {
     versions,
     aliases,
     selections: parts.selections,
+    mirror: parts.mirror,
+    siteWait: parts.siteWait,
     revisions,
     namespace,
     proposer,

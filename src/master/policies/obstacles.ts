@@ -14,11 +14,16 @@ import { modifiedMsOf } from "./version-order.ts";
 
 /** The causes that need an operator, or at least a trainer. */
 export const blockingCauses = [
-  ...["incomplete", "unreadable", "name", "no-workers", "room", "load", "budget", "alias", "held"],
+  ...["incomplete", "unreadable", "name", "no-workers", "room", "load", "budget", "alias", "held", "site"],
 ] as const;
 
 /** `progress`: the rollout is advancing by itself. */
-export type Problem = { readonly cause: (typeof blockingCauses)[number] | "progress"; readonly reason: string };
+export type Problem = {
+  readonly cause: (typeof blockingCauses)[number] | "progress";
+  readonly reason: string;
+  /** The version is READY here, and its alias waits for a site. */
+  readonly isAtSite?: boolean;
+};
 export type Obstacle = Problem & { readonly version: Version };
 
 export type RolloutFacts = {

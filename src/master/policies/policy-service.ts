@@ -4,6 +4,7 @@ import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { PlannedStep, StoredPolicy, VersionState, VersionStatus } from "../../base/models/policies.ts";
+import { homeOwner, type SiteRollout } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
@@ -35,6 +36,10 @@ const problemsMax = 50;
 export type PolicyServiceDependencies = {
   readonly aliases: AliasStore;
   readonly automation: Automation;
+  readonly sites: {
+    rolloutsOf(version: Version, policy: StoredPolicy): SiteRollout[];
+    views(): readonly { readonly name: string }[];
+  };
   readonly replication: Pick<ReplicationManager, "plan">;
   readonly jobs: Pick<Jobs, "plan">;
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs">;
@@ -70,12 +75,17 @@ export class PolicyService {
     const { name, ifVersion, ...policy } = request;
     const { policies } = this.#deps.automation;
     this.#requirePermission(policies.get(name), context);
+    requireOwn(policies.get(name));
+    if (policy.owner === homeOwner) {
+      throw new HeadpondError("invalid", `the owner ${homeOwner} is reserved for policies from home: choose another`);
+    }
     return policies.set(name, policy, this.#nameOf(context), ifVersion);
   }
 
   async remove({ name }: Request<"removePolicy">, context: RequestContext): Promise<Reply<"removePolicy">> {
     const { policies } = this.#deps.automation;
     this.#requirePermission(policies.get(name), context);
+    requireOwn(policies.get(name));
     if (await policies.remove(name)) return {};
     const names = policies.rules().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
     throw new HeadpondError("not-found", `there is no policy ${name}: there are ${names.join(", ") || "none"}`);
@@ -93,6 +103,7 @@ export class PolicyService {
     let rules = policies.rules().filter(({ policy }) => policy.name !== without && policy.name !== given?.name);
     if (given !== undefined) {
       const { name, ...policy } = given;
+      requireOwn(policies.get(name));
       rules = [...rules, policies.ruleOf(policies.draft(name, policy, this.#nameOf(context)))];
     }
     // Include versions that were published but not yet listed.
@@ -172,6 +183,9 @@ export class PolicyService {
           const names = (named.get(version.path) ?? [])
             .filter((each) => isSameVersion(each.target, version, series))
             .map((each) => splitAlias(each.path).name);
+          const rule =
+            version === decision.newest || decision.held.includes(version) ? decision.governing?.rule : undefined;
+          const sites = rule === undefined ? [] : this.#deps.sites.rolloutsOf(version, rule.policy);
           return {
             model: series,
             path: version.path,
@@ -188,6 +202,7 @@ export class PolicyService {
             ...(obstacle === undefined || alias === undefined || names.includes(alias) ? {} : { blocks: alias }),
             ...(obstacle === undefined ? {} : { cause: obstacle.cause }),
             ...(alias === undefined ? {} : { policyAlias: alias }),
+            ...(sites.length === 0 ? {} : { sites }),
           };
         });
     });
@@ -253,6 +268,7 @@ export class PolicyService {
   }
 
   #problemsOf(policy: StoredPolicy, decisions: readonly Decision[]): string[] {
+    if (decisions.length === 0 && policy.owner === homeOwner) return [];
     if (decisions.length === 0) return ["it matches no model: patterns match paths and are case-sensitive"];
     const rivals = new Map<string, Set<string>>();
     for (const { governing, series } of decisions) {
@@ -267,6 +283,9 @@ export class PolicyService {
         ([rival, models]) =>
           `${rival} is equally specific for ${[...models].slice(0, 3).join(", ")}${models.size > 3 ? ` and ${models.size - 3} more` : ""}: ${policy.name} applies, because its name sorts first`,
       ),
+      ...(policy.sites ?? [])
+        .filter((site) => !this.#deps.sites.views().some(({ name }) => name === site))
+        .map((site) => `no site named ${site} has joined, so nothing is loaded there and no alias waits for it`),
       ...blocked.slice(0, problemsMax).map(({ version, reason }) => `${version.path}: ${reason}`),
       ...(blocked.length > problemsMax ? [`${blocked.length - problemsMax} more: see headpond models versions`] : []),
     ];
@@ -309,6 +328,12 @@ function leavingLater(decision: Decision, nowMs: number): readonly Version[] {
   const line = versions.map((version) => ({ ...version, ...(version === newest ? { readyMs: 0 } : {}), leftMs: 0 }));
   const { leaving } = decide({ ...decision, versions: line }, { nowMs, lacksRoom: () => false });
   return versions.filter((_, i) => leaving.includes(line[i] as Version));
+}
+
+function requireOwn(policy: StoredPolicy | undefined): void {
+  if (policy?.owner !== homeOwner) return;
+  const remedy = "change it at home, or add a policy of this site under another name";
+  throw new HeadpondError("denied", `policy ${policy.name} comes from this site's home: ${remedy}`);
 }
 
 function bytesOf(version: Version): number {

@@ -5,9 +5,11 @@ import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { parseSpread, type Spread } from "../../base/models/placement.ts";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
+import { waitForSitesMsMin } from "../../base/models/policies.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
+import { formatDuration } from "../../base/units.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 const policiesMax = 1000;
@@ -66,6 +68,14 @@ export class PolicyStore {
       changedBy: by,
     };
     const { patterns } = this.ruleOf(draft);
+    if (policy.siteTo !== undefined) parseSpread(policy.siteTo);
+    if ((policy.waitForSitesMs ?? waitForSitesMsMin) < waitForSitesMsMin) {
+      const least = formatDuration(waitForSitesMsMin);
+      throw new HeadpondError(
+        "invalid",
+        `policy ${name} would skip sites between their reports: wait at least ${least}`,
+      );
+    }
     // Validates the alias name.
     if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
     if (policy.owner !== undefined) {

@@ -29,6 +29,7 @@ export type RolloutReportsDependencies = {
   /** The reason why a budget keeps loads of a path waiting, if one does. */
   readonly budgetWait: (path: Path) => string | undefined;
   readonly notices: Notices;
+  readonly siteWait: (decision: Decision) => Problem | undefined;
 };
 
 /** The demands of a pass, and those of them that were unmet. */
@@ -107,7 +108,9 @@ export class RolloutReports {
       alias: alias === undefined ? undefined : this.#deps.aliases.get(alias),
       areas: () => (spread === undefined ? undefined : areasOf(spread, this.#deps.readiness.workers())),
       readyOn: (version) => this.#deps.readiness.readyOn(version),
-      problemOf: (version) => this.#problemOf(version, alias),
+      problemOf: (version) =>
+        this.#problemOf(version, alias) ??
+        (version === decision.newest && version.readyMs !== undefined ? this.#deps.siteWait(decision) : undefined),
     });
   }
 

@@ -19,6 +19,7 @@ import { redacted } from "../auth/redaction-middleware.ts";
 import { limitWorkerCertificates } from "../auth/worker-certificates.ts";
 import { WorkerOwners } from "../auth/worker-owners.ts";
 import { type EgressParts } from "../egress/make-egress.ts";
+import type { Follow } from "../follow/make-follow.ts";
 import { masterHandlers } from "../handlers.ts";
 import { type Hooks } from "../hooks/make-hooks.ts";
 import { HubAccess } from "../hub/access.ts";
@@ -86,6 +87,7 @@ export type Components = {
   readonly forgotten: ForgottenWorkers;
   readonly automation: Automation;
   readonly hooks: Hooks;
+  readonly follow: Follow;
 };
 
 export function makeServices(context: MasterContext, parts: Components) {
@@ -232,7 +234,16 @@ export function makeServices(context: MasterContext, parts: Components) {
     secrets: secretKeys,
     configured: context.configuredAccess,
   });
-  const policies = new PolicyService({ aliases, automation, replication, jobs, files, leadership, access });
+  const policies = new PolicyService({
+    sites: parts.follow.tracker,
+    aliases,
+    automation,
+    replication,
+    jobs,
+    files,
+    leadership,
+    access,
+  });
   const { readLeases } = parts.state;
   const kubernetes = new KubernetesReports({ clock, term: () => leadership.journal.status().term });
   const activity = new Activity({
@@ -249,6 +260,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     budgets,
     originLimits,
     rollouts: automation.reports,
+    sites: parts.follow.tracker,
     models,
     id,
     knowsLeader: () => leadership.knowsLeader,
@@ -297,6 +309,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       defectOf: (alias, revision, signal) => automation.defectOf(alias, revision, signal),
       files,
     }),
+    follow: parts.follow.service,
     policies,
     events,
     orders,
@@ -373,7 +386,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, activity, waits, housekeeping, archiver, access, accessService };
+  return { handlers: audited, unguarded: handlers, activity, waits, housekeeping, archiver, access, accessService };
 }
 
 export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {

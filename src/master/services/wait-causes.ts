@@ -115,6 +115,7 @@ const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
   budget: "budget",
   alias: "alias-error",
   held: "alias-held",
+  site: "alias-error",
   progress: "queued",
 };
 
@@ -214,6 +215,17 @@ export function rolloutWait(
   load: Wait | undefined,
 ): Wait {
   const { path, publishedMs } = obstacle.version;
+  if (obstacle.isAtSite === true) {
+    const cause = obstacle.cause === "site" ? obstacleCauses.site : "queued";
+    const remedy = "Repair the site, or change the policy's --sites or --wait-for-sites.";
+    return {
+      kind: "rollout",
+      path,
+      cause,
+      message: `rollout of ${path}: ${obstacle.reason}`,
+      ...(cause !== "queued" && { remedy }),
+    };
+  }
   const isChecking = obstacle.cause === "progress" && publishedMs === undefined;
   const followed = !isChecking && (obstacle.cause === "progress" || obstacle.cause === "load") ? load : undefined;
   const cause = isChecking

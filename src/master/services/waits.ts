@@ -17,6 +17,7 @@ import type { Metrics } from "../../io/metrics.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import type { EgressBudgets } from "../egress/budgets.ts";
+import type { SiteTracker } from "../follow/site-tracker.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Models } from "../models/models.ts";
 import type { OriginRateLimits } from "../origin/rate-limits.ts";
@@ -46,6 +47,7 @@ export type WaitsDependencies = {
   readonly budgets: Pick<EgressBudgets, "refusing">;
   readonly originLimits: Pick<OriginRateLimits, "states">;
   readonly rollouts: Pick<RolloutReports, "obstacles">;
+  readonly sites: Pick<SiteTracker, "waits">;
   readonly models: Pick<Models, "list" | "holding" | "recent" | "statusOf">;
   /** This master's id. */
   readonly id: string;
@@ -134,6 +136,7 @@ export class Waits {
       for (const { wait, series } of this.#sampleRollouts(failed)) {
         if (path === undefined || overlaps(series, path)) waits.push(wait);
       }
+      waits.push(...this.#deps.sites.waits(path ?? rootPath));
     }
     if (path !== undefined && request.job === undefined && client === undefined) {
       waits.push(...(await this.#idleModels(path, waits, workers)));
@@ -278,7 +281,7 @@ export class Waits {
     const found = await models.list((await models.holding(path))?.path ?? path, idleModelsMax);
     const isAsked = (worker: WorkerId): boolean => workers?.some(({ id }) => id === worker) ?? true;
     return found
-      .filter((model) => !waits.some((wait) => overlaps(wait.path, model.path)))
+      .filter((model) => !waits.some((wait) => wait.site === undefined && overlaps(wait.path, model.path)))
       .map((model) => idleModel({ ...model, places: model.places.filter(({ worker }) => isAsked(worker)) }));
   }
 

@@ -14,6 +14,7 @@ import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { addKeeperMetrics, CsiMetrics, podMirrorLeaseMetric } from "../../kubernetes/csi/metrics.ts";
 import { addArchiveMetrics } from "../../master/archive/metrics.ts";
 import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
+import { addFollowMetrics } from "../../master/follow/make-follow.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
 import { addHubMetrics } from "../../master/hub/monitor.ts";
@@ -48,6 +49,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addAccessMetrics(metrics, inert()),
     addRolloutMetrics(metrics, inert()),
     addWaitMetrics(metrics, inert()),
+    addFollowMetrics(metrics, inert()),
     addHealthMetrics(inert({ metrics }), inert()),
     addFindingMetrics(inert({ metrics }), inert(), inert()),
     addHubMetrics(metrics, inert()),

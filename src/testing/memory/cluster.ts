@@ -16,6 +16,7 @@ import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
+import type { SiteLinks } from "../../master/follow/make-follow.ts";
 import type { MasterLimits } from "../../master/limits.ts";
 import { eventually, partToken, TestMaster } from "../../master/master.test-support.ts";
 import type { OpenUnderStore } from "../../master/state/under-stores.ts";
@@ -50,6 +51,7 @@ export type MemoryClusterOptions = {
   /** Directories of the root; each shows an under store of its own. Default: `/models`. */
   readonly mounts?: readonly string[];
   readonly limits?: Partial<MasterLimits>;
+  readonly siteLinks?: SiteLinks;
   /** Of a test that has several. */
   readonly clusterId?: string;
   /** The level that an older release left. Default: a new cluster. */
@@ -98,7 +100,14 @@ export class MemoryCluster {
         : openUnderStore(uri, told, { ...runtime, metrics: new Metrics() });
     const level = options.featureLevel === undefined ? {} : { featureLevel: options.featureLevel };
     const hub = options.hub === undefined ? {} : { hub: options.hub };
-    const master = await TestMaster.start({ ...level, ...hub, limits, clusterId, openUnderStore: open });
+    const master = await TestMaster.start({
+      ...level,
+      ...hub,
+      siteLinks: options.siteLinks,
+      limits,
+      clusterId,
+      openUnderStore: open,
+    });
     const cluster = new MemoryCluster(master, stores, open);
     for (const path of mounts) {
       // What a test puts into a store is there for the next question.

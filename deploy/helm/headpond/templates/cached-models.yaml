@@ -92,6 +92,15 @@ spec:
                   minimum: 0
                   maximum: 9
                   description: The priority of its loads. By default, 5.
+                sites:
+                  type: array
+                  maxItems: 100
+                  items: { type: string, minLength: 1, maxLength: 63 }
+                  description: The sites that load the model too. By default, all; an empty list means none.
+                waitForSitesSeconds:
+                  type: integer
+                  minimum: 15
+                  description: Makes the alias wait for the sites, except for those that have been silent for this long.
                 serviceAccountName:
                   type: string
                   default: default
@@ -127,6 +136,14 @@ spec:
                 bytesPerSecond: { type: integer, description: The total over the running loads. }
                 secondsLeft: { type: integer }
                 cause: { type: string, description: Why the model is not ready; see headpond why. }
+                sites:
+                  type: array
+                  items:
+                    type: object
+                    properties:
+                      name: { type: string }
+                      state: { type: string }
+                      reason: { type: string }
                 pendingNodes:
                   type: array
                   description: Up to ten nodes that lack the model, failed and slowest first.

@@ -7,6 +7,7 @@ import { accessRules } from "./access.ts";
 import { administrationRules } from "./administration.ts";
 import { diagnosticsRules } from "./diagnostics.ts";
 import { egressRules } from "./egress.ts";
+import { followRules } from "./follow.ts";
 import { hookRules } from "./hooks.ts";
 import { jobRules } from "./jobs.ts";
 import { locationRules } from "./locations.ts";
@@ -21,6 +22,7 @@ export const rules: RulesOf<MasterMethods> = {
   ...administrationRules,
   ...diagnosticsRules,
   ...egressRules,
+  ...followRules,
   ...hookRules,
   ...jobRules,
   ...locationRules,

@@ -1,0 +1,58 @@
+/**
+ * The state that a home cluster wants at a site: its policies, and the versions and aliases of its models. It is a set
+ * of entries, divided into buckets, so that only the buckets that differ cross the link (docs/formats/site-state.md).
+ */
+
+import { Count, PathSchema, type Static, Type } from "../schema.ts";
+import { Alias } from "./aliases.ts";
+import { StoredPolicy } from "./policies.ts";
+
+export const homeStateLimits = {
+  buckets: 256,
+  /** A reply takes no further bucket beyond this many entries. */
+  entriesPerReply: 1000,
+  entriesMax: 100_000,
+  /** Switches per alias that a site learns. */
+  historyMax: 10,
+} as const;
+
+const Commit = Type.String({ maxLength: 64 });
+const Tag = Type.String({ maxLength: 40 });
+
+const HomeVersion = Type.Object({
+  path: PathSchema,
+  commit: Commit,
+  /** The digest of the files as a site lists them. It differs from `commit` if that is a Hub's. */
+  listing: Commit,
+});
+export type HomeVersion = Static<typeof HomeVersion>;
+
+const HomeModel = Type.Object({
+  path: PathSchema,
+  /** The versions that policies retain, that aliases point to, or that `main` means. */
+  versions: Type.Array(HomeVersion),
+  /** The policies that apply to the model at this site, each with the version that it rolls out. */
+  policies: Type.Array(Type.Object({ name: Type.String(), path: PathSchema, commit: Commit })),
+  aliases: Type.Array(Alias),
+  /** The name of the version directory that `main` means. */
+  main: Type.Optional(Type.String()),
+});
+export type HomeModel = Static<typeof HomeModel>;
+
+/** Has one of the optional fields. */
+export const HomeEntry = Type.Object({
+  key: Type.String(),
+  /** Changes with the content. */
+  tag: Tag,
+  /** The paths that the site was invited to. */
+  paths: Type.Optional(Type.Array(PathSchema)),
+  policy: Type.Optional(StoredPolicy),
+  model: Type.Optional(HomeModel),
+});
+export type HomeEntry = Static<typeof HomeEntry>;
+
+/** One digest per bucket; empty for an empty bucket. */
+export const BucketTags = Type.Array(Tag, { minItems: homeStateLimits.buckets, maxItems: homeStateLimits.buckets });
+
+export const HomeBucket = Type.Object({ index: Count, entries: Type.Array(HomeEntry) });
+export type HomeBucket = Static<typeof HomeBucket>;

@@ -1,0 +1,127 @@
+/** A site's report to its home, the view of it that home offers, and the checks of both. A report is untrusted input. */
+
+import { EgressSums } from "../egress/egress.ts";
+import { Count, oneOf, PathSchema, type Static, Type } from "../schema.ts";
+import { formatCount, formatDuration } from "../units.ts";
+
+export const siteReportLimits = {
+  /** A site whose last report is older than this counts as silent. */
+  silentMs: 30_000,
+  versionsMax: 20_000,
+  /** Of findings, and of waits. */
+  listedMax: 50,
+  textCharactersMax: 500,
+} as const;
+
+const Text = Type.String({ maxLength: siteReportLimits.textCharactersMax });
+const Word = Type.String({ maxLength: 64 });
+const Amount = Type.Integer({ minimum: 0, maximum: Number.MAX_SAFE_INTEGER });
+
+/** A version that a policy of home wants at the site, or without `policy` one that the site caches anyway. */
+export const ReportedVersion = Type.Object({
+  path: PathSchema,
+  commit: Word,
+  policy: Type.Optional(Word),
+  state: oneOf("ready", "loading", "blocked"),
+  readyWorkers: Amount,
+  wantedWorkers: Amount,
+  /** The aliases that point to it at the site. */
+  aliases: Type.Array(Word, { maxItems: siteReportLimits.listedMax }),
+  reason: Type.Optional(Text),
+});
+export type ReportedVersion = Static<typeof ReportedVersion>;
+
+export const SiteHealth = Type.Object({
+  workers: Amount,
+  /** Models whose state at home the site has not applied yet. */
+  pendingModels: Amount,
+  findings: Type.Array(Type.Object({ code: Word, state: oneOf("warning", "problem"), message: Text }), {
+    maxItems: siteReportLimits.listedMax,
+  }),
+  waits: Type.Array(
+    Type.Object({
+      kind: Word,
+      path: PathSchema,
+      cause: Word,
+      message: Text,
+      remedy: Type.Optional(Text),
+      etaSeconds: Type.Optional(Amount),
+    }),
+    { maxItems: siteReportLimits.listedMax },
+  ),
+  /** This month's totals. */
+  egress: Type.Optional(EgressSums),
+  /** The rate of the site's last load from home. */
+  bytesPerSecond: Type.Optional(Amount),
+});
+export type SiteHealth = Static<typeof SiteHealth>;
+
+export const SiteView = Type.Object({
+  name: Type.String(),
+  paths: Type.Array(PathSchema),
+  /** `unknown`: this leader is new, and has no report yet. `behind`: the site has not applied the latest changes. */
+  state: oneOf("current", "behind", "silent", "unknown"),
+  /** The age of the report, or without one the time that this leader has waited for it. */
+  ageMs: Count,
+  health: Type.Optional(SiteHealth),
+  versions: Type.Array(ReportedVersion),
+});
+export type SiteView = Static<typeof SiteView>;
+
+export const SiteReports = Type.Object({
+  sites: Type.Array(SiteView),
+  /** Present at a site: its connection to home. */
+  home: Type.Optional(
+    Type.Object({
+      /** Since home last replied to this leader. */
+      silentMs: Count,
+      error: Type.Optional(Type.String()),
+      /** Changes that could not be applied. */
+      problems: Type.Array(Type.String()),
+    }),
+  ),
+});
+export type SiteReports = Static<typeof SiteReports>;
+
+export const silentSiteRemedy = "Check the site's masters and their connection to home. It catches up when it returns.";
+
+/** Undefined while the site's report is recent. */
+export function describeSilence({ state, ageMs }: Pick<SiteView, "state" | "ageMs">): string | undefined {
+  if (state === "unknown") return "has not reported to this leader yet";
+  return state === "silent" ? `has sent no report for ${formatDuration(ageMs)}` : undefined;
+}
+
+type SiteFinding = { code: string; check: string; state: "ok" | "warning" | "problem"; message: string };
+
+export function checkSiteReports({ sites, home }: SiteReports): (SiteFinding & { remedy?: string })[] {
+  const ofSites = sites.flatMap((site): (SiteFinding & { remedy?: string })[] => {
+    const check = `site ${site.name}`;
+    const silence = describeSilence(site);
+    if (silence !== undefined) {
+      const state = site.state === "silent" ? "problem" : "warning";
+      return [{ code: "site-silent", check, state, message: silence, remedy: silentSiteRemedy }];
+    }
+    const { findings = [], workers = 0 } = site.health ?? {};
+    if (findings.length > 0) return findings.map(({ state, message }) => ({ code: "site", check, state, message }));
+    return [{ code: "site", check, state: "ok", message: `${site.state}, ${formatCount(workers, "worker")}` }];
+  });
+  if (home === undefined) return ofSites;
+  const about = { code: "home", check: "home" };
+  if (home.silentMs < siteReportLimits.silentMs && home.error === undefined) {
+    const problems = home.problems.map((message): SiteFinding => ({ ...about, state: "warning", message }));
+    return [
+      ...ofSites,
+      ...(problems.length > 0 ? problems : [{ ...about, state: "ok", message: "connected" } as const]),
+    ];
+  }
+  const state = home.silentMs < siteReportLimits.silentMs ? "warning" : "problem";
+  const message = `no reply for ${formatDuration(home.silentMs)}${home.error === undefined ? "" : `: ${home.error}`}`;
+  const remedy =
+    "Check the connection to home. Cached models are served, with the aliases that this site last received.";
+  return [...ofSites, { ...about, state, message, remedy }];
+}
+
+/** Bounds a text, and removes the characters that could control a terminal or reorder a line. */
+export function reportedText(text: string): string {
+  return text.slice(0, siteReportLimits.textCharactersMax).replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, " ");
+}

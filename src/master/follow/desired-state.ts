@@ -1,0 +1,215 @@
+/** Computes, at home, the state that each site should have. It derives from the journal, so any leader gives the same. */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { type Alias, isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type HomeEntry, type HomeVersion, homeStateLimits } from "../../base/models/home-state.ts";
+import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
+import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import { etagOf } from "../../under-store/cluster/contents.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import type { Models } from "../models/models.ts";
+import { commitOf } from "../models/revisions.ts";
+import { publishedVersion } from "../models/version-directories.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
+import type { Automation } from "../policies/automation.ts";
+import { isManual } from "../policies/holds.ts";
+import { entryKeys } from "../policies/home-mirror.ts";
+import type { Rule } from "../policies/policy-store.ts";
+import type { TimeSlices } from "../state/time-slices.ts";
+import { type Buckets, bucketsOf, tagged } from "./buckets.ts";
+
+/** After a snapshot, the next waits this many times as long as it took, up to `restMsMax`. */
+const restPerCost = 10;
+const restMsMax = 3000;
+/** `Models` may return a scan of the namespace that is this old. */
+const staleMs = 1000;
+
+export type Site = { readonly name: string; readonly paths: readonly Path[] };
+
+type Files = { readonly path: Path; readonly commit: string; readonly files: readonly FileDescriptor[] };
+type Model = {
+  readonly versions: Map<string, HomeVersion>;
+  readonly rollouts: { readonly policy: StoredPolicy; readonly path: Path; readonly commit: string }[];
+  readonly aliases: Alias[];
+  main?: string;
+};
+type Snapshot = {
+  readonly rules: readonly Rule[];
+  readonly models: ReadonlyMap<Path, Model>;
+  /** Sites with the same paths and policies share a result. */
+  readonly projections: Map<string, Promise<Buckets>>;
+};
+
+export type DesiredStateDependencies = {
+  readonly automation: Pick<Automation, "decide" | "policies">;
+  readonly aliases: Pick<AliasStore, "all">;
+  readonly models: Pick<Models, "all">;
+  readonly namespace: Leadership["namespace"];
+  readonly slices: Pick<TimeSlices, "forEach">;
+  readonly clock: Clock;
+  readonly closing: AbortSignal;
+};
+
+export class DesiredState {
+  readonly #deps: DesiredStateDependencies;
+  readonly #listings = new WeakMap<readonly FileDescriptor[], string>();
+  #snapshot: Promise<Snapshot> | undefined;
+  #namespaceVersion = -1;
+  /** Monotonic times: of the earliest next snapshot, and of the one that repeats the last with a fresh scan. */
+  #nextMs = 0;
+  #againMs = Number.POSITIVE_INFINITY;
+
+  constructor(dependencies: DesiredStateDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** A snapshot of an earlier term could undo what another leader has sent since. */
+  forget(): void {
+    this.#snapshot = undefined;
+  }
+
+  async of(site: Site): Promise<Buckets> {
+    const snapshot = await this.#current();
+    const rules = snapshot.rules.filter(({ policy }) => drivesSite(policy, site.name));
+    const key = JSON.stringify([site.paths, rules.map(({ policy }) => policy.name)]);
+    return getOrCreate(snapshot.projections, key, () => this.#project(snapshot, site.paths, rules));
+  }
+
+  #current(): Promise<Snapshot> {
+    const { namespace, clock } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const hasChanged = namespace.version !== this.#namespaceVersion;
+    const isDue = (hasChanged || nowMs >= this.#againMs) && nowMs >= this.#nextMs;
+    if (this.#snapshot !== undefined && !isDue) return this.#snapshot;
+    this.#namespaceVersion = namespace.version;
+    this.#againMs = hasChanged ? nowMs + staleMs : Number.POSITIVE_INFINITY;
+    this.#nextMs = Number.POSITIVE_INFINITY;
+    this.#snapshot = this.#take().then(
+      (snapshot) => {
+        this.#nextMs = clock.monotonicMs() + Math.min(restMsMax, (clock.monotonicMs() - nowMs) * restPerCost);
+        return snapshot;
+      },
+      (error: unknown) => {
+        this.forget();
+        throw error;
+      },
+    );
+    return this.#snapshot;
+  }
+
+  async #take(): Promise<Snapshot> {
+    const { automation, namespace, slices, closing } = this.#deps;
+    const [rules, aliases] = [automation.policies.rules(), this.#deps.aliases.all()];
+    const models = new Map<Path, Model>();
+    const modelAt = (series: Path): Model =>
+      getOrCreate(models, series, () => ({ versions: new Map(), rollouts: [], aliases: [] }));
+    const add = (series: Path, version: Files): void => {
+      const { path, commit } = version;
+      modelAt(series).versions.set(`${commit} ${path}`, { path, commit, listing: this.#listingOf(version) });
+    };
+    for (const alias of aliases) modelAt(splitAlias(alias.path).series).aliases.push(alias);
+    await slices.forEach(
+      await automation.decide(rules, closing),
+      ({ series, governing, versions, newest, held }) => {
+        const published = versions.slice(0, newest === undefined ? 0 : versions.indexOf(newest) + 1);
+        const rolledOut = published.findLast(({ publishedMs, ignored }) => publishedMs !== undefined && !ignored);
+        for (const version of versions) {
+          const isRetained = version.publishedMs !== undefined && held.includes(version);
+          if (version === rolledOut || version.isAliased || isRetained) add(series, version);
+        }
+        if (governing === undefined || rolledOut === undefined) return;
+        modelAt(series).rollouts.push({
+          policy: governing.rule.policy,
+          path: rolledOut.path,
+          commit: rolledOut.commit,
+        });
+      },
+      closing,
+    );
+    const mains = new Map<Path, Path | undefined>();
+    await slices.forEach(
+      await this.#deps.models.all(),
+      (model) => {
+        const series = parentPath(model.path) ?? model.path;
+        if (!mains.has(series)) mains.set(series, mainOf(namespace, series));
+        if (mains.get(series) !== model.path) return;
+        add(series, model);
+        modelAt(series).main = baseName(model.path);
+      },
+      closing,
+    );
+    return { rules, models, projections: new Map() };
+  }
+
+  async #project({ models }: Snapshot, paths: readonly Path[], rules: readonly Rule[]): Promise<Buckets> {
+    const isShared = ({ path }: { readonly path: Path }): boolean => paths.some((root) => isWithin(path, root));
+    const entries: HomeEntry[] = [tagged({ key: entryKeys.paths, paths: [...paths] })];
+    const names = new Set<string>();
+    for (const { policy, patterns } of rules) {
+      const own = patterns.filter(({ base }) => paths.some((root) => isWithin(base, root) || isWithin(root, base)));
+      if (own.length === 0) continue;
+      names.add(policy.name);
+      entries.push(
+        tagged({
+          key: entryKeys.policy(policy.name),
+          policy: forSite(
+            policy,
+            own.map(({ text }) => text),
+          ),
+        }),
+      );
+    }
+    const visit = ([path, { versions, rollouts, aliases, main }]: readonly [Path, Model]): void => {
+      if (!isShared({ path })) return;
+      const policies = rollouts.flatMap(({ policy: { name }, ...version }) =>
+        names.has(name) ? { name, ...version } : [],
+      );
+      const shown = aliases.filter(({ target }) => isShared(target)).map((alias) => aliasForSite(alias, isShared));
+      if (policies.length + shown.length === 0 && main === undefined) return;
+      const model = { path, versions: [...versions.values()].filter(isShared), policies, aliases: shown };
+      entries.push(tagged({ key: entryKeys.model(path), model: { ...model, ...(main && { main }) } }));
+    };
+    await this.#deps.slices.forEach(models, visit, this.#deps.closing);
+    return bucketsOf(entries);
+  }
+
+  #listingOf({ path, files }: Files): string {
+    return getOrCreate(this.#listings, files, () => {
+      const named = files.map((file) => ({
+        path: relativePath(file.path, path),
+        file: { ...file, etag: etagOf(file) },
+      }));
+      return commitOf(named, () => undefined);
+    });
+  }
+}
+
+function mainOf(namespace: Leadership["namespace"], series: Path): Path | undefined {
+  try {
+    return publishedVersion(namespace, series);
+  } catch (error) {
+    // The directory was removed during the scan.
+    if (isHeadpondError(error, "not-found")) return undefined;
+    throw error;
+  }
+}
+
+/** Only home publishes versions and moves aliases. The names of its users and of other sites stay there. */
+function forSite(policy: StoredPolicy, match: string[]): StoredPolicy {
+  const { alias: _alias, marker: _marker, owner: _owner, sites: _sites, waitForSitesMs: _ms, siteTo, ...rest } = policy;
+  return { ...rest, match, changedBy: "home", ...(siteTo && { to: siteTo }) };
+}
+
+function aliasForSite({ path, target, version, history }: Alias, isShared: (to: Alias["target"]) => boolean): Alias {
+  const { series } = splitAlias(path);
+  const steps = history
+    .filter(
+      ({ from, to }) => isShared(to) && (from === undefined || isShared(from)) && !isSameVersion(from, to, series),
+    )
+    .slice(-homeStateLimits.historyMax)
+    .map((step) => ({ ...step, by: isManual(step) ? "home" : `${step.by} at home` }));
+  return { path, target, version, history: steps };
+}

@@ -1,0 +1,62 @@
+/** RPC handlers at home: the long poll of a site, its report, and the view of all reports. */
+
+import { parsePath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { differingBuckets } from "./buckets.ts";
+import type { DesiredState, Site } from "./desired-state.ts";
+import type { FollowLimits, HomeFollower } from "./home-follower.ts";
+import type { SiteTracker } from "./site-tracker.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+export type FollowServiceDependencies = {
+  /** Throws `denied` unless the caller is a site that is not revoked. */
+  readonly siteOf: (context: RequestContext) => Site;
+  readonly desired: DesiredState;
+  readonly tracker: SiteTracker;
+  readonly follower: Pick<HomeFollower, "status">;
+  readonly leadership: Pick<Leadership, "barrier" | "requireLeader">;
+  readonly clock: Clock;
+  readonly limits: FollowLimits;
+};
+
+export class FollowService {
+  readonly #deps: FollowServiceDependencies;
+
+  constructor(dependencies: FollowServiceDependencies) {
+    this.#deps = dependencies;
+  }
+
+  async follow({ tags, waitMs }: Request<"followHome">, context: RequestContext): Promise<Reply<"followHome">> {
+    const { siteOf, desired, tracker, leadership, clock, limits } = this.#deps;
+    const untilMs = clock.monotonicMs() + Math.min(waitMs, limits.pollMs);
+    for (;;) {
+      leadership.requireLeader();
+      // Checked each time, because a site may be revoked while it waits.
+      const site = siteOf(context);
+      const buckets = differingBuckets(await desired.of(site), tags);
+      tracker.onCompared(site, buckets.length === 0);
+      if (buckets.length > 0 || clock.monotonicMs() >= untilMs) {
+        // A deposed leader must not undo what its successor has sent.
+        await leadership.barrier({});
+        leadership.requireLeader();
+        return { buckets };
+      }
+      await clock.sleep(limits.tickMs, context.signal);
+    }
+  }
+
+  report(request: Request<"reportSite">, context: RequestContext): Reply<"reportSite"> {
+    return { versionsTag: this.#deps.tracker.receive(this.#deps.siteOf(context), request) };
+  }
+
+  reports({ path }: Request<"siteReports">): Reply<"siteReports"> {
+    const { status: home } = this.#deps.follower;
+    return { sites: this.#deps.tracker.views(path === undefined ? undefined : parsePath(path)), ...(home && { home }) };
+  }
+}

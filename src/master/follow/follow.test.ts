@@ -1,0 +1,205 @@
+/** A home and two sites in one process: rollouts, rollbacks and reports, with cut links and restarted masters. */
+
+import assert from "node:assert/strict";
+import { after, before, describe, it } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
+import type { Policy } from "../../base/models/policies.ts";
+import { safetensors } from "../../base/models/weights.test-support.ts";
+import type { Path } from "../../base/path.ts";
+import { rolloutOf } from "../../client/models/rollout.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { TcpNetwork } from "../../io/tcp-network.ts";
+import { RpcClient } from "../../rpc/client.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import type { CallHome } from "./home-follower.ts";
+
+const { methods } = masterService;
+const chat = "/models/acme/chat" as Path;
+const limits = {
+  jobs: { tickMs: 5 },
+  replication: { intervalMs: 10, healAfterMs: 20, retryAfterMs: 200 },
+  publishing: { quietMs: 10, retryMs: 20 },
+  follow: { tickMs: 20, pollMs: 500, reportMs: 200, retryMs: 50 },
+  settleMaxMs: 500,
+};
+const invited = [
+  { name: "eu", paths: ["/models" as Path] },
+  { name: "us", paths: ["/models/acme" as Path] },
+];
+
+describe("sites that follow a home", () => {
+  let home: MemoryCluster;
+  let eu: MemoryCluster;
+  let us: MemoryCluster;
+  const cut = new Set<string>();
+  const links: RpcClient[] = [];
+
+  const startSite = async (name: string, path: string): Promise<MemoryCluster> => {
+    const { master, clock } = home.master;
+    const self = { software: "test", role: "client", name };
+    const parts = { network: new TcpNetwork(), service: masterService, self, clock, logger: silentLogger };
+    const link = new RpcClient({ ...parts, address: master.rpcAddress });
+    links.push(link);
+    const requireLink = (): void => {
+      if (cut.has(name)) throw new HeadpondError("unavailable", "the link is cut");
+    };
+    const call: CallHome = async (method, request, options) => {
+      requireLink();
+      const reply = await link.call(methods[method] as never, request as never, options);
+      requireLink();
+      return reply as never;
+    };
+    const siteLinks = { sites: () => [], siteOf: () => assert.fail("not a home"), home: () => call };
+    const site = await MemoryCluster.start({ mounts: [], clusterId: name, limits, siteLinks });
+    const uri = `headpond://${home.masters.join()}${path}`;
+    await site.master.client.call(methods.mount, { path, uri, readOnly: true, options: { sync: "1h" } });
+    return site;
+  };
+  before(async () => {
+    home = await MemoryCluster.start({
+      limits,
+      siteLinks: {
+        sites: () => invited,
+        siteOf: ({ peer }) => invited.find(({ name }) => name === peer.name) ?? assert.fail("not a site"),
+        home: () => undefined,
+      },
+    });
+    home.put("/models/acme/README.md", "A mount needs its directory.");
+    [eu, us] = await Promise.all([startSite("eu", "/models"), startSite("us", "/models/acme")]);
+  });
+  after(async () => {
+    await Promise.all([eu.close(), us.close()]);
+    await Promise.all([home.close(), ...links.map((link) => link.close())]);
+  });
+
+  const put = (path: string): void => {
+    home.put(`${path}/config.json`, JSON.stringify({ path }));
+    home.put(`${path}/model.safetensors`, safetensors([1000 + path.length]));
+  };
+  const govern = (name: string, policy: Policy) => home.master.client.call(methods.setPolicy, { name, ...policy });
+  const targetAt = async ({ master }: MemoryCluster, alias = `${chat}@prod`) =>
+    (await master.client.call(methods.aliases, {})).aliases.find(({ path }) => path === alias)?.target.path;
+  const reaches = async (version: string, ...clusters: MemoryCluster[]): Promise<void> => {
+    for (const each of clusters) {
+      await each.until(`prod is ${version}`, async () => (await targetAt(each)) === `${chat}/${version}`);
+    }
+  };
+  const versionsAt = async ({ master }: MemoryCluster) => (await master.client.call(methods.versions, {})).versions;
+  const rowAt = async (cluster: MemoryCluster, path: string) =>
+    (await versionsAt(cluster)).find((row) => row.path === path);
+  const commitAt = async ({ master }: MemoryCluster, path: string, revision: string) =>
+    (await master.client.call(methods.revision, { path, revision })).commit;
+  const policiesAt = async ({ master }: MemoryCluster) =>
+    (await master.client.call(methods.policies, {})).policies.map(({ name }) => name);
+
+  it("loads a version at every site before its alias moves, and gives it one commit", async () => {
+    const waitForSitesMs = 600_000;
+    await govern("chat", { match: [chat], to: "all", keep: 2, freeAfterMs: 0, alias: "prod", waitForSitesMs });
+    put(`${chat}/v1`);
+    await reaches("v1", home);
+    for (const site of [eu, us]) assert.deepEqual((await rowAt(site, `${chat}/v1`))?.readyOn, ["w1"]);
+    await reaches("v1", eu, us);
+    const commits = await Promise.all([home, eu, us].map((each) => commitAt(each, chat, "prod")));
+    assert.equal(new Set(commits).size, 1);
+    const version = { model: chat, path: `${chat}/v1` as Path };
+    await home.until("publish --wait ends", async () => rolloutOf(version, await versionsAt(home)).state === "done");
+    const { sites } = await home.master.client.call(methods.siteReports, { path: chat });
+    assert.deepEqual(
+      sites.map(({ name, health, versions }) => [name, health?.workers, versions.map(({ aliases }) => aliases)]),
+      invited.map(({ name }) => [name, 1, [["prod"]]]),
+    );
+  });
+
+  it("refuses to change home's policies and aliases at a site", async () => {
+    const { client } = eu.master;
+    const refusal = { code: "denied", message: /home/ };
+    await assert.rejects(client.call(methods.removePolicy, { name: "home.chat" }), refusal);
+    await assert.rejects(client.call(methods.setPolicy, { name: "home.chat", match: [chat] }), refusal);
+    await assert.rejects(client.call(methods.setAlias, { path: `${chat}@prod`, target: `${chat}/v1` }), refusal);
+    await assert.rejects(client.call(methods.removeAlias, { path: `${chat}@prod` }), refusal);
+  });
+
+  it("holds the alias everywhere while a site is cut off, also under a new leader, and says why", async () => {
+    cut.add("us");
+    put(`${chat}/v2`);
+    const waitsForUs = async () => /waits for site us: /.test((await rowAt(home, `${chat}/v2`))?.reason ?? "");
+    await home.until("only us is awaited", waitsForUs);
+    await home.master.restart({ samePort: true });
+    await home.until("the new leader awaits us", waitsForUs);
+    const { waits } = await home.master.client.call(methods.why, { path: chat });
+    assert.ok(waits.some(({ site }) => site === "us"));
+    for (const each of [home, eu, us]) assert.equal(await targetAt(each), `${chat}/v1`);
+    cut.clear();
+    await reaches("v2", home, eu, us);
+  });
+
+  it("brings a rollback during a cut to the site when it returns, across a restart of its master", async () => {
+    cut.add("eu");
+    await home.master.client.call(methods.setAlias, { path: `${chat}@prod`, target: `${chat}/v1` });
+    await reaches("v1", us);
+    await eu.master.restart({ samePort: true });
+    assert.equal(await targetAt(eu), `${chat}/v2`);
+    await eu.until("eu reports the cut", async () => {
+      return (await eu.master.client.call(methods.siteReports, {})).home?.error === "the link is cut";
+    });
+    cut.clear();
+    await reaches("v1", eu);
+  });
+
+  it("frees at the sites what the policy no longer retains", async () => {
+    put(`${chat}/v3`);
+    await reaches("v3", home, eu, us);
+    await us.until("v2 is freed", async () => (await rowAt(us, `${chat}/v2`))?.readyOn.length === 0);
+    assert.deepEqual((await rowAt(us, `${chat}/v1`))?.readyOn, ["w1"]);
+  });
+
+  it("drives only the named sites, within their paths, and withdraws a removed policy", async () => {
+    put("/models/other/a/v1");
+    put("/models/acme/b/v1");
+    await govern("other", { match: ["/models/other/a"], siteTo: "all", alias: "prod" });
+    await govern("b", { match: ["/models/acme/b"], to: "all", sites: ["us"] });
+    await eu.until("eu has a", async () => (await rowAt(eu, "/models/other/a/v1"))?.readyOn.length === 1);
+    await us.until("us has b", async () => (await rowAt(us, "/models/acme/b/v1"))?.readyOn.length === 1);
+    assert.deepEqual(await policiesAt(eu), ["home.chat", "home.other"]);
+    assert.deepEqual(await policiesAt(us), ["home.b", "home.chat"]);
+    assert.equal(await targetAt(us, "/models/other/a@prod"), undefined);
+    await home.master.client.call(methods.removePolicy, { name: "other" });
+    await home.master.client.call(methods.removeAlias, { path: "/models/other/a@prod" });
+    await eu.until("the policy is gone", async () => (await policiesAt(eu)).length === 1);
+    await eu.until("the alias is gone", async () => (await targetAt(eu, "/models/other/a@prod")) === undefined);
+  });
+
+  it("gives main and an alias of a model without a policy the meaning that they have at home", async () => {
+    const lora = "/models/acme/lora";
+    put(`${lora}/v1`);
+    const commit = await commitAt(home, `${lora}/v1`, "main");
+    await home.master.client.call(methods.setAttributes, { path: lora, set: { "revision.main": "v1" } });
+    await us.until("main is v1", async () => (await commitAt(us, lora, "main").catch(() => "")) === commit);
+    await home.master.client.call(methods.setAlias, { path: `${lora}@beta`, target: `${lora}/v1` });
+    await us.until("beta is v1", async () => (await commitAt(us, lora, "beta").catch(() => "")) === commit);
+  });
+
+  it("follows a model that is overwritten in place, and its rollback", async () => {
+    const flat = "/models/acme/flat";
+    await govern("flat", { match: [flat], to: "all", keep: 2, alias: "prod", waitForSitesMs: 600_000 });
+    const follows = (commit: string) =>
+      us.until("prod follows", async () => (await commitAt(us, flat, "prod").catch(() => "")) === commit);
+    put(flat);
+    const first = await commitAt(home, flat, "main");
+    await follows(first);
+    home.put(`${flat}/config.json`, "{}");
+    home.put(`${flat}/model.safetensors`, safetensors([2000]));
+    await follows(await commitAt(home, flat, "main"));
+    await home.master.client.call(methods.setAlias, { path: `${flat}@prod`, target: flat, commit: first });
+    await follows(first);
+  });
+
+  it("resolves aliases after a restart while home is down", async () => {
+    const commit = await commitAt(home, chat, "prod");
+    await home.stopMaster();
+    await us.master.restart({ samePort: true });
+    await us.until("the cache is known", async () => (await rowAt(us, `${chat}/v3`))?.readyOn.length === 1);
+    assert.equal(await commitAt(us, chat, "prod"), commit);
+  });
+});

@@ -1,0 +1,224 @@
+/**
+ * The loops of a site's leader: one long-polls home and journals what differs, one applies that copy, and one reports
+ * back. They share only the journal and a queue, so a slow listing delays neither a report nor the next change.
+ */
+
+import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { HomeBucket, HomeEntry } from "../../base/models/home-state.ts";
+import type { SiteHealth, SiteReports } from "../../base/status/site-reports.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { HomeMirror } from "../policies/home-mirror.ts";
+import { type Buckets, bucketsOf, tagOf } from "./buckets.ts";
+import type { MirrorApplier } from "./mirror-applier.ts";
+import type { SiteReporter } from "./site-reporter.ts";
+
+export type FollowLimits = {
+  /** How long home holds a poll while nothing changes. */
+  readonly pollMs: number;
+  /** Interval at which home looks for changes, and a site for something to apply or report. */
+  readonly tickMs: number;
+  /** Interval of a site's reports while its versions do not change. */
+  readonly reportMs: number;
+  /** Delay after a failed call. A change that could not be applied waits longer each time, up to 30 times this. */
+  readonly retryMs: number;
+};
+
+export const followLimits: FollowLimits = { pollMs: 10_000, tickMs: 200, reportMs: 5000, retryMs: 1000 };
+
+const callTimeoutMs = 10_000;
+const appliesAtOnce = 8;
+const retryFactorMax = 30;
+const restPerCost = 10;
+const problemsMax = 10;
+/** The queue's key for all policies. Its other keys are those of model entries. */
+const policiesKey = "policies";
+
+export type CallHome = <Name extends "followHome" | "reportSite">(
+  name: Name,
+  request: RequestOf<MasterMethods[Name]>,
+  options: { readonly signal: AbortSignal; readonly timeoutMs: number },
+) => Promise<ReplyOf<MasterMethods[Name]>>;
+
+export type HomeFollowerDependencies = {
+  /** Undefined unless this cluster is a site. */
+  readonly home: () => CallHome | undefined;
+  readonly mirror: HomeMirror;
+  readonly applier: MirrorApplier;
+  readonly reporter: SiteReporter;
+  /** Resolves when workers have reported their caches. */
+  readonly settled: () => Promise<void>;
+  readonly clock: Clock;
+  readonly logger: Logger;
+  readonly limits: FollowLimits;
+};
+
+type Pending = { dueMs: number; failures: number; error?: string };
+
+export class HomeFollower {
+  readonly #deps: HomeFollowerDependencies;
+  #term = new AbortController();
+  #loops: Promise<unknown> = Promise.resolve();
+  readonly #pending = new Map<string, Pending>();
+  #heardMs = 0;
+  #error: string | undefined;
+
+  constructor(dependencies: HomeFollowerDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Undefined unless this cluster is a site. */
+  get status(): SiteReports["home"] {
+    if (this.#deps.home() === undefined) return undefined;
+    const problems = [...this.#pending.values()].flatMap(({ error }) => error ?? []).slice(0, problemsMax);
+    const silentMs = Math.round(this.#deps.clock.monotonicMs() - this.#heardMs);
+    return { silentMs, problems, ...(this.#error && { error: this.#error }) };
+  }
+
+  start(): void {
+    const { mirror, clock } = this.#deps;
+    this.#term = new AbortController();
+    this.#heardMs = clock.monotonicMs();
+    this.#error = undefined;
+    this.#pending.clear();
+    mirror.entries.forget();
+    // The previous leader may have journaled a change without applying it.
+    for (const entry of mirror.entries.all()) this.#enqueue(entry);
+    const { signal } = this.#term;
+    this.#loops = Promise.all([this.#poll(signal), this.#apply(signal), this.#report(signal)]);
+  }
+
+  async stop(): Promise<void> {
+    this.#term.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
+    await this.#loops;
+  }
+
+  async #poll(signal: AbortSignal): Promise<void> {
+    const { mirror, clock, logger, limits } = this.#deps;
+    let own: Buckets | undefined;
+    /** The first poll after a failure returns at once, to show that the link is back. */
+    let waitMs = 0;
+    while (!signal.aborted) {
+      const home = this.#deps.home();
+      if (home === undefined) {
+        this.#heardMs = clock.monotonicMs();
+        await this.#sleep(limits.retryMs, signal);
+        continue;
+      }
+      try {
+        const before = own ?? bucketsOf(mirror.entries.all());
+        own = undefined;
+        const options = { signal, timeoutMs: waitMs + callTimeoutMs };
+        const { buckets } = await home("followHome", { tags: [...before.tags], waitMs }, options);
+        this.#heardMs = clock.monotonicMs();
+        if (buckets.length === 0) own = before;
+        await this.#store(buckets, before, signal);
+        this.#error = undefined;
+        waitMs = buckets.length === 0 ? limits.pollMs : 0;
+      } catch (thrown) {
+        if (signal.aborted) return;
+        const error = toHeadpondError(thrown);
+        if (this.#error === undefined) logger.warn("could not follow home; will retry", { error });
+        this.#error = error.message;
+        waitMs = 0;
+        await this.#sleep(limits.retryMs, signal);
+      }
+    }
+  }
+
+  async #store(buckets: readonly HomeBucket[], before: Buckets, signal: AbortSignal): Promise<void> {
+    const { mirror, applier } = this.#deps;
+    for (const { index, entries } of buckets) {
+      const keys = new Set(entries.map(({ key }) => key));
+      for (const gone of (before.entries[index] ?? []).filter(({ key }) => !keys.has(key))) {
+        // Without its entry, the next leader would not know that the aliases were home's.
+        if (gone.model !== undefined) await applier.removeAliases(gone.model.path);
+        await mirror.entries.change(gone.key, () => undefined);
+        this.#enqueue(gone);
+      }
+      for (const entry of entries) {
+        signal.throwIfAborted();
+        if (mirror.entries.get(entry.key)?.tag === entry.tag) continue;
+        await mirror.entries.change(entry.key, () => entry);
+        this.#enqueue(entry);
+      }
+    }
+  }
+
+  #enqueue({ key, model }: HomeEntry): void {
+    this.#pending.set(model === undefined ? policiesKey : key, { dueMs: 0, failures: 0 });
+  }
+
+  async #apply(signal: AbortSignal): Promise<void> {
+    const { clock, limits } = this.#deps;
+    const running = new Map<string, Promise<void>>();
+    while (!signal.aborted) {
+      for (const [key, pending] of this.#pending) {
+        if (running.size >= appliesAtOnce) break;
+        if (running.has(key) || pending.dueMs > clock.monotonicMs()) continue;
+        running.set(
+          key,
+          this.#applyOne(key, pending, signal).finally(() => running.delete(key)),
+        );
+      }
+      await Promise.race([...running.values(), this.#sleep(limits.tickMs, signal)]);
+    }
+    await Promise.all(running.values());
+  }
+
+  /** Never rejects. */
+  async #applyOne(key: string, pending: Pending, signal: AbortSignal): Promise<void> {
+    const { mirror, applier, clock, limits } = this.#deps;
+    const model = mirror.entries.get(key)?.model;
+    try {
+      if (key === policiesKey) await applier.applyPolicies();
+      else if (model !== undefined) await applier.applyModel(model, signal);
+      // Home may have removed the model meanwhile.
+      if (model !== undefined && mirror.entries.get(key) === undefined) await applier.removeAliases(model.path);
+      if (this.#pending.get(key) === pending) this.#pending.delete(key);
+    } catch (error) {
+      pending.error = `could not apply ${key}: ${toHeadpondError(error).message}`;
+      pending.dueMs = clock.monotonicMs() + limits.retryMs * Math.min(retryFactorMax, ++pending.failures);
+    }
+    mirror.revision++;
+  }
+
+  async #report(signal: AbortSignal): Promise<void> {
+    const { reporter, clock, logger, limits } = this.#deps;
+    let checked: Omit<SiteHealth, "pendingModels"> | undefined;
+    let [checkMs, tagAtHome, pendingAtHome] = [0, "", -1];
+    while (!signal.aborted) {
+      const home = this.#deps.home();
+      let restMs = limits.retryMs;
+      try {
+        if (home !== undefined) {
+          await this.#deps.settled();
+          const beganMs = clock.monotonicMs();
+          const versions = await reporter.versions();
+          const [versionsTag, pendingModels] = [tagOf(versions), this.#pending.size];
+          const costMs = clock.monotonicMs() - beganMs;
+          const isDue = beganMs >= checkMs;
+          if (checked === undefined || isDue) checked = await reporter.health(signal);
+          if (isDue || versionsTag !== tagAtHome || pendingModels !== pendingAtHome) {
+            const health = { ...checked, pendingModels };
+            const request = { health, versionsTag, ...(versionsTag !== tagAtHome && { versions }) };
+            tagAtHome = (await home("reportSite", request, { signal, timeoutMs: callTimeoutMs })).versionsTag;
+            pendingAtHome = pendingModels;
+            if (isDue) checkMs = beganMs + limits.reportMs;
+          }
+          restMs = Math.min(limits.reportMs, Math.max(limits.tickMs, costMs * restPerCost));
+        }
+      } catch (error) {
+        // The poll reports a link that is down.
+        if (!signal.aborted && this.#error === undefined) logger.warn("could not report to home", { error });
+      }
+      await this.#sleep(restMs, signal);
+    }
+  }
+
+  #sleep(ms: number, signal: AbortSignal): Promise<void> {
+    return this.#deps.clock.sleep(ms, signal).catch(() => {});
+  }
+}

@@ -1,0 +1,100 @@
+/** Assembles both sides of following: home's service and tracker, and a site's follower. A cluster may be both. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import type { Metrics } from "../../io/metrics.ts";
+import { DesiredState, type DesiredStateDependencies } from "./desired-state.ts";
+import { FollowService, type FollowServiceDependencies } from "./follow-service.ts";
+import { type FollowLimits, followLimits, HomeFollower, type HomeFollowerDependencies } from "./home-follower.ts";
+import { MirrorApplier, type MirrorApplierDependencies } from "./mirror-applier.ts";
+import { SiteReporter, type SiteReporterDependencies } from "./site-reporter.ts";
+import { SiteTracker, type SiteTrackerDependencies } from "./site-tracker.ts";
+
+/** The cluster's sites and its home. */
+export type SiteLinks = Pick<SiteTrackerDependencies, "sites"> &
+  Pick<FollowServiceDependencies, "siteOf"> &
+  Pick<HomeFollowerDependencies, "home">;
+
+export const noSiteLinks: SiteLinks = {
+  sites: () => [],
+  siteOf: () => {
+    throw new HeadpondError("denied", "only a site may call this method");
+  },
+  home: () => undefined,
+};
+
+type FollowParts = SiteLinks &
+  DesiredStateDependencies &
+  MirrorApplierDependencies &
+  SiteReporterDependencies &
+  Pick<FollowServiceDependencies, "leadership"> &
+  Pick<HomeFollowerDependencies, "settled" | "logger"> & {
+    readonly leads: () => boolean;
+    readonly metrics: Metrics;
+    readonly limits: Partial<FollowLimits>;
+  };
+
+export type Follow = ReturnType<typeof makeFollow>;
+
+export function makeFollow(parts: FollowParts) {
+  const limits = { ...followLimits, ...parts.limits };
+  const [desired, tracker] = [new DesiredState(parts), new SiteTracker(parts)];
+  const [applier, reporter] = [new MirrorApplier(parts), new SiteReporter(parts)];
+  const follower = new HomeFollower({ ...parts, applier, reporter, limits });
+  const service = new FollowService({ ...parts, desired, tracker, follower, limits });
+  addFollowMetrics(parts.metrics, (path) => (parts.leads() ? service.reports(path) : { sites: [] }));
+  return {
+    service,
+    tracker,
+    /** Called when this master becomes leader. */
+    start: (): void => {
+      desired.forget();
+      tracker.begin();
+      follower.start();
+    },
+    stop: (): Promise<void> => follower.stop(),
+  };
+}
+
+export function addFollowMetrics(metrics: Metrics, reports: FollowService["reports"]): void {
+  const perSite = (
+    request: Parameters<typeof reports>[0],
+    value: (site: ReturnType<typeof reports>["sites"][number]) => number | undefined,
+  ) =>
+    reports(request).sites.flatMap((site) => {
+      const found = value(site);
+      return found === undefined ? [] : { labels: { site: site.name }, value: found };
+    });
+  metrics.gaugeVector(
+    "headpond_master_site_report_age_seconds",
+    "Time since each site last reported to this leader (leader only)",
+    ["site"],
+    () => perSite({}, ({ ageMs }) => ageMs / 1000),
+  );
+  metrics.gaugeVector(
+    "headpond_master_site_workers",
+    "Live workers of each site, in its last report (leader only)",
+    ["site"],
+    () => perSite({}, ({ health }) => health?.workers),
+  );
+  metrics.gaugeVector(
+    "headpond_master_site_versions_not_ready",
+    "Model versions that policies want at each site and that are not READY there, in its last report (leader only)",
+    ["site"],
+    () =>
+      perSite(
+        { path: "/" },
+        ({ health, versions }) => health && versions.filter(({ state }) => state !== "ready").length,
+      ),
+  );
+  metrics.gaugeVector(
+    "headpond_master_site_egress_bytes",
+    "Bytes that each site has transferred this month from home, other stores and other regions (leader only)",
+    ["site"],
+    () => perSite({}, ({ health }) => health?.egress?.bytes),
+  );
+  metrics.gauge(
+    "headpond_master_home_silence_seconds",
+    "At a site: time since home last replied (leader only)",
+    () => (reports({}).home?.silentMs ?? 0) / 1000,
+  );
+}

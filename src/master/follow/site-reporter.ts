@@ -1,0 +1,139 @@
+/** Builds a site's report for its home, within the limits of the schema. */
+
+import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import { areasOf } from "../../base/models/placement.ts";
+import { homeOwner } from "../../base/models/policies.ts";
+import { checkCluster, worstFindings } from "../../base/status/checks.ts";
+import {
+  type ReportedVersion,
+  reportedText,
+  type SiteHealth,
+  siteReportLimits,
+} from "../../base/status/site-reports.ts";
+import type { Clock } from "../../io/clock.ts";
+import { collectFacts } from "../../rpc/cluster-facts.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Models } from "../models/models.ts";
+import type { AliasStore } from "../policies/alias-store.ts";
+import type { Automation } from "../policies/automation.ts";
+import type { Decision } from "../policies/decisions.ts";
+import { type HomeMirror, mirroredName } from "../policies/home-mirror.ts";
+
+const checksTimeoutMs = 10_000;
+/** Smaller loads say more about latency than about the link's rate. */
+const measuredBytesMin = 16 * 1024 * 1024;
+const { listedMax, versionsMax } = siteReportLimits;
+
+export type SiteReporterDependencies = {
+  readonly mirror: HomeMirror;
+  readonly automation: Pick<Automation, "reports" | "readiness">;
+  readonly aliases: Pick<AliasStore, "byTarget">;
+  readonly models: Pick<Models, "all">;
+  /** Those below access control. */
+  readonly handlers: () => Handlers<MasterMethods>;
+  readonly clock: Clock;
+};
+
+export class SiteReporter {
+  readonly #deps: SiteReporterDependencies;
+
+  constructor(dependencies: SiteReporterDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** The versions that home's policies want, then the other models of home that are READY on a worker. */
+  async versions(): Promise<ReportedVersion[]> {
+    const { automation, models, mirror } = this.#deps;
+    const all = await models.all();
+    const driven = automation.reports.decisions.flatMap((decision) => this.#rowsOf(decision));
+    const known = new Set(driven.map(({ path }) => path));
+    const others = all.flatMap(({ path, commit, files }): ReportedVersion[] => {
+      const readyWorkers = known.has(path) ? 0 : automation.readiness.readyOn({ files }).length;
+      if (readyWorkers === 0 || !mirror.covers(path)) return [];
+      return [
+        { path, commit, state: "ready", readyWorkers, wantedWorkers: 0, aliases: this.#aliasesOf({ path, commit }) },
+      ];
+    });
+    return [...driven, ...others].slice(0, versionsMax);
+  }
+
+  async health(signal: AbortSignal): Promise<Omit<SiteHealth, "pendingModels">> {
+    const { clock, mirror, automation } = this.#deps;
+    const handlers = this.#deps.handlers();
+    const deadlineMs = clock.monotonicMs() + checksTimeoutMs;
+    const context: RequestContext = {
+      ...{ signal, deadlineMs, remainingMs: () => deadlineMs - clock.monotonicMs() },
+      ...{ remote: "", peer: { software: "headpond", role: "master", name: "site report" }, certificate: undefined },
+    };
+    const cluster = await handlers.clusterStatus({}, context);
+    const facts = await collectFacts(
+      cluster,
+      clock.wallMs(),
+      (name, request) => handlers[name](request, context) as never,
+    );
+    const { total: egress } = await handlers.egress({ by: [] }, context);
+    const { jobs } = await handlers.jobs({}, context);
+    const measured = jobs.find(
+      ({ state, path, originBytes }) => state === "succeeded" && originBytes >= measuredBytesMin && mirror.covers(path),
+    );
+    const seconds = ((measured?.finishedMs ?? 0) - (measured?.startedMs ?? 0)) / 1000;
+    return {
+      workers: automation.readiness.workers().length,
+      findings: worstFindings(checkCluster(facts))
+        .slice(0, listedMax)
+        .map(({ code = "", check, state, message }) => ({
+          code,
+          state: state === "problem" ? state : "warning",
+          message: reportedText(`${check}: ${message}`),
+        })),
+      waits: (facts.waits ?? [])
+        .filter(({ path }) => mirror.covers(path))
+        .slice(0, listedMax)
+        .map(({ kind, path, cause, message, remedy, etaSeconds }) => ({
+          ...{ kind, path, cause, message: reportedText(message) },
+          ...(remedy && { remedy: reportedText(remedy) }),
+          ...(etaSeconds !== undefined && { etaSeconds: Math.ceil(etaSeconds) }),
+        })),
+      egress,
+      ...(measured !== undefined && seconds > 0 && { bytesPerSecond: Math.round(measured.originBytes / seconds) }),
+    };
+  }
+
+  #rowsOf(decision: Decision): ReportedVersion[] {
+    const { automation, mirror } = this.#deps;
+    const { series, governing, newest, held } = decision;
+    if (governing?.rule.policy.owner !== homeOwner || newest === undefined) return [];
+    const model = mirror.model(series);
+    const policy = model?.policies.find(({ name }) => mirroredName(name) === governing.rule.policy.name)?.name;
+    if (model === undefined || policy === undefined) return [];
+    const { spread } = governing.rule;
+    const areas = spread === undefined ? [] : areasOf(spread, automation.readiness.workers());
+    const wantedWorkers = areas.reduce((sum, { copies }) => sum + copies, 0);
+    const obstacles = automation.reports.obstaclesOf(decision);
+    return [...new Set([newest, ...held])].map((version) => {
+      const { path } = version;
+      const { commit } =
+        model.versions.find((each) => each.path === path && each.listing === version.commit) ?? version;
+      const ready = automation.readiness.readyOn(version);
+      const readyWorkers = areas.reduce(
+        (sum, { workers, copies }) => sum + Math.min(copies, ready.filter((id) => workers.has(id)).length),
+        0,
+      );
+      const isReady = spread === undefined || (areas.length > 0 && readyWorkers === wantedWorkers);
+      const obstacle = obstacles.find((each) => each.version === version && each.cause !== "progress");
+      const reason = areas.length === 0 ? `no running worker matches ${governing.rule.policy.to}` : obstacle?.reason;
+      const state = isReady ? "ready" : reason === undefined ? "loading" : "blocked";
+      const row = { path, commit, policy, readyWorkers, wantedWorkers, aliases: this.#aliasesOf(version) };
+      return { ...row, state, ...(state === "blocked" && { reason: reportedText(reason ?? "") }) };
+    });
+  }
+
+  #aliasesOf(version: Pick<ReportedVersion, "path" | "commit">): string[] {
+    const aliases = this.#deps.aliases.byTarget(false).get(version.path) ?? [];
+    return aliases.slice(0, listedMax).flatMap(({ path, target }) => {
+      const { series, name } = splitAlias(path);
+      return isSameVersion(target, version, series) ? name : [];
+    });
+  }
+}

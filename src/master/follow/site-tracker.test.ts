@@ -1,0 +1,80 @@
+/** Home's treatment of reports: silence, outdated versions and hostile text. Also the exchange of buckets. */
+
+import assert from "node:assert/strict";
+import { it } from "node:test";
+import { type HomeEntry, homeStateLimits } from "../../base/models/home-state.ts";
+import type { Path } from "../../base/path.ts";
+import { checkSiteReports, type ReportedVersion, type SiteHealth } from "../../base/status/site-reports.ts";
+import { bucketsOf, differingBuckets, tagged } from "./buckets.ts";
+import { SiteTracker } from "./site-tracker.ts";
+
+const site = { name: "eu", paths: ["/models" as Path] };
+const version = { path: "/models/a/v1" as Path, commit: "c1" };
+const policy = { name: "a", match: ["/models/a"], version: 1, changedMs: 0, changedBy: "", waitForSitesMs: 60_000 };
+const health: SiteHealth = { workers: 2, pendingModels: 0, findings: [], waits: [] };
+const row: ReportedVersion = {
+  ...version,
+  policy: "a",
+  state: "loading",
+  readyWorkers: 1,
+  wantedWorkers: 2,
+  aliases: [],
+};
+
+function start() {
+  const time = { nowMs: 0 };
+  const tracker = new SiteTracker({ sites: () => [site], clock: { monotonicMs: () => time.nowMs } });
+  tracker.begin();
+  return { time, tracker };
+}
+
+it("waits for a site that reports, however long, and for a silent one only as long as the policy says", () => {
+  const { time, tracker } = start();
+  time.nowMs = 1_000_000;
+  tracker.receive(site, { health, versionsTag: "t", versions: [row] });
+  assert.match(tracker.waitOf(version, policy)?.reason ?? "", /site eu: READY on 1 of 2/);
+  time.nowMs += 59_999;
+  assert.match(tracker.waitOf(version, policy)?.reason ?? "", /has sent no report for .* skipped after/);
+  time.nowMs += 1;
+  assert.equal(tracker.waitOf(version, policy), undefined);
+  assert.equal(tracker.rolloutsOf(version, policy)[0]?.state, "silent");
+  assert.equal(checkSiteReports({ sites: tracker.views() })[0]?.state, "problem");
+});
+
+it("gives no all-clear under a new leader until the site has sent its versions", () => {
+  const { tracker } = start();
+  tracker.receive(site, { health, versionsTag: "t", versions: [{ ...row, state: "ready" }] });
+  assert.equal(tracker.waitOf(version, policy), undefined);
+  assert.notEqual(tracker.waitOf({ ...version, commit: "c2" }, policy), undefined);
+  tracker.begin();
+  assert.equal(tracker.receive(site, { health, versionsTag: "t" }), "");
+  assert.equal(tracker.views()[0]?.state, "unknown");
+  assert.notEqual(tracker.waitOf(version, policy), undefined);
+});
+
+it("drops what a site reports about other paths, and control characters", () => {
+  const { tracker } = start();
+  const others = ["/secret/a", "/models/../secret", "/models/\u001b[2J"].map((path) => ({
+    ...row,
+    path: path as Path,
+  }));
+  const waits = [{ kind: "load", path: version.path, cause: "new-cause", message: "a\u001b[2J\nb" }];
+  tracker.receive(site, { health: { ...health, waits }, versionsTag: "t", versions: [row, ...others] });
+  assert.deepEqual(tracker.views("/" as Path)[0]?.versions, [row]);
+  const [wait] = tracker.waits("/" as Path);
+  assert.deepEqual([wait?.cause, wait?.message], ["error", "site eu: a [2J b"]);
+});
+
+it("sends 5,000 entries in bounded replies, and then only the bucket of a change", () => {
+  const all = Array.from({ length: 5000 }, (_, i) => tagged({ key: `model /models/lora-${i}` }));
+  const wanted = bucketsOf(all);
+  const own: HomeEntry[] = [];
+  for (let reply = differingBuckets(wanted, bucketsOf(own).tags); reply.length > 0; ) {
+    const entries = reply.flatMap((bucket) => bucket.entries);
+    assert.ok(entries.length < homeStateLimits.entriesPerReply + 100);
+    own.push(...entries.toReversed());
+    reply = differingBuckets(wanted, bucketsOf(own).tags);
+  }
+  assert.equal(own.length, all.length);
+  assert.equal(differingBuckets(bucketsOf(all.slice(1)), bucketsOf(own).tags).length, 1);
+});

@@ -1,0 +1,205 @@
+/**
+ * Keeps the last report of each site, in the memory of home's leader, and derives from them whether a rollout must
+ * wait. A new leader starts without reports, and counts each site's silence from the start of its term.
+ */
+
+import { drivesSite, type SiteRollout, type StoredPolicy } from "../../base/models/policies.ts";
+import { isWithin, type Path, rootPath } from "../../base/path.ts";
+import {
+  describeSilence,
+  type ReportedVersion,
+  reportedText,
+  type SiteHealth,
+  type SiteView,
+  silentSiteRemedy,
+  siteReportLimits,
+} from "../../base/status/site-reports.ts";
+import { type Wait, waitCauses } from "../../base/status/waits.ts";
+import { formatDuration } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { RequestOf } from "../../rpc/method.ts";
+import type { Problem } from "../policies/obstacles.ts";
+import type { Site } from "./desired-state.ts";
+
+type Version = { readonly path: Path; readonly commit: string };
+type Heard = {
+  /** Monotonic time of the last report, or since when one is expected. */
+  atMs: number;
+  health?: SiteHealth;
+  versionsTag: string;
+  versions: ReadonlyMap<Path, readonly ReportedVersion[]>;
+  /** Whether the site had the whole desired state when it last asked. */
+  hasState: boolean;
+};
+
+export type SiteTrackerDependencies = {
+  /** The sites that have joined and are not revoked. */
+  readonly sites: () => readonly Site[];
+  readonly clock: Pick<Clock, "monotonicMs">;
+};
+
+export class SiteTracker {
+  readonly #deps: SiteTrackerDependencies;
+  readonly #heard = new Map<string, Heard>();
+
+  constructor(dependencies: SiteTrackerDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Called at the start of a leader's term. */
+  begin(): void {
+    this.#heard.clear();
+    for (const { name } of this.#deps.sites()) this.#of(name);
+  }
+
+  onCompared(site: Site, hasState: boolean): void {
+    this.#of(site.name).hasState = hasState;
+  }
+
+  /** Returns the tag of the versions that are now known. Drops what lies outside the site's paths. */
+  receive(site: Site, { health, versionsTag, versions }: RequestOf<MasterMethods["reportSite"]>): string {
+    const heard = this.#of(site.name);
+    // Without its versions, a report would vouch for outdated ones.
+    if (versions === undefined && versionsTag !== heard.versionsTag) return heard.versionsTag;
+    const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
+    const { egress, findings, waits, ...counts } = health;
+    const isSound = egress !== undefined && Object.values(egress).every(Number.isFinite);
+    heard.atMs = this.#deps.clock.monotonicMs();
+    heard.health = {
+      ...counts,
+      ...(isSound && { egress }),
+      findings: findings.map(withCleanTexts),
+      waits: waits.filter(isShared).map(withCleanTexts),
+    };
+    heard.versionsTag = versionsTag;
+    if (versions !== undefined) {
+      const rows = versions
+        .filter(isShared)
+        .map((row) => ({ ...withCleanTexts(row), aliases: row.aliases.map(reportedText) }));
+      heard.versions = Map.groupBy(rows, ({ path }) => path);
+    }
+    return versionsTag;
+  }
+
+  /** With the versions at or below `path`, if one is given. */
+  views(path?: Path): SiteView[] {
+    return this.#deps.sites().map(({ name, paths }) => {
+      const heard = this.#of(name);
+      const all = path === undefined ? [] : [...heard.versions];
+      const versions = all.flatMap(([at, rows]) => (isWithin(at, path ?? rootPath) ? rows : []));
+      return {
+        name,
+        paths: [...paths],
+        ...this.#stateOf(heard),
+        ...(heard.health && { health: heard.health }),
+        versions,
+      };
+    });
+  }
+
+  /** The state of a version at each site that the policy drives. */
+  rolloutsOf({ path, commit }: Version, policy: StoredPolicy): SiteRollout[] {
+    const driven = this.#deps.sites().filter((site) => drivesSite(policy, site.name) && covers(site, path));
+    return driven.map(({ name: site }) => {
+      const heard = this.#of(site);
+      const view = this.#stateOf(heard);
+      const row = heard.versions.get(path)?.find((each) => each.commit === commit && each.policy === policy.name);
+      const silence = describeSilence(view);
+      const reason = silence ?? (row === undefined ? "has not taken up this version" : row.reason);
+      const { waitForSitesMs } = policy;
+      return {
+        site,
+        state: silence === undefined ? (row?.state ?? "absent") : "silent",
+        readyWorkers: row?.readyWorkers ?? 0,
+        wantedWorkers: row?.wantedWorkers ?? 0,
+        aliases: row?.aliases ?? [],
+        ageMs: view.ageMs,
+        isAwaited: waitForSitesMs !== undefined && view.ageMs < waitForSitesMs,
+        ...(reason && { reason }),
+      };
+    });
+  }
+
+  /** Why the policy's alias must not move to this version yet; undefined if it may. */
+  waitOf(version: Version, policy: StoredPolicy): Problem | undefined {
+    const { waitForSitesMs } = policy;
+    if (waitForSitesMs === undefined) return undefined;
+    const open = this.rolloutsOf(version, policy).filter(({ state, isAwaited }) => isAwaited && state !== "ready");
+    const first = open.find(({ state }) => state === "blocked") ?? open[0];
+    if (first === undefined) return undefined;
+    const { site, state, readyWorkers, wantedWorkers, reason } = first;
+    const others = open.length > 1 ? ` and ${open.length - 1} more` : "";
+    const why = {
+      silent: `it ${reason}, and is skipped after ${formatDuration(waitForSitesMs)} of silence`,
+      absent: `it ${reason}`,
+      blocked: reason ?? "it is blocked",
+      loading: `READY on ${readyWorkers} of ${wantedWorkers} target workers`,
+      ready: "",
+    }[state];
+    return {
+      cause: state === "blocked" ? "site" : "progress",
+      reason: `the alias waits for site ${site}${others}: ${why}`,
+    };
+  }
+
+  /** The sites' waits that concern a path, for `why`. A silent site is a wait itself, and its old ones are left out. */
+  waits(path: Path): Wait[] {
+    const concerns = (other: Path): boolean => isWithin(other, path) || isWithin(path, other);
+    return this.views().flatMap(({ name: site, paths, health, ...view }): Wait[] => {
+      const root = paths.find(concerns);
+      const silence = describeSilence(view);
+      if (root === undefined) return [];
+      if (silence !== undefined) {
+        const at = isWithin(path, root) ? path : root;
+        const message = `site ${site} ${silence}, so its state is unknown`;
+        const cause = view.state === "silent" ? "stalled" : "queued";
+        return [{ kind: "rollout", path: at, cause, message, remedy: silentSiteRemedy, site }];
+      }
+      return (health?.waits ?? [])
+        .filter((wait) => concerns(wait.path))
+        .map(({ kind, cause, message, ...rest }) => ({
+          ...rest,
+          // Not `load`: the site's findings already count its stopped loads, and its job ids mean nothing here.
+          kind: "rollout",
+          cause: waitCauses.find((known) => known === cause) ?? "error",
+          message: `site ${site}: ${message}`,
+          detail: `a ${kind} at the site`,
+          site,
+        }));
+    });
+  }
+
+  #stateOf({ atMs, health, hasState }: Heard): Pick<SiteView, "state" | "ageMs"> {
+    const ageMs = Math.round(this.#deps.clock.monotonicMs() - atMs);
+    if (ageMs >= siteReportLimits.silentMs) return { state: "silent", ageMs };
+    if (health === undefined) return { state: "unknown", ageMs };
+    return { state: hasState && health.pendingModels === 0 ? "current" : "behind", ageMs };
+  }
+
+  #of(name: string): Heard {
+    let heard = this.#heard.get(name);
+    if (heard === undefined) {
+      heard = { atMs: this.#deps.clock.monotonicMs(), versionsTag: "", versions: new Map(), hasState: false };
+      this.#heard.set(name, heard);
+    }
+    return heard;
+  }
+}
+
+function covers({ paths }: Site, path: Path): boolean {
+  return paths.some((root) => isWithin(path, root));
+}
+
+/** Differs from a path that has control characters or leaves its directory. */
+function reportedPath(path: string): string {
+  return path.replace(/\p{Cc}|\/\.\.?(?=\/|$)/gu, "");
+}
+
+function withCleanTexts<T extends object>(fields: T): T {
+  const clean = ([name, value]: [string, unknown]): [string, unknown] => [
+    name,
+    typeof value === "string" && name !== "path" ? reportedText(value) : value,
+  ];
+  return Object.fromEntries(Object.entries(fields).map(clean)) as T;
+}

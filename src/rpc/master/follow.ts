@@ -1,0 +1,34 @@
+/** Methods by which sites follow their home and report to it. Sites call; home never connects to them. */
+
+import { BucketTags, HomeBucket } from "../../base/models/home-state.ts";
+import { Count, Type } from "../../base/schema.ts";
+import { ReportedVersion, SiteHealth, SiteReports, siteReportLimits } from "../../base/status/site-reports.ts";
+import { unary } from "../method.ts";
+import { PathText } from "./fields.ts";
+
+export const followMethods = {
+  /** Returns the buckets that differ from the site's, as soon as there are any, or none after `waitMs`. */
+  followHome: unary(
+    "followHome",
+    Type.Object({ tags: BucketTags, waitMs: Count }),
+    Type.Object({ buckets: Type.Array(HomeBucket) }),
+  ),
+  reportSite: unary(
+    "reportSite",
+    Type.Object({
+      health: SiteHealth,
+      versionsTag: Type.String({ maxLength: 40 }),
+      /** Absent if home has those with this tag. */
+      versions: Type.Optional(Type.Array(ReportedVersion, { maxItems: siteReportLimits.versionsMax })),
+    }),
+    /** The tag of the versions that home has now. */
+    Type.Object({ versionsTag: Type.String() }),
+  ),
+  /** The last report of each site, and at a site the state of its connection to home. */
+  siteReports: unary(
+    "siteReports",
+    /** Include the versions at or below `path`. Absent: none. */
+    Type.Object({ path: Type.Optional(PathText) }),
+    SiteReports,
+  ),
+};
