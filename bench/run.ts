@@ -2,6 +2,7 @@
  * `npm run bench` lists the benchmarks, and `npm run bench NAME [-- --quick]` runs one. Results are JSON lines on
  * stdout; progress goes to stderr. `--only METRIC` runs only the part that yields this metric. `--report FILE` also
  * writes the benchmark's page, if it has one. `--smoke` checks that every benchmark still runs, at its smallest size.
+ * `--publish` writes the tables of docs/benchmarks.md (`publish.ts`).
  */
 
 import { parseArgs } from "node:util";
@@ -28,6 +29,7 @@ import { metaRaft } from "./meta-raft.ts";
 import { metaRestart } from "./meta-restart.ts";
 import { missBesideLoad } from "./miss-beside-load.ts";
 import { podStart } from "./pod-start.ts";
+import { publish } from "./publish.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
@@ -82,16 +84,19 @@ async function main(): Promise<number> {
     options: {
       quick: { type: "boolean" },
       smoke: { type: "boolean" },
+      publish: { type: "boolean" },
       only: { type: "string" },
       report: { type: "string" },
       help: { type: "boolean", short: "h" },
     },
   });
+  if (values.publish === true && values.help !== true) return publish(positionals);
   const size: BenchmarkSize = values.smoke === true ? "smoke" : values.quick === true ? "quick" : "full";
   const [name] = positionals;
   if (values.help === true || (name === undefined && size !== "smoke")) {
     for (const benchmark of benchmarks) process.stdout.write(`${benchmark.name.padEnd(14)}${benchmark.description}\n`);
     process.stdout.write("\nnpm run bench NAME [-- --quick] [--only METRIC] [--report FILE]\n");
+    process.stdout.write("npm run bench -- --publish [NAME...]    writes the tables of docs/benchmarks.md\n");
     return 0;
   }
   const chosen = benchmarks.filter((benchmark) =>
@@ -113,7 +118,9 @@ async function main(): Promise<number> {
   let failed = await runEach(chosen);
   if (size === "smoke") {
     // Tests run beside it: servers of others may not have come up in their time.
+    const flaky = failed;
     failed = await runEach(failed);
+    for (const { name } of flaky.filter((each) => !failed.includes(each))) process.stdout.write(`flaky: ${name}\n`);
     process.stdout.write(`${chosen.length - failed.length} passed, ${failed.length} failed\n`);
   }
   return failed.length === 0 ? 0 : 1;

@@ -177,8 +177,10 @@ async function startBenches() {
   return async () => {
     const result = await running;
     // Without the figures, which mean nothing at this size and would fill the end of the log that CI shows.
-    process.stdout.write(readFileSync(path, "utf8").replaceAll(/^\{"bench".*\n/gm, ""));
-    return result;
+    const output = readFileSync(path, "utf8").replaceAll(/^\{"bench".*\n/gm, "");
+    process.stdout.write(output);
+    const unsteady = [...output.matchAll(/^flaky: (.*)$/gm)].map(([, name]) => ({ name, file: "smoke run" }));
+    return { ...result, unsteady };
   };
 }
 
