@@ -10,7 +10,7 @@ import { pythonClient } from "../src/testing/processes/hf-clients.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
 import { findS3Server } from "../src/testing/processes/s3-server.ts";
 import type { Benchmark, BenchmarkContext, Result } from "./lib/benchmark.ts";
-import { type FusePart, fuseMetrics, type Peers } from "./lib/fuse-part.ts";
+import { type FusePart, fuseMetrics, type Peers, slowLinksMetric } from "./lib/fuse-part.ts";
 import { withDirectory } from "./lib/processes.ts";
 
 export const fuse: Benchmark = {
@@ -24,7 +24,8 @@ async function run({ size, only, emit, note }: BenchmarkContext): Promise<void> 
   const why = whyNoNamespaces() || whyNoFuse();
   if (why !== false) throw new Error(why);
   const all = Object.values(fuseMetrics).flat();
-  const wanted = only?.split(",") ?? all;
+  const wanted = only?.split(",") ?? all.filter((name) => name !== slowLinksMetric);
+  if (wanted.length > 1 && wanted.includes(slowLinksMetric)) throw new Error(`name ${slowLinksMetric} alone`);
   const unknown = wanted.find((name) => !all.includes(name));
   if (unknown !== undefined) throw new Error(`no metric ${unknown}: there are ${all.join(", ")}`);
   for (const [kind, names] of Object.entries(fuseMetrics)) {

@@ -2,12 +2,16 @@
  * Benchmark of what a load costs a worker, per GB (10^9 bytes) and without link limits. Three workers load the shards of
  * a model from an S3 bucket in memory into caches on disk. The baseline, `plain`, is a chain of three relays that
  * receive, hash, write and forward the same bytes; the first also computes the digest. In both, two of three nodes
- * forward. The first loads are discarded because of JIT compilation.
+ * forward. Workers have their default settings, and are measured until they have read the model ahead into the page
+ * cache, which the relays do not do. A second cluster, `no read-ahead`, has that turned off. The three take turns, and
+ * ratios are taken round by round, after at least 2 GB of warm-up.
  *
  * `--only METRIC` runs just the part that yields the metric:
  *
- * - `cpu_s_per_gb`, `main_thread_s_per_gb`, `bytes_per_s`, `read_back`: shards with CRC-64/NVME, the default of S3. Append
- *   `_tls` for TLS between the nodes, and then `_sha256`, `_crc32c` or `_no_digest` for other shards.
+ * - `cpu_s_per_gb`, `main_thread_s_per_gb`, `bytes_per_s`, `read_back`, and `first_load_extra_cpu_s`, by which a worker's
+ *   first load after its start exceeds the later ones: shards with SHA-256, as on the Hub. Append `_tls` for TLS on all
+ *   links, and then `_crc64nvme`, `_crc32c` or `_no_digest` for other shards.
+ * - `sparse_read_share`: what a worker fetches of the model when each worker's client reads another quarter of it.
  * - `serial_share`: the main thread's CPU time in a scale model (`lib/scale-model.ts`), in which a block of 64 KiB stands
  *   for a run of 64 MiB, over `cpu_s_per_gb`. In `serial_share_blocks`, a block of 4 KiB stands for one of 4 MiB, so it
  *   also counts the work for each block and the runs that the scheduler really chooses.
@@ -16,11 +20,14 @@
  */
 
 import { execFile } from "node:child_process";
+import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import type { ContentDigest } from "../src/base/file.ts";
 import { KiB, MiB } from "../src/base/units.ts";
+import type { TlsOptions } from "../src/io/tls/options.ts";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
 import { makeCertificate } from "./lib/certificates.ts";
+import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { type Usage, usageOf } from "./lib/process-usage.ts";
 import { type Cluster, type ClusterOptions, type Rig, withRig } from "./lib/unshaped-rig.ts";
 
@@ -56,7 +63,11 @@ const costs: Readonly<Record<string, { readonly unit: string; readonly pick: (sa
   bytes_per_s: { unit: "B/s", pick: ({ bytesPerSecond }) => bytesPerSecond },
   read_back: { unit: "1", pick: ({ readBack }) => readBack },
 };
-const costMetric = new RegExp(`^(?:${Object.keys(costs).join("|")})((?:_tls)?(?:_sha256|_crc32c|_no_digest)?)$`);
+const firstLoad = "first_load_extra_cpu_s";
+const costMetric = new RegExp(
+  `^(?:${[...Object.keys(costs), firstLoad].join("|")})((?:_tls)?(?:_crc64nvme|_crc32c|_no_digest)?)$`,
+);
+const noReadAhead = "no read-ahead";
 
 const scaleModels: Readonly<Record<string, { readonly blockBytes: number; readonly runBlocks?: number }>> = {
   serial_share: { blockBytes: 64 * KiB, runBlocks: 1 },
@@ -65,7 +76,7 @@ const scaleModels: Readonly<Record<string, { readonly blockBytes: number; readon
 
 async function run(context: BenchmarkContext): Promise<void> {
   const { size, only } = context;
-  const standard = ["cpu_s_per_gb_tls", "read_back_sha256", "serial_share", "serial_share_blocks", "thread_imbalance"];
+  const standard = ["cpu_s_per_gb_tls", "sparse_read_share", "serial_share", "serial_share_blocks", "thread_imbalance"];
   const metrics = only === undefined ? bySize(size, { full: standard, quick: standard, smoke: [] }) : [only];
   let cpuPerGb: number | undefined;
   if (only === undefined) cpuPerGb = await besideRelays(context, size === "smoke" ? "_tls" : "");
@@ -74,6 +85,7 @@ async function run(context: BenchmarkContext): Promise<void> {
     if (variant !== undefined) await besideRelays(context, variant);
     else if (metric in scaleModels) await serialShare(context, metric, cpuPerGb ?? (await besideRelays(context, "")));
     else if (metric === "thread_imbalance") await threadImbalance(context);
+    else if (metric === "sparse_read_share") await sparseRead(context);
     else if (metric.startsWith("https_")) await besideCurl(context);
     else throw new Error(`no metric ${metric}: the header of bench/load-unshaped.ts lists them`);
   }
@@ -82,43 +94,85 @@ async function run(context: BenchmarkContext): Promise<void> {
 
 /** Emits the costs of one variant, and returns its `cpu_s_per_gb`. */
 function besideRelays(context: BenchmarkContext, variant: string): Promise<number> {
-  const { size, only, emit, note } = context;
-  const named = /sha256|crc32c/.exec(variant)?.[0] as Model["digest"];
+  const { size, emit, note } = context;
+  const named = /crc64nvme|crc32c/.exec(variant)?.[0] as Model["digest"];
   const model: Model = {
     shards: bySize(size, { full: 6, quick: 3, smoke: 2 }),
     shardBytes: bySize(size, { full: 512, quick: 256, smoke: 8 }) * MiB,
-    digest: variant.endsWith("_no_digest") ? undefined : (named ?? "crc64nvme"),
+    digest: variant.endsWith("_no_digest") ? undefined : (named ?? "sha256"),
   };
   const bytes = model.shards * model.shardBytes;
-  const needsPlain = only === undefined || !/^(read_back|serial_share)/.test(only);
+  const warmUps = bySize(size, { full: 1, quick: 3, smoke: 0 });
+  const runs = bySize(size, { full: 5, quick: 3, smoke: 1 });
   return withRig(async (rig) => {
     const tls = variant.startsWith("_tls") ? await makeCertificate(rig.directory) : undefined;
-    const { cluster, originPort } = await startModel(rig, model, { workers, threads, tls });
-    const relays = needsPlain ? await rig.relays(workers, originPort, model.digest, tls) : undefined;
-    // Peers that lag also make a worker read back. With TLS the metrics port needs a certificate.
-    const digestBytes = async (): Promise<number> =>
-      tls ? 0 : cluster.total("headpond_worker_digest_read_bytes_total");
-    const rounds = await repeat(context, async (label) => {
-      const before = await digestBytes();
-      const ours = await measureLoad(cluster, modelPath, bytes);
-      const forDigests = ((await digestBytes()) - before) / workers / bytes;
-      if (forDigests > 0) note(`${label}${variant}: ${round(forDigests)} read back for digests`);
-      const plain = relays && (await measure(relays.processes, bytes, () => relays.relay(bytes)));
-      await relays?.free();
-      note(`${label}${variant}: ${shown(ours)}${plain === undefined ? "" : `; plain ${shown(plain)}`}`);
-      return { ours, plain };
-    });
-    const conditions = `${workers} workers with ${threads} threads, ${describe(model)}, caches on disk${tls === undefined ? "" : ", TLS"}; loopback`;
-    for (const [name, { unit, pick }] of Object.entries(costs)) {
-      const result = { metric: `${name}${variant}`, unit, runs: rounds.length, conditions };
-      if (only !== undefined && only !== result.metric) continue;
-      const value = median(rounds.map(({ ours }) => pick(ours)));
-      const plains = rounds.flatMap(({ plain }) => (plain === undefined || name === "read_back" ? [] : [pick(plain)]));
-      const comparison = plains.length === 0 ? {} : { ratio: round(value / median(plains)), against: "plain" };
-      emit({ system: "headpond", value: round(value), ...comparison, ...result });
-      if (plains.length > 0) emit({ system: "plain", value: round(median(plains)), ...result });
+    const originPort = await startOrigin(rig, model, tls);
+    const systems = new Map<string, () => Promise<Sample>>();
+    for (const readAhead of size === "smoke" ? (["auto"] as const) : (["auto", "off"] as const)) {
+      const cluster = await rig.cluster({ workers, threads, tls, readAhead });
+      await mountOrigin(cluster, "/origin", model, originPort, tls);
+      systems.set(readAhead === "auto" ? "headpond" : noReadAhead, () => measureLoad(cluster, modelPath, bytes));
     }
-    return median(rounds.map(({ ours }) => ours.cpu));
+    const relays = await rig.relays(workers, originPort, model.digest, tls);
+    systems.set("plain", () => measure(relays.processes, bytes, () => relays.relay(bytes)).finally(relays.free));
+
+    const samples = new Map([...systems.keys()].map((system) => [system, [] as Sample[]]));
+    for (let turn = 0; turn < warmUps + runs; turn++) {
+      for (const [system, once] of inTurn(systems, turn)) {
+        const sample = await once();
+        samples.get(system)?.push(sample);
+        note(`${turn < warmUps ? "warm-up" : "run"}${variant}, ${system}: ${shown(sample)}`);
+      }
+    }
+
+    const conditions = `${workers} workers with ${threads} threads, ${describe(model)}, caches on disk${tls === undefined ? "" : ", TLS"}; loopback`;
+    const measured = (system: string, pick: (sample: Sample) => number): number[] =>
+      samples.get(system)?.slice(warmUps).map(pick) ?? [];
+    for (const [name, { unit, pick }] of Object.entries(costs)) {
+      const turns = new Map([...systems.keys()].map((system) => [system, measured(system, pick)]));
+      const common = { metric: `${name}${variant}`, unit, conditions };
+      emitTurns(emit, common, turns, name === "read_back" ? [] : ["plain"]);
+      if (name !== "cpu_s_per_gb" || !turns.delete("plain") || !turns.has(noReadAhead)) continue;
+      emitTurns((result) => result.against !== undefined && emit(result), common, turns, [noReadAhead]);
+    }
+    const steady = (system: string): number => median(measured(system, ({ cpu }) => cpu));
+    for (const [system, [first]] of warmUps === 0 ? [] : samples) {
+      const value = round((((first as Sample).cpu - steady(system)) * bytes) / 1e9);
+      emit({ system, metric: `${firstLoad}${variant}`, value, unit: "s", runs: 1, conditions });
+    }
+    return steady("headpond");
+  });
+}
+
+/** As in expert parallelism: every worker's client reads every fourth tensor of each shard, all at the same time. */
+function sparseRead({ size, emit }: BenchmarkContext): Promise<void> {
+  const readers = 4;
+  // Not a multiple of the block size, so that neighbours share blocks.
+  const tensorBytes = 42 * MiB;
+  const tensors = bySize(size, { full: 24, quick: 12, smoke: 4 });
+  const model: Model = { shards: 2, shardBytes: tensors * tensorBytes, digest: "sha256" };
+  return withRig(async (rig) => {
+    const { cluster } = await startModel(rig, model, { workers: readers, threads });
+    const { client } = cluster;
+    const read = async (address: string, rank: number): Promise<void> => {
+      for (let shard = 0; shard < model.shards; shard++) {
+        const { id } = (await client.open(`${modelPath}/shard-0${shard}`)).descriptor;
+        for (let at = rank * tensorBytes; at < model.shardBytes; at += readers * tensorBytes) {
+          const headers = { range: `bytes=${at}-${at + tensorBytes - 1}` };
+          const response = await fetch(`http://${address}/v1/files/${id}`, { headers });
+          if ((await response.bytes()).length !== tensorBytes) throw new Error(`a read ended with ${response.status}`);
+        }
+      }
+    };
+    await Promise.all((await client.workers()).workers.map(({ data }, rank) => read(data, rank)));
+    // Workers may go on fetching after the last read.
+    let fetched = 0;
+    for (let before = -1; fetched !== before; await sleep(1000)) {
+      [before, fetched] = [fetched, await cluster.total("headpond_worker_(?:origin|peer_received)_bytes_total")];
+    }
+    const value = round(fetched / readers / (model.shards * model.shardBytes));
+    const conditions = `mean of ${readers} workers, ${describe(model)}, tensors of ${tensorBytes / MiB} MiB`;
+    emit({ system: "headpond", metric: "sparse_read_share", value, unit: "1", runs: 1, conditions });
   });
 }
 
@@ -136,7 +190,7 @@ function serialShare(context: BenchmarkContext, metric: string, cpuPerGb: number
     ...(runBlocks === undefined ? {} : { SCALE_RUN_BLOCKS: String(runBlocks) }),
   };
   return withRig(async (rig) => {
-    const { cluster } = await startModel(rig, model, { workers, threads, environment });
+    const { cluster } = await startModel(rig, model, { workers, threads, environment, readAhead: "off" });
     const { blockSizeBytes } = (await cluster.client.open(`${modelPath}/shard-00`)).descriptor;
     if (blockSizeBytes !== blockBytes) throw new Error(`lib/scale-model.ts left blocks of ${blockSizeBytes} bytes`);
     const mains = await repeat(context, async (label) => {
@@ -157,9 +211,10 @@ function threadImbalance(context: BenchmarkContext): Promise<void> {
   const shardBytes = bySize(size, { full: 4096, quick: 4096, smoke: 16 }) * MiB;
   const model: Model = { shards: 1, shardBytes, digest: "crc64nvme" };
   return withRig(async (rig) => {
-    const { cluster } = await startModel(rig, model, { workers, threads: many });
+    const { cluster } = await startModel(rig, model, { workers, threads: many, readAhead: "off" });
     // With a small file, because the pool would make up for a large uneven start during the measurement.
-    await mountModel(rig, cluster, "/small", { ...model, shardBytes: 64 * MiB });
+    const small = { ...model, shardBytes: 64 * MiB };
+    await mountOrigin(cluster, "/small", small, await startOrigin(rig, small));
     await cluster.load("/small/model");
     await cluster.startAllThreads("/small/model/shard-00");
     await cluster.free("/small/model");
@@ -185,7 +240,12 @@ function besideCurl(context: BenchmarkContext): Promise<void> {
   const bytes = bySize(size, { full: 2048, quick: 1024, smoke: 16 }) * MiB;
   return withRig(async (rig) => {
     const { ca, certificate, key } = await makeCertificate(rig.directory);
-    const cluster = await rig.cluster({ workers: 1, threads, environment: { NODE_EXTRA_CA_CERTS: ca } });
+    const cluster = await rig.cluster({
+      workers: 1,
+      threads,
+      readAhead: "off",
+      environment: { NODE_EXTRA_CA_CERTS: ca },
+    });
     const { port } = await rig.server("limited-origin.ts", [bytes, "Infinity", certificate, key]);
     const url = `https://127.0.0.1:${port}/`;
     await cluster.client.mount("/origin", url, { readOnly: true });
@@ -195,7 +255,7 @@ function besideCurl(context: BenchmarkContext): Promise<void> {
       note(`HTTPS, ${label}: ${shown(ours)}; curl ${round(curl)}`);
       return { ...ours, curl };
     });
-    const conditions = `one worker fetches ${bytes / MiB} MiB from an HTTPS origin, cache on disk; curl discards the bytes; the same cipher`;
+    const conditions = `one worker fetches ${bytes / MiB} MiB from an HTTPS origin, cache on disk, no read-ahead; curl discards the bytes; the same cipher`;
     const report = (metric: string, system: string, value: number, comparison = {}): void => {
       if (Number.isNaN(value) || (only !== undefined && only !== metric)) return;
       emit({ system, metric, value: round(value), unit: "s/GB", runs: rounds.length, conditions, ...comparison });
@@ -208,27 +268,33 @@ function besideCurl(context: BenchmarkContext): Promise<void> {
 }
 
 /** Starts an origin with the model, and a cluster that mounts it. */
-async function startModel(
-  rig: Rig,
-  model: Model,
-  options: ClusterOptions,
-): Promise<{ cluster: Cluster; originPort: number }> {
+async function startModel(rig: Rig, model: Model, options: ClusterOptions): Promise<{ cluster: Cluster }> {
   const cluster = await rig.cluster(options);
-  return { cluster, originPort: await mountModel(rig, cluster, "/origin", model) };
+  await mountOrigin(cluster, "/origin", model, await startOrigin(rig, model));
+  return { cluster };
 }
 
-/** Starts an origin with the model and mounts it. Returns its port. */
-async function mountModel(rig: Rig, { client }: Cluster, path: string, model: Model): Promise<number> {
-  const { shards, shardBytes, digest } = model;
-  const { port } = await rig.server("shard-origin.ts", [shards, shardBytes, ...(digest === undefined ? [] : [digest])]);
-  const store = { endpoint: `http://127.0.0.1:${port}`, region: "us-east-1", anonymous: "true" };
+/** Returns its port. */
+async function startOrigin(rig: Rig, { shards, shardBytes, digest }: Model, tls?: TlsOptions): Promise<number> {
+  const identity = tls === undefined ? [] : [tls.certificate, tls.key];
+  return (await rig.server("shard-origin.ts", [shards, shardBytes, digest ?? "none", ...identity])).port;
+}
+
+async function mountOrigin(
+  { client }: Cluster,
+  path: string,
+  model: Model,
+  port: number,
+  tls?: TlsOptions,
+): Promise<void> {
+  const { shardBytes, digest } = model;
+  const store = { endpoint: `${tls ? "https" : "http"}://127.0.0.1:${port}`, region: "us-east-1", anonymous: "true" };
   await client.mount(path, "s3://bucket", { readOnly: true, options: store });
   const known = (await client.open(`${path}/model/shard-00`)).descriptor;
   // Headpond does not ask the store for the digest of a file of one block.
   if (known.digest?.algorithm !== digest && shardBytes > known.blockSizeBytes) {
     throw new Error(`the shards have the digest ${known.digest?.algorithm}, not ${digest}`);
   }
-  return port;
 }
 
 /** Runs warm-up rounds and then measured ones, and returns the results of the latter. */
@@ -248,7 +314,7 @@ async function repeat<T>(
 }
 
 async function measureLoad(cluster: Cluster, path: string, bytes: number): Promise<Sample> {
-  const sample = await measure(cluster.workers, bytes, () => cluster.load(path));
+  const sample = await measure(cluster.workers, bytes, () => cluster.load(path, bytes));
   await cluster.free(path);
   return sample;
 }

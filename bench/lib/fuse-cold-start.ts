@@ -7,13 +7,15 @@ import { join } from "node:path";
 import { MiB } from "../../src/base/units.ts";
 import { mountMemory, mountPath, ShapedCluster, until } from "../../src/testing/processes/shaped-cluster.ts";
 import { bySize, round } from "./benchmark.ts";
-import { emit, type FusePart, mountHeadpond, program, timed } from "./fuse-part.ts";
+import { emit, type FusePart, mountHeadpond, program, slowLinksMetric, timed } from "./fuse-part.ts";
 
 const { size, metrics, directory } = JSON.parse(process.argv[2] ?? "") as FusePart;
-const nodes = bySize(size, { full: 8, quick: 4, smoke: 2 });
+/** So slow that two cores keep up with eight nodes. */
+const hasSlowLinks = metrics.includes(slowLinksMetric);
+const nodes = bySize(size, { full: 8, quick: hasSlowLinks ? 8 : 4, smoke: 2 });
 const shards = bySize(size, { full: 4, quick: 3, smoke: 2 });
-const shardBytes = bySize(size, { full: 128, quick: 96, smoke: 8 }) * MiB;
-const bytesPerSecond = 20e6;
+const shardBytes = bySize(size, { full: 128, quick: hasSlowLinks ? 64 : 96, smoke: 8 }) * MiB;
+const bytesPerSecond = hasSlowLinks ? 5e6 : 20e6;
 const modelBytes = shards * shardBytes;
 /** Time for all readers to start. */
 const startMs = size === "smoke" ? 0 : 2000;
@@ -42,7 +44,7 @@ const loadSeconds = (performance.now() - began) / 1000;
 
 for (const metric of metrics) {
   const model = await unseenModel(metric);
-  const engineBytesPerSecond = metric === "cold_start_ratio" ? 0 : 0.8 * bytesPerSecond;
+  const engineBytesPerSecond = metric === "cold_start_ratio_slow_engine" ? 0.8 * bytesPerSecond : 0;
   const mounts = workerNames.map((name) => join(directory, `${metric}-${name}`));
   await Promise.all(workerNames.map((name, i) => mountHeadpond(mounts[i] ?? "", model, join(directory, name), "ro")));
   const readAll = async (): Promise<number> => {

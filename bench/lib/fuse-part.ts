@@ -25,9 +25,12 @@ export type FusePart = {
 
 export const readWays = ["sequential", "mmap", "random"] as const;
 
+/** Runs only if it is named, and then alone, because its links differ. */
+export const slowLinksMetric = "cold_start_ratio_slow_links";
+
 /** By the part that measures them. */
 export const fuseMetrics: Readonly<Record<string, readonly string[]>> = {
-  "cold-start": ["cold_start_ratio", "cold_start_ratio_slow_engine"],
+  "cold-start": ["cold_start_ratio", "cold_start_ratio_slow_engine", slowLinksMetric],
   "cold-file": ["cold_file_object_store"],
   local: [
     ...readWays.map((way) => `passthrough_${way}`),

@@ -4,6 +4,9 @@
  * upstream. With the prefix `LAST ` nothing is forwarded, and the connection closes when all is durable
  * (`take-from-relay.ts`).
  *
+ * It is a frozen reference: do not tune it, and do not give it the product's digests, or ratios of different releases
+ * can no longer be compared.
+ *
  * Usage: `node plain-relay.ts UPSTREAM_HOST UPSTREAM_PORT FILE [OWN_HOST] [OPTIONS]`. Prints its port.
  *
  * - `--ca FILE`: connect upstream with TLS.
@@ -11,13 +14,14 @@
  * - `--digest ALGORITHM`: also compute this digest of each range.
  */
 
+import { createHash } from "node:crypto";
 import { close, constants, fdatasync, open, readFileSync, write } from "node:fs";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { connect as connectTls, createServer as createTlsServer } from "node:tls";
 import { parseArgs, promisify } from "node:util";
-import type { ContentDigest } from "../../src/base/file.ts";
+import { createCRC64 } from "hash-wasm";
 import { KiB, MiB } from "../../src/base/units.ts";
-import { streamingDigest } from "../../src/io/hash/streaming-digest.ts";
+import { nativeCrc } from "../../src/io/hash/native-crc.ts";
 import { alignedBuffer } from "../../src/io/system/aligned-buffer.ts";
 import { InPlaceHash } from "../../src/io/system/in-place-hash.ts";
 import { systemCalls } from "../../src/io/system/system-calls.ts";
@@ -45,6 +49,7 @@ const ca = values.ca === undefined ? undefined : readFileSync(values.ca);
 const batchBytesMin = ca === undefined ? 1 : 256 * KiB;
 const calls = await systemCalls();
 const descriptor = await openDirect(file);
+const crc64 = values.digest === "crc64nvme" ? await createCRC64("9a6c9329ac4bc9b5") : undefined;
 const freeBuffers: Buffer[] = [];
 let writtenBlocks = 0;
 let lastSync = Promise.resolve();
@@ -62,6 +67,15 @@ async function openDirect(path: string): Promise<number> {
   return opened(path, flags | constants.O_DIRECT).catch(() => opened(path, flags));
 }
 
+/** Only the cost counts, so the ranges share the state of a CRC. */
+function newDigest(): ((bytes: Buffer) => unknown) | undefined {
+  if (values.digest === undefined) return undefined;
+  if (crc64 !== undefined) return (bytes) => crc64.update(bytes);
+  if (values.digest === "crc32c") return (bytes) => nativeCrc()?.crc32c(bytes, 0);
+  const hash = createHash(values.digest);
+  return (bytes) => hash.update(bytes);
+}
+
 function newBlock(position: number): Block {
   let bytes = freeBuffers.pop();
   if (bytes === undefined) {
@@ -75,7 +89,7 @@ function relay(requester: Socket, request: string): void {
   const isLast = request.startsWith(last);
   const [, from, to] = /bytes=([0-9]+)-([0-9]+)/.exec(request) ?? [];
   const end = Number(to) + 1;
-  const digest = values.digest === undefined ? undefined : streamingDigest(values.digest as ContentDigest["algorithm"]);
+  const digest = newDigest();
   const head = Buffer.allocUnsafeSlow(headBytesMax);
   /** Undefined once the body has begun. */
   let headBytes: number | undefined = 0;
@@ -103,7 +117,7 @@ function relay(requester: Socket, request: string): void {
     forwarded = filled;
     if (!isLast) requester.write(batch, retain(current));
     current.hash.update(filled);
-    digest?.update(batch);
+    digest?.(batch);
     if (filled < blockBytes) return;
     current.hash.digest(filled);
     const stored = retain(current);

@@ -2,11 +2,13 @@
  * An S3 bucket in memory that holds one model: `s3://bucket/model/shard-N`, each with different pseudo-random bytes and
  * a whole-object checksum. `/plain` is one object of the model's size, for the plain relays. Prints its port.
  *
- * Usage: `node shard-origin.ts SHARDS SHARD_BYTES [DIGEST]`.
+ * Usage: `node shard-origin.ts SHARDS SHARD_BYTES DIGEST|none [CERTIFICATE KEY]`.
  */
 
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import { createServer as createTlsServer } from "node:https";
 import type { AddressInfo } from "node:net";
 import type { ContentDigest } from "../../src/base/file.ts";
 import { Random } from "../../src/base/random.ts";
@@ -17,7 +19,8 @@ type StoredObject = { readonly sizeBytes: number; readonly shift: number; readon
 
 const shardCount = Number(process.argv[2]);
 const shardBytes = Number(process.argv[3]);
-const algorithm = process.argv[4] as ContentDigest["algorithm"] | undefined;
+const algorithm = process.argv[4] as ContentDigest["algorithm"] | "none";
+const [certificate, privateKey] = process.argv.slice(5).map((path) => readFileSync(path));
 const pattern = Buffer.from(new Random(11).bytes(4 * MiB + 7));
 const modified = new Date(1_700_000_000_000);
 
@@ -31,7 +34,7 @@ function* chunks(shift: number, begin: number, end: number): Generator<Buffer> {
 }
 
 function checksumHeaders(shift: number): Record<string, string> {
-  if (algorithm === undefined) return {};
+  if (algorithm === "none") return {};
   const digest = streamingDigest(algorithm);
   for (const chunk of chunks(shift, 0, shardBytes)) digest.update(chunk);
   const value = Buffer.from(digest.hex(), "hex").toString("base64");
@@ -41,8 +44,8 @@ function checksumHeaders(shift: number): Record<string, string> {
 const shards = new Map<string, StoredObject>();
 for (let i = 0; i < shardCount; i++) {
   const shift = (i + 1) * 1001;
-  const key = `model/shard-${String(i).padStart(2, "0")}`;
-  shards.set(key, { sizeBytes: shardBytes, shift, checksum: checksumHeaders(shift) });
+  const name = `model/shard-${String(i).padStart(2, "0")}`;
+  shards.set(name, { sizeBytes: shardBytes, shift, checksum: checksumHeaders(shift) });
 }
 const whole: StoredObject = { sizeBytes: shardCount * shardBytes, shift: 0, checksum: {} };
 
@@ -82,6 +85,11 @@ async function serve(request: IncomingMessage, response: ServerResponse): Promis
   response.end();
 }
 
-const server = createServer((request, response) => void serve(request, response).catch(() => response.destroy()));
+const onRequest = (request: IncomingMessage, response: ServerResponse): void =>
+  void serve(request, response).catch(() => response.destroy());
+const server =
+  certificate === undefined
+    ? createServer(onRequest)
+    : createTlsServer({ cert: certificate, key: privateKey }, onRequest);
 server.keepAliveTimeout = 0;
 server.listen(0, "127.0.0.1", () => process.stdout.write(`${(server.address() as AddressInfo).port}\n`));

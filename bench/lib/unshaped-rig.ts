@@ -1,7 +1,11 @@
 /** The processes of `load-unshaped`, all on loopback: origins, a cluster, and a chain of plain relays. */
 
-import { readdir, truncate } from "node:fs/promises";
+import { once } from "node:events";
+import { mkdtemp, readdir, readFile, truncate } from "node:fs/promises";
+import http, { type IncomingMessage } from "node:http";
+import https from "node:https";
 import { join } from "node:path";
+import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { connect, type HeadpondClient, type TlsOptions } from "../../src/client/connect.ts";
@@ -11,21 +15,25 @@ import { usageOf } from "./process-usage.ts";
 import { firstLine, startMaster, startWorker, withDirectory } from "./processes.ts";
 import { takeFromRelay } from "./take-from-relay.ts";
 
+const readAheadTimeoutMs = 120_000;
+
 export type ClusterOptions = {
   readonly workers: number;
   /** `worker.threads`. */
   readonly threads: number;
   readonly tls?: TlsOptions | undefined;
+  /** `worker.readAhead`. Default: `auto`, as in the product. */
+  readonly readAhead?: "auto" | "off";
   readonly environment?: NodeJS.ProcessEnv;
 };
 
 export type Cluster = {
   readonly client: HeadpondClient;
   readonly workers: readonly ServerProcess[];
-  /** A counter without labels, summed over the workers. */
+  /** The counters whose names match a pattern, summed over their labels and the workers. */
   total(metric: string): Promise<number>;
-  /** Loads a path onto all workers. */
-  load(path: string): Promise<void>;
+  /** Loads a path onto all workers. With its size in `bytes`, also waits until they have read it ahead. */
+  load(path: string, bytes?: number): Promise<void>;
   /** Threads start on demand. This makes the demand, with readers of a large cached file that read nothing. */
   startAllThreads(path: string): Promise<void>;
   /** Frees a path, and waits until the workers have deleted their files. */
@@ -51,6 +59,18 @@ export function withRig<T>(use: (rig: Rig) => Promise<T>): Promise<T> {
   });
 }
 
+async function metricsOf(address: string | undefined, tls: TlsOptions | undefined): Promise<string> {
+  const [ca, cert, key] = await Promise.all(
+    (tls ? [tls.ca, tls.certificate, tls.key] : []).map((path) => readFile(path)),
+  );
+  const request = tls
+    ? https.get(`https://${address}/metrics`, { ca, cert, key })
+    : http.get(`http://${address}/metrics`);
+  const [response] = (await once(request, "response")) as [IncomingMessage];
+  if (response.statusCode !== 200) throw new Error(`the metrics of ${address} have the status ${response.statusCode}`);
+  return text(response);
+}
+
 export class Rig {
   readonly directory: string;
   readonly #started: { stop(): Promise<void> }[] = [];
@@ -67,20 +87,26 @@ export class Rig {
     return { process: started, port: Number(await firstLine(started)) };
   }
 
-  async cluster({ workers: count, threads, tls, environment: more }: ClusterOptions): Promise<Cluster> {
+  async cluster({
+    workers: count,
+    threads,
+    tls,
+    readAhead = "auto",
+    environment: more,
+  }: ClusterOptions): Promise<Cluster> {
+    const directory = await mkdtemp(join(this.directory, "cluster-"));
     const environment = {
       ...process.env,
       HEADPOND_WORKER_THREADS: String(threads),
-      // Reading ahead does the engine's read early: it is not a cost of the load, and would count as read back.
-      HEADPOND_WORKER_READ_AHEAD: "off",
-      ...(tls === undefined ? {} : tlsEnvironment(tls)),
+      HEADPOND_WORKER_READ_AHEAD: readAhead,
+      ...(tls === undefined ? {} : { ...tlsEnvironment(tls), NODE_EXTRA_CA_CERTS: tls.ca }),
       ...more,
     };
-    const master = await startMaster(this.directory, environment);
+    const master = await startMaster(directory, environment);
     this.#started.push(master.process);
     const workers: ServerProcess[] = [];
     for (let i = 1; i <= count; i++) {
-      const worker = await startWorker(this.directory, master.address, {}, `w${i}`, environment);
+      const worker = await startWorker(directory, master.address, {}, `w${i}`, environment);
       this.#started.push(worker.process);
       workers.push(worker.process);
     }
@@ -89,21 +115,28 @@ export class Rig {
     // A worker is ready a moment before it has registered.
     while ((await client.workers()).workers.length < count) await sleep(20);
     const hasData = async (): Promise<boolean> =>
-      (await readdir(this.directory, { recursive: true })).some((name) => name.endsWith(".data"));
+      (await readdir(directory, { recursive: true })).some((name) => name.endsWith(".data"));
+    const total = async (metric: string): Promise<number> => {
+      const pages = await Promise.all((await client.workers()).workers.map((worker) => metricsOf(worker.http, tls)));
+      const samples = pages.join("\n").matchAll(new RegExp(`^${metric}(?:\\{.*\\})? (.+)$`, "gm"));
+      return samples.reduce((sum, [, value]) => sum + Number(value), 0);
+    };
+    let dueBytes = 0;
     return {
       client,
       workers,
-      total: async (metric) => {
-        let total = 0;
-        for (const { http } of (await client.workers()).workers) {
-          const text = await (await fetch(`http://${http}/metrics`)).text();
-          total += Number(new RegExp(`^${metric} (.+)$`, "m").exec(text)?.[1] ?? 0);
-        }
-        return total;
-      },
-      load: async (path) => {
+      total,
+      load: async (path, bytes = 0) => {
         const done = await (await client.load(path, { to: "all" })).done();
         if (done.state !== "succeeded") throw new Error(`load ${done.state}: ${JSON.stringify(done.failed)}`);
+        if (readAhead === "off") return;
+        dueBytes += count * bytes;
+        const deadlineMs = performance.now() + readAheadTimeoutMs;
+        // Seldom, because the workers' CPU time for these requests is measured too.
+        while ((await total("headpond_worker_read_ahead_bytes_total")) < dueBytes) {
+          if (performance.now() > deadlineMs) throw new Error(`the workers have not read ${path} ahead`);
+          await sleep(Math.min(500, bytes / 1e6));
+        }
       },
       startAllThreads: async (path) => {
         const { id } = (await client.open(path)).descriptor;
@@ -125,7 +158,7 @@ export class Rig {
     };
   }
 
-  /** A chain from the origin. Only the first relay computes the digest, and only links between relays use TLS. */
+  /** A chain from the origin. Only the first relay computes the digest, and `tls` applies to the origin too. */
   async relays(count: number, originPort: number, digest?: string, tls?: TlsOptions): Promise<Relays> {
     const processes: ServerProcess[] = [];
     const files = Array.from({ length: count }, (_, i) => join(this.directory, `relay-${i}`));
@@ -134,7 +167,7 @@ export class Rig {
       const started = await this.server("plain-relay.ts", [
         ...["127.0.0.1", port, file],
         ...(digest !== undefined && i === 0 ? ["--digest", digest] : []),
-        ...(tls !== undefined && i > 0 ? ["--ca", tls.ca] : []),
+        ...(tls !== undefined ? ["--ca", tls.ca] : []),
         ...(tls !== undefined && i < count - 1 ? [`--certificate=${tls.certificate}`, `--key=${tls.key}`] : []),
       ]);
       processes.push(started.process);
