@@ -1,6 +1,6 @@
 /**
- * Streaming versions of the digests that under stores provide. Per core, SHA-256 runs at about 2 GB/s and CRC-64/NVME
- * at about 1 GB/s. CRC-32 and native CRC-32C are several times faster.
+ * Streaming versions of the digests that under stores provide. Per core, SHA-256 runs at about 2 GB/s, and the
+ * CRCs are faster.
  */
 
 import type { ContentDigest } from "../../base/file.ts";

@@ -7,12 +7,7 @@
  */
 
 import { assert } from "../../base/assert.ts";
-
-/** TypeScript declares this only in its browser library. */
-declare const WebAssembly: {
-  readonly Module: new (bytes: Uint8Array) => object;
-  readonly Instance: new (module: object, imports: object) => { readonly exports: unknown };
-};
+import { compileModule, instantiate, items, section, signed, text, unsigned } from "./wasm-encoding.ts";
 
 const prime1 = 11400714785074694791n;
 const prime2 = 14029467366897019727n;
@@ -40,9 +35,8 @@ const stripesOf = new WeakMap<ArrayBufferLike, Stripes>();
 /** Call once per thread for each memory that it creates or receives. */
 export function registerMemory(memory: { readonly buffer: ArrayBufferLike }): void {
   const kind = memory.buffer instanceof SharedArrayBuffer ? "shared" : "private";
-  const module = (compiled[kind] ??= new WebAssembly.Module(stripesModule(kind)));
-  const { exports } = new WebAssembly.Instance(module, { io: { memory } });
-  stripesOf.set(memory.buffer, exports as Stripes);
+  const module = (compiled[kind] ??= stripesModule(kind));
+  stripesOf.set(memory.buffer, instantiate(module, { io: { memory } }) as Stripes);
 }
 
 /** Whether `bytes` are in registered memory. */
@@ -149,14 +143,11 @@ function mixLanes(lanes: readonly bigint[]): bigint {
  *   (func (export "run") (param $at i32) (param $end i32)
  *     loop: lane[i] = rotl(lane[i] + load(at + 8 i) * prime2, 31) * prime1, at += 32, again if at < end))
  */
-function stripesModule(kind: "private" | "shared"): Uint8Array {
+function stripesModule(kind: "private" | "shared"): object {
   const [i32, i64] = [0x7f, 0x7e];
   const lanes = [0, 1, 2, 3];
   const limits = kind === "shared" ? [3, 0, ...unsigned(pagesMax)] : [0, 0];
   const constant = (value: bigint): number[] => [0x42, ...signed(value)];
-  const text = (name: string): number[] => [name.length, ...Buffer.from(name)];
-  const items = (...all: readonly number[][]): number[] => [...unsigned(all.length), ...all.flat()];
-  const section = (id: number, body: number[]): number[] => [id, ...unsigned(body.length), ...body];
   // Locals 0 and 1 are `at` and `end`, 2 to 5 the lanes.
   const laneRound = (lane: number): number[] => [
     ...[0x20, 2 + lane, 0x20, 0, 0x29, 3, 8 * lane], // lane, i64.load(at + 8 * lane)
@@ -171,25 +162,12 @@ function stripesModule(kind: "private" | "shared"): Uint8Array {
     ...lanes.flatMap((lane) => [0x20, 2 + lane, 0x24, lane]),
     0x0b,
   ];
-  return Uint8Array.from([
-    ...[0x00, 0x61, 0x73, 0x6d, 1, 0, 0, 0],
-    ...section(1, items([0x60, ...items([i32], [i32]), 0])),
-    ...section(2, items([...text("io"), ...text("memory"), 2, ...limits])),
-    ...section(3, items([0])),
-    ...section(6, items(...lanes.map(() => [i64, 1, ...constant(0n), 0x0b]))),
-    ...section(7, items([...text("run"), 0, 0], ...lanes.map((lane) => [...text(`lane${lane}`), 3, lane]))),
-    ...section(10, items([...unsigned(code.length), ...code])),
-  ]);
-}
-
-/** LEB128. */
-function unsigned(value: number): number[] {
-  return value < 128 ? [value] : [(value & 127) | 128, ...unsigned(value >>> 7)];
-}
-
-function signed(value: bigint): number[] {
-  const rest = BigInt.asIntN(64, value);
-  const low = Number(rest & 127n);
-  const isLast = (rest >> 7n === 0n && low < 64) || (rest >> 7n === -1n && low >= 64);
-  return isLast ? [low] : [low | 128, ...signed(rest >> 7n)];
+  return compileModule(
+    section(1, items([0x60, ...items([i32], [i32]), 0])),
+    section(2, items([...text("io"), ...text("memory"), 2, ...limits])),
+    section(3, items([0])),
+    section(6, items(...lanes.map(() => [i64, 1, ...constant(0n), 0x0b]))),
+    section(7, items([...text("run"), 0, 0], ...lanes.map((lane) => [...text(`lane${lane}`), 3, lane]))),
+    section(10, items([...unsigned(code.length), ...code])),
+  );
 }
