@@ -11,7 +11,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 export const rangeBlocksMax = 16;
 
 /**
- * Checks the present blocks from `first` to before `end`, and computes `hashes` of them too. After `failed`, damaged
+ * Checks the present blocks from `first` to before `end`, and computes the hashes of `options` too. After `failed`, damaged
  * blocks have been dropped; otherwise the thread has died or the blocks have changed meanwhile.
  */
 export async function checkRange(
@@ -19,14 +19,14 @@ export async function checkRange(
   first: BlockIndex,
   end: number,
   thread: Pick<IoThreads, "run">,
-  hashes: Pick<ScanRequest, "crc" | "sha256"> = {},
+  options: Pick<ScanRequest, "crc" | "sha256" | "bypassesCache"> = {},
 ): Promise<readonly ScannedBlock[] | "failed" | "no-descriptor"> {
   const { blockSizeBytes: blockBytes, sizeBytes } = file.descriptor;
   const position = first * blockBytes;
   const lengthBytes = Math.min(end * blockBytes, sizeBytes) - position;
   let blocks: readonly ScannedBlock[] | undefined;
   const result = await file.checkBlocks(first, end - first, async (descriptor) => {
-    const request = { descriptor, position, lengthBytes, blockBytes, ...hashes };
+    const request = { descriptor, position, lengthBytes, blockBytes, ...options };
     blocks = await thread.run(scanBlocks, request).catch(() => undefined);
     return blocks?.map(({ checksum }) => checksum) ?? [];
   });

@@ -24,6 +24,8 @@ export type LocalDigestDependencies = {
   readonly threads: IoThreads;
   readonly fetcher: Pick<Fetcher, "readPiece">;
   readonly crcOf: (block: BlockIndex) => BlockCrc | undefined;
+  /** Whether the file is likely to be read into the page cache after its load. */
+  readonly willBeReadAhead: (file: CachedFile) => boolean;
   readonly onReadBack: (bytes: number) => void;
 };
 
@@ -105,13 +107,19 @@ export class LocalDigest {
   #scan(end: number): ReturnType<typeof checkRange> {
     const { threads } = this.#deps;
     const { algorithm } = this.#digest;
-    if (algorithm !== "sha256") return checkRange(this.#file, this.nextBlock, end, threads, { crc: algorithm });
+    // Bytes that go to the page cache anyway should be read from the disk only once.
+    const bypassesCache = !this.#deps.willBeReadAhead(this.#file);
+    if (algorithm !== "sha256")
+      return checkRange(this.#file, this.nextBlock, end, threads, { crc: algorithm, bypassesCache });
     if (this.#remote === undefined) {
       const thread = threads.pick();
       // The hash's state is on that thread, also while the next block is awaited.
       this.#remote = { name: String(++lastId), thread: thread ?? IoThreads.none, release: thread?.retain() };
     }
-    return checkRange(this.#file, this.nextBlock, end, this.#remote.thread, { sha256: this.#remote.name });
+    return checkRange(this.#file, this.nextBlock, end, this.#remote.thread, {
+      sha256: this.#remote.name,
+      bypassesCache,
+    });
   }
 
   async #hashHere(): Promise<void> {

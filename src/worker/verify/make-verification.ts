@@ -49,6 +49,7 @@ export function makeVerification(
       metrics.digestChecked(method);
       guard.noteVerified(file);
     },
+    willBeReadAhead: (file) => readAhead.hasMemoryFor(file),
     onReadBack: (bytes) => metrics.digestReadBack(bytes),
     onMismatch: (file) => {
       metrics.damaged("file");
@@ -67,7 +68,7 @@ export function makeVerification(
     notifyPeers: (id, notice) => void sendMismatchNotice({ members, http: bulk }, id, notice),
     onRefused: () => metrics.readRefused(),
   });
-  const readAhead = new ReadAhead({
+  const readAhead: ReadAhead = new ReadAhead({
     clock,
     logger,
     threads,

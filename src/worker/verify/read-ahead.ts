@@ -68,6 +68,11 @@ export class ReadAhead {
     }
   }
 
+  /** Whether all of the file could be read ahead now. */
+  hasMemoryFor(file: CachedFile): boolean {
+    return file.descriptor.sizeBytes <= this.#availableBytes();
+  }
+
   async close(): Promise<void> {
     this.#closed = true;
     this.#queue.length = 0;
