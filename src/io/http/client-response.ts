@@ -35,7 +35,7 @@ type Reader = {
 };
 
 /** Read size into a destination: small enough to still be in the CPU cache when the reader hashes it. */
-const readAtOnceBytes = 512 * 1024;
+const readAtOnceBytes = 1024 * 1024;
 const nowhere = new Uint8Array(0);
 
 export class HttpClientResponse {
