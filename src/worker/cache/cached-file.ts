@@ -4,7 +4,8 @@
  * sync. A block that does not count as verified (verified-blocks.ts) is read back and checked before it is served. A
  * block that fails is dropped and reported, never served.
  *
- * Its parts: block-states.ts, file-handles.ts, index-file.ts, and for small files pack-entry.ts and packed-files.ts.
+ * Its parts: block-states.ts, file-handles.ts, checked-reads.ts, durable-marks.ts, index-file.ts, and for small files
+ * pack-entry.ts and packed-files.ts.
  */
 
 import { assert } from "../../base/assert.ts";
@@ -12,16 +13,17 @@ import { blockRange } from "../../base/blocks.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
-import type { Clock, Timer } from "../../io/clock.ts";
-import { type DiskFile, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
+import type { Clock } from "../../io/clock.ts";
+import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
-import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { checksumOf, type IndexRecord, type IndexState } from "./block-index.ts";
-import { BlockStates, equalBytes } from "./block-states.ts";
+import { BlockStates } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
+import { CheckedReads, type Checksummer } from "./checked-reads.ts";
 import { isAbsent } from "./data-file.ts";
+import { DurableMarks, type DurableMarksLimits } from "./durable-marks.ts";
 import { FileHandles } from "./file-handles.ts";
 import { IndexFile, type IndexFilePosition, smallBytes } from "./index-file.ts";
 import { PackEntry } from "./pack-entry.ts";
@@ -30,14 +32,11 @@ import { commitTogether } from "./packed-files.ts";
 import type { PackPlace } from "./packs.ts";
 import type { VerifiedBlocksLimits } from "./verified-blocks.ts";
 
-export type CachedFileLimits = VerifiedBlocksLimits & {
-  /** With `always`, a verified block is still checked each time that it is read from the disk. */
-  readonly verifyReads?: "recent" | "always";
-  /** Number of written blocks that triggers a mark (a sync and an index record). */
-  readonly markBlocks: number;
-  /** Longest time that a written block waits for its mark. */
-  readonly markDelayMs: number;
-};
+export type CachedFileLimits = VerifiedBlocksLimits &
+  DurableMarksLimits & {
+    /** With `always`, a verified block is still checked each time that it is read from the disk. */
+    readonly verifyReads?: "recent" | "always";
+  };
 
 /** A change to report to the masters. `complete` is false when the file has become suspect. */
 export type FileChange = { readonly added?: BlockIndex; readonly removed?: BlockIndex; readonly complete?: boolean };
@@ -80,8 +79,8 @@ export class CachedFile {
   readonly #pack: PackEntry;
   /** Created on first use, because most small files of a large cache are never read. */
   #fileHandles: FileHandles | undefined;
-  #unmarked: BlockIndex[] = [];
-  #markTimer: Timer | undefined;
+  #checkedReads: CheckedReads | undefined;
+  #durableMarks: DurableMarks | undefined;
   #openCount = 0;
   #protectCount = 0;
   #removed = false;
@@ -271,38 +270,8 @@ export class CachedFile {
   }
 
   /** Reads checked blocks. Returns the byte count: 0 if the disk fails or a block in the range is not checked. */
-  async readAt(buffer: Uint8Array, position: number): Promise<number> {
-    if (this.isPacked) return this.#readPacked(buffer, position);
-    return this.withSource(async (source) => {
-      if (!this.#areChecked(position, buffer.length)) return 0;
-      return source.read(buffer, position);
-    }).catch((error: unknown) => this.#readFailed(error));
-  }
-
-  /** A pack changes with each of its files, and these are small, so every read from the disk is verified. */
-  async #readPacked(buffer: Uint8Array, position: number): Promise<number> {
-    let bytes = this.recentBytes;
-    if (bytes === undefined) {
-      const whole = Buffer.allocUnsafe(this.descriptor.sizeBytes);
-      const expected = Uint8Array.from(this.checksum(onlyBlock));
-      const read = this.withSource((source) => readFully(source, whole, 0));
-      const count = await read.catch((error: unknown) => this.#readFailed(error));
-      if (count < whole.length || !equalBytes(xxh64(whole), expected)) {
-        this.distrustBlock(onlyBlock);
-        return 0;
-      }
-      bytes = whole;
-    }
-    const part = bytes.subarray(position, position + buffer.length);
-    buffer.set(part);
-    return part.length;
-  }
-
-  /** A disk error counts against the directory, and makes the read a short one. */
-  #readFailed(error: unknown): number {
-    if (error instanceof HeadpondError) throw error;
-    this.directory.readFailed(error);
-    return 0;
+  readAt(buffer: Uint8Array, position: number): Promise<number> {
+    return this.#reads.readAt(buffer, position);
   }
 
   /** The content of a small file, if it is still in memory from its write. */
@@ -319,13 +288,13 @@ export class CachedFile {
     return this.#handles.use(async ({ buffered }) => {
       if (buffered.descriptor === undefined) return undefined;
       await this.#handles.detectForeignWrite(buffered);
-      return this.#areChecked(position, lengthBytes) ? await use(buffered.descriptor) : undefined;
+      return this.#reads.areChecked(position, lengthBytes) ? await use(buffered.descriptor) : undefined;
     });
   }
 
   /** Like `withDescriptor`, for use within this tick. Also undefined if the file must first be opened or inspected. */
   descriptorNow(position: number, lengthBytes: number): number | undefined {
-    if (this.isPacked || !this.#areChecked(position, lengthBytes)) return undefined;
+    if (this.isPacked || !this.#reads.areChecked(position, lengthBytes)) return undefined;
     return this.#fileHandles?.descriptorNow();
   }
 
@@ -348,7 +317,7 @@ export class CachedFile {
       await this.#handles.inspect();
     } catch (error) {
       if (isAbsent(error)) this.noteLost(error);
-      else this.#readFailed(error);
+      else this.#reads.readFailed(error);
     }
   }
 
@@ -370,70 +339,14 @@ export class CachedFile {
     this.#deps.onUnusable(this, error);
   }
 
-  #areChecked(position: number, lengthBytes: number): boolean {
-    const { blockSizeBytes } = this.descriptor;
-    for (let block = Math.floor(position / blockSizeBytes); block * blockSizeBytes < position + lengthBytes; block++) {
-      if (!this.isChecked(block as BlockIndex)) return false;
-    }
-    return true;
-  }
-
-  /**
-   * Verifies consecutive present blocks without reading them on this thread. `hash` gets the data file's descriptor and
-   * returns the xxh64 of each block. Resolves with the first block that differs, which `readBlock` can then drop.
-   */
-  async checkBlocks(
-    first: BlockIndex,
-    count: number,
-    hash: (descriptor: number) => Promise<readonly Uint8Array[]>,
-  ): Promise<BlockIndex | "intact" | "no-descriptor"> {
-    if (!this.hasDataFile) return "no-descriptor";
-    if (this.isGone) throw this.goneError();
-    return this.#handles.use(async ({ buffered }) => {
-      if (buffered.descriptor === undefined) return "no-descriptor";
-      await this.#handles.detectForeignWrite(buffered);
-      const { epoch } = this.#blocks.verified;
-      const drops = Array.from({ length: count }, (_, i) => this.#blocks.dropCount((first + i) as BlockIndex));
-      const checksums = await hash(buffered.descriptor);
-      for (const [i, dropCount] of drops.entries()) {
-        const block = (first + i) as BlockIndex;
-        const isSame = this.#blocks.present.has(block) && this.#blocks.dropCount(block) === dropCount;
-        if (!isSame || !equalBytes(checksums[i] ?? new Uint8Array(), this.checksum(block))) return block;
-        this.#noteVerified(block, epoch);
-      }
-      return "intact";
-    });
+  /** Verifies consecutive present blocks on another thread: see `CheckedReads.checkBlocks`. */
+  checkBlocks(...args: Parameters<CheckedReads["checkBlocks"]>): ReturnType<CheckedReads["checkBlocks"]> {
+    return this.#reads.checkBlocks(...args);
   }
 
   /** Reads and verifies a present block; `sum` computes xxh64. Drops a damaged block and throws `corrupt`. */
-  async readBlock(
-    block: BlockIndex,
-    buffer: Uint8Array,
-    sum: (bytes: Uint8Array) => Uint8Array | Promise<Uint8Array> = xxh64,
-  ): Promise<Uint8Array> {
-    const { position, length } = blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
-    const expected = Uint8Array.from(this.checksum(block));
-    const bytes = buffer.subarray(0, length);
-    const drops = this.#blocks.dropCount(block);
-    let { epoch } = this.#blocks.verified;
-    const count = await this.withSource((source) => {
-      epoch = this.#blocks.verified.epoch;
-      return readFully(source, bytes, position);
-    }).catch((error: unknown) => this.#readFailed(error));
-    const isRight = count === length && equalBytes(await sum(bytes), expected);
-    if (this.isGone) throw this.goneError();
-    if (isRight) {
-      if (this.#blocks.present.has(block)) this.#noteVerified(block, epoch);
-      return bytes;
-    }
-    if (this.#blocks.dropCount(block) !== drops && this.#blocks.present.has(block)) {
-      // Another reader found the damage and the block was fetched again, so the bytes read here are outdated.
-      return this.readBlock(block, buffer, sum);
-    }
-    this.#blocks.isSuspect = true;
-    this.drop(block);
-    this.#deps.onDamaged(this, block);
-    throw new HeadpondError("corrupt", `${this.descriptor.path} (${this.id}): block ${block} on disk is damaged`);
+  readBlock(block: BlockIndex, buffer: Uint8Array, sum?: Checksummer): Promise<Uint8Array> {
+    return this.#reads.readBlock(block, buffer, sum);
   }
 
   /**
@@ -475,9 +388,7 @@ export class CachedFile {
     this.#pack.wasPacked = false;
     checksumOf(this.#state, block).set(checksum);
     this.#blocks.add(block);
-    this.#unmarked.push(block);
-    if (this.#blocks.present.isFull || this.#unmarked.length >= this.#deps.limits.markBlocks) this.#markSoon();
-    else this.#markTimer ??= this.#deps.clock.timer(this.#deps.limits.markDelayMs, () => this.#markSoon());
+    this.#marks.add(block);
     this.#deps.onChange(this, { added: block });
   }
 
@@ -533,7 +444,7 @@ export class CachedFile {
     }
     this.#record(async () => {
       // The block was fetched again, and an earlier queued mark has included it.
-      if (this.#blocks.present.has(block) && !this.#unmarked.includes(block)) return [];
+      if (this.#blocks.present.has(block) && !this.#marks.isPending(block)) return [];
       if (!this.#state.durable.delete(block)) return [];
       return [{ kind: "dropped", blocks: [block] }];
     });
@@ -583,7 +494,7 @@ export class CachedFile {
 
   /** Resolves when all present blocks are durable. Throws if the directory failed. */
   async flush(): Promise<void> {
-    await this.#mark();
+    await this.#marks.mark();
     await this.#index.settle();
     if (this.isGone) throw this.goneError();
   }
@@ -596,8 +507,8 @@ export class CachedFile {
 
   /** Makes present blocks durable, at shutdown. */
   async close(): Promise<void> {
-    if (!this.isGone) await this.#mark().catch(() => {});
-    this.#markTimer?.clear();
+    if (!this.isGone) await this.#marks.mark().catch(() => {});
+    this.#durableMarks?.stop();
     await this.#index.settle();
     await this.closeHandles();
   }
@@ -605,8 +516,7 @@ export class CachedFile {
   /** Deletes the version, index first: recovery ignores a data file without an index. */
   async remove(): Promise<void> {
     this.#removed = true;
-    this.#markTimer?.clear();
-    this.#unmarked = [];
+    this.#durableMarks?.stop();
     await this.#index.settle();
     await this.closeHandles();
     if (this.directory.state === "failed") return;
@@ -620,47 +530,12 @@ export class CachedFile {
     if (!this.#isUsed) await this.#pack.freeLeft();
   }
 
-  #noteVerified(block: BlockIndex, epoch: number): void {
-    if (this.#blocks.noteVerified(block, epoch)) this.#deps.onChange(this, { complete: true });
-  }
-
   #noteComplete(change: FileChange): void {
     this.#blocks.noteComplete();
     this.#deps.onChange(this, { ...change, complete: true });
   }
 
-  #markSoon(): void {
-    this.#mark().catch(() => {});
-  }
-
-  /** Syncs the data once, then writes one record for all blocks written before the sync. */
-  async #mark(): Promise<void> {
-    this.#markTimer?.clear();
-    this.#markTimer = undefined;
-    let batch: BlockIndex[] = [];
-    const marked = this.#change(async () => {
-      batch = this.#unmarked;
-      this.#unmarked = [];
-      if (batch.length === 0) return [];
-      await this.#handles.use(({ buffered }) => buffered.datasync());
-      const blocks = batch.filter((block) => this.#blocks.present.has(block));
-      for (const block of blocks) this.#state.durable.add(block);
-      const checksums = new Uint8Array(blocks.length * 8);
-      blocks.forEach((block, i) => checksums.set(checksumOf(this.#state, block), i * 8));
-      const records: IndexRecord[] = [{ kind: "blocks", blocks, checksums }];
-      if (this.#state.durable.isFull) records.push({ kind: "complete" });
-      return records;
-    });
-    try {
-      await marked;
-    } catch (error) {
-      // A full disk may have space later, so the blocks stay queued.
-      this.#unmarked = [...batch, ...this.#unmarked];
-      if (!this.isGone) {
-        this.#markTimer ??= this.#deps.clock.timer(this.#deps.limits.markDelayMs * 10, () => this.#markSoon());
-      }
-      throw error;
-    }
+  async #completeIfDurable(): Promise<void> {
     if (this.#blocks.isComplete || this.isGone || !this.#state.durable.isFull || !this.#blocks.present.isFull) return;
     await this.#handles.stamp();
     if (this.#blocks.isComplete || this.isGone || !this.#blocks.present.isFull) return;
@@ -695,6 +570,28 @@ export class CachedFile {
       onReleased: () => this.#noteIdle(),
     });
     return this.#fileHandles;
+  }
+
+  get #reads(): CheckedReads {
+    this.#checkedReads ??= new CheckedReads(this, this.#blocks, this.#handles, {
+      onCleared: () => this.#deps.onChange(this, { complete: true }),
+      onDamaged: (block) => this.#deps.onDamaged(this, block),
+    });
+    return this.#checkedReads;
+  }
+
+  get #marks(): DurableMarks {
+    this.#durableMarks ??= new DurableMarks({
+      clock: this.#deps.clock,
+      limits: this.#deps.limits,
+      state: this.#state,
+      blocks: this.#blocks,
+      isGone: () => this.isGone,
+      syncData: () => this.#handles.use(({ buffered }) => buffered.datasync()),
+      changeIndex: (prepare) => this.#change(prepare),
+      onMarked: () => this.#completeIfDurable(),
+    });
+    return this.#durableMarks;
   }
 
   /** Its data file or its location in a pack is being read or written. */

@@ -191,19 +191,24 @@ test("a read that failed its digest cannot be resumed with a range", async () =>
   });
 });
 
-test("a block that is damaged on disk is fetched again without condemning the file", async () => {
-  await withCluster(async (cluster) => {
-    const [node] = (await addNodes(cluster, [{}])) as [Node];
-    const { file, bytes } = addFile(cluster, "sha256");
-    const held = await node.worker.cache.open(file);
-    const right = xxh64(bytes.subarray(3 * testBlockBytes, 4 * testBlockBytes));
-    await held.commit(3 as BlockIndex, alignedBuffer(testBlockBytes), right);
-    assert.deepEqual(await load(cluster, [node], [file]), ["ok"]);
-    assert.equal(await node.count('damaged_total{where="disk"}'), 1);
-    assert.equal(await node.count('damaged_total{where="file"}'), 0);
-    assert.equal(cluster.origin.originBytes(), fileBytes);
+for (const [way, spareBytes] of [
+  ["directly", 0],
+  ["through the page cache", 2 * fileBytes],
+] as const) {
+  test(`a damaged block that is read back ${way} is fetched again without condemning the file`, async () => {
+    await withCluster(async (cluster) => {
+      const [node] = (await addNodes(cluster, [{ worker: { spareMemoryBytes: () => spareBytes } }])) as [Node];
+      const { file, bytes } = addFile(cluster, "sha256");
+      const held = await node.worker.cache.open(file);
+      const right = xxh64(bytes.subarray(3 * testBlockBytes, 4 * testBlockBytes));
+      await held.commit(3 as BlockIndex, alignedBuffer(testBlockBytes), right);
+      assert.deepEqual(await load(cluster, [node], [file]), ["ok"]);
+      assert.equal(await node.count('damaged_total{where="disk"}'), 1);
+      assert.equal(await node.count('damaged_total{where="file"}'), 0);
+      assert.equal(cluster.origin.originBytes(), fileBytes);
+    });
   });
-});
+}
 
 test("loaded files are read ahead in order until spare memory is used up", async () => {
   await withCluster(async (cluster) => {
