@@ -119,7 +119,7 @@ export class Rig {
     const total = async (metric: string): Promise<number> => {
       const pages = await Promise.all((await client.workers()).workers.map((worker) => metricsOf(worker.http, tls)));
       const samples = pages.join("\n").matchAll(new RegExp(`^${metric}(?:\\{.*\\})? (.+)$`, "gm"));
-      return samples.reduce((sum, [, value]) => sum + Number(value), 0);
+      return [...samples].reduce((sum, [, value]) => sum + Number(value), 0);
     };
     let dueBytes = 0;
     return {

@@ -45,7 +45,7 @@ export type FileDigestDependencies = {
   readonly fetcher: Fetcher;
   readonly peers: PeerDigests;
   readonly onVerified: (file: CachedFile, method: DigestMethod) => void;
-  readonly willBeReadAhead: (file: CachedFile) => boolean;
+  readonly readsThroughCache: (file: CachedFile) => boolean;
   readonly onReadBack: (bytes: number) => void;
   readonly onMismatch: (file: CachedFile) => void;
   /** Whether the file has no under store, so that only peers can supply it. */

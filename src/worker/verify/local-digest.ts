@@ -24,8 +24,8 @@ export type LocalDigestDependencies = {
   readonly threads: IoThreads;
   readonly fetcher: Pick<Fetcher, "readPiece">;
   readonly crcOf: (block: BlockIndex) => BlockCrc | undefined;
-  /** Whether the file is likely to be read into the page cache after its load. */
-  readonly willBeReadAhead: (file: CachedFile) => boolean;
+  /** Whether reading back should fill the page cache. Otherwise it uses direct I/O, which costs less CPU time. */
+  readonly readsThroughCache: (file: CachedFile) => boolean;
   readonly onReadBack: (bytes: number) => void;
 };
 
@@ -107,8 +107,7 @@ export class LocalDigest {
   #scan(end: number): ReturnType<typeof checkRange> {
     const { threads } = this.#deps;
     const { algorithm } = this.#digest;
-    // Bytes that go to the page cache anyway should be read from the disk only once.
-    const bypassesCache = !this.#deps.willBeReadAhead(this.#file);
+    const bypassesCache = !this.#deps.readsThroughCache(this.#file);
     if (algorithm !== "sha256")
       return checkRange(this.#file, this.nextBlock, end, threads, { crc: algorithm, bypassesCache });
     if (this.#remote === undefined) {

@@ -49,7 +49,8 @@ export function makeVerification(
       metrics.digestChecked(method);
       guard.noteVerified(file);
     },
-    willBeReadAhead: (file) => readAhead.hasMemoryFor(file),
+    // A worker without peers verifies every file, and would read the whole model from its disk twice.
+    readsThroughCache: (file) => fetcher.hasNoPeers && readAhead.hasMemoryFor(file),
     onReadBack: (bytes) => metrics.digestReadBack(bytes),
     onMismatch: (file) => {
       metrics.damaged("file");
