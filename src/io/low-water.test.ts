@@ -66,7 +66,7 @@ test("a mark is half of what is left, within bounds, the whole of a short rest, 
   for (const bytes of [4 * MiB, 3 * MiB, 300 * KiB, 100 * KiB, 40 * KiB, 20 * KiB, 7, 0, 0]) mark.expect(bytes);
   assert.deepEqual(
     set,
-    [256 * KiB, 150 * KiB, 50 * KiB, 32 * KiB, 20 * KiB, 7, 1],
+    [512 * KiB, 150 * KiB, 50 * KiB, 32 * KiB, 20 * KiB, 7, 1],
     "and what is set already is not set again",
   );
   mark.expect(MiB);

@@ -11,7 +11,7 @@ import { plainDescriptor } from "./system/node-internals.ts";
 import type { SystemCalls } from "./system/system-calls.ts";
 
 /** Highest mark. A higher one saves little and fills the kernel's buffer. */
-const markBytesMax = 1024 * 1024;
+const markBytesMax = 512 * 1024;
 /** Lowest mark, unless fewer bytes remain. */
 const markBytesMin = 32 * 1024;
 /** Bytes below the mark are delivered after one to two of these intervals. */
