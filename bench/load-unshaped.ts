@@ -11,7 +11,8 @@
  * - `cpu_s_per_gb`, `main_thread_s_per_gb`, `bytes_per_s`, `read_back`, and `first_load_extra_cpu_s`, by which a worker's
  *   first load after its start exceeds the later ones: shards with SHA-256, as on the Hub. Append `_tls` for TLS on all
  *   links, and then `_crc64nvme`, `_crc32c` or `_no_digest` for other shards.
- * - `sparse_read_share`: what a worker fetches of the model when each worker's client reads another quarter of it.
+ * - `sparse_read_share`: the part of the model that is fetched for a client that reads a quarter of it. With `_all_ranks`,
+ *   four clients read a quarter each, and the mean worker also fetches the blocks that it owns for the others.
  * - `serial_share`: the main thread's CPU time in a scale model (`lib/scale-model.ts`), in which a block of 64 KiB stands
  *   for a run of 64 MiB, over `cpu_s_per_gb`. In `serial_share_blocks`, a block of 4 KiB stands for one of 4 MiB, so it
  *   also counts the work for each block and the runs that the scheduler really chooses.
@@ -85,7 +86,7 @@ async function run(context: BenchmarkContext): Promise<void> {
     if (variant !== undefined) await besideRelays(context, variant);
     else if (metric in scaleModels) await serialShare(context, metric, cpuPerGb ?? (await besideRelays(context, "")));
     else if (metric === "thread_imbalance") await threadImbalance(context);
-    else if (metric === "sparse_read_share") await sparseRead(context);
+    else if (/^sparse_read_share(_all_ranks)?$/.test(metric)) await sparseRead(context, metric);
     else if (metric.startsWith("https_")) await besideCurl(context);
     else throw new Error(`no metric ${metric}: the header of bench/load-unshaped.ts lists them`);
   }
@@ -144,35 +145,38 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
   });
 }
 
-/** As in expert parallelism: every worker's client reads every fourth tensor of each shard, all at the same time. */
-function sparseRead({ size, emit }: BenchmarkContext): Promise<void> {
-  const readers = 4;
+/** As in expert parallelism: a rank reads every fourth tensor of each shard from its own worker. */
+function sparseRead({ size, emit }: BenchmarkContext, metric: string): Promise<void> {
+  const nodes = 4;
+  const ranks = metric.endsWith("_all_ranks") ? nodes : 1;
+  // One rank alone causes every origin read.
+  const counters = `headpond_worker_${ranks === 1 ? "origin" : "(?:origin|peer_received)"}_bytes_total`;
   // Not a multiple of the block size, so that neighbours share blocks.
   const tensorBytes = 42 * MiB;
   const tensors = bySize(size, { full: 24, quick: 12, smoke: 4 });
   const model: Model = { shards: 2, shardBytes: tensors * tensorBytes, digest: "sha256" };
   return withRig(async (rig) => {
-    const { cluster } = await startModel(rig, model, { workers: readers, threads });
+    const { cluster } = await startModel(rig, model, { workers: nodes, threads });
     const { client } = cluster;
     const read = async (address: string, rank: number): Promise<void> => {
       for (let shard = 0; shard < model.shards; shard++) {
         const { id } = (await client.open(`${modelPath}/shard-0${shard}`)).descriptor;
-        for (let at = rank * tensorBytes; at < model.shardBytes; at += readers * tensorBytes) {
+        for (let at = rank * tensorBytes; at < model.shardBytes; at += nodes * tensorBytes) {
           const headers = { range: `bytes=${at}-${at + tensorBytes - 1}` };
           const response = await fetch(`http://${address}/v1/files/${id}`, { headers });
           if ((await response.bytes()).length !== tensorBytes) throw new Error(`a read ended with ${response.status}`);
         }
       }
     };
-    await Promise.all((await client.workers()).workers.map(({ data }, rank) => read(data, rank)));
+    await Promise.all((await client.workers()).workers.slice(0, ranks).map(({ data }, rank) => read(data, rank)));
     // Workers may go on fetching after the last read.
     let fetched = 0;
     for (let before = -1; fetched !== before; await sleep(1000)) {
-      [before, fetched] = [fetched, await cluster.total("headpond_worker_(?:origin|peer_received)_bytes_total")];
+      [before, fetched] = [fetched, await cluster.total(counters)];
     }
-    const value = round(fetched / readers / (model.shards * model.shardBytes));
-    const conditions = `mean of ${readers} workers, ${describe(model)}, tensors of ${tensorBytes / MiB} MiB`;
-    emit({ system: "headpond", metric: "sparse_read_share", value, unit: "1", runs: 1, conditions });
+    const value = round(fetched / ranks / (model.shards * model.shardBytes));
+    const conditions = `${ranks} of ${nodes} workers have a reader, ${describe(model)}, tensors of ${tensorBytes / MiB} MiB`;
+    emit({ system: "headpond", metric, value, unit: "1", runs: 1, conditions });
   });
 }
 

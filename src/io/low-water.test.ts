@@ -71,7 +71,7 @@ test("a mark is half of what is left, within bounds, the whole of a short rest, 
   );
   mark.expect(MiB);
   mark.sweep();
-  assert.equal(set.at(-1), 256 * KiB, "bytes have come since the last sweep");
+  assert.equal(set.at(-1), 512 * KiB, "bytes have come since the last sweep");
   mark.sweep();
   assert.equal(set.at(-1), 1, "nobody is kept waiting");
   mark.expect(MiB);
