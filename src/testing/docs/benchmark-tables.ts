@@ -26,7 +26,7 @@ type Row = Record<"figure" | "reference" | "source" | "command" | "metric", stri
 
 /** The arguments of `npm run bench` that the rows name, each once. */
 export function commandsOf(page: string): string[] {
-  return [...new Set(page.matchAll(rowPattern).map(({ groups }) => (groups as Row).command))];
+  return [...new Set(Array.from(page.matchAll(rowPattern), ({ groups }) => (groups as Row).command))];
 }
 
 /** Rewrites the rows of `command`. Throws if one of them has no result, so that no old figure passes for a new one. */
