@@ -115,7 +115,11 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
       systems.set(readAhead === "auto" ? "headpond" : noReadAhead, () => measureLoad(cluster, modelPath, bytes));
     }
     const relays = await rig.relays(workers, originPort, model.digest, tls);
-    systems.set("plain", () => measure(relays.processes, bytes, () => relays.relay(bytes)).finally(relays.free));
+    systems.set("plain", async () => {
+      const sample = await measure(relays.processes, bytes, () => relays.relay(bytes));
+      await relays.free();
+      return sample;
+    });
 
     const samples = new Map([...systems.keys()].map((system) => [system, [] as Sample[]]));
     for (let turn = 0; turn < warmUps + runs; turn++) {
