@@ -117,7 +117,8 @@ export class DesiredState {
         const published = versions.slice(0, newest === undefined ? 0 : versions.indexOf(newest) + 1);
         const rolledOut = published.findLast(({ publishedMs, ignored }) => publishedMs !== undefined && !ignored);
         for (const version of versions) {
-          const isRetained = version.publishedMs !== undefined && held.includes(version);
+          // A site that lacks an overwritten version could never get it.
+          const isRetained = version.isCurrent && version.publishedMs !== undefined && held.includes(version);
           if (version === rolledOut || version.isAliased || isRetained) add(series, version);
         }
         if (governing === undefined || rolledOut === undefined) return;

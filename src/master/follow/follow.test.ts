@@ -109,6 +109,9 @@ describe("sites that follow a home", () => {
       sites.map(({ name, health, versions }) => [name, health?.workers, versions.map(({ aliases }) => aliases)]),
       invited.map(({ name }) => [name, 1, [["prod"]]]),
     );
+    const page = async (path: string) => (await fetch(`${home.master.http}${path}`)).text();
+    assert.match(await page("/sites"), /acme\/chat\/v1.*us/s);
+    assert.match(await page("/metrics"), /^headpond_master_site_workers\{site="us"\} 1$/m);
   });
 
   it("refuses to change home's policies and aliases at a site", async () => {

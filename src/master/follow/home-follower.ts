@@ -5,7 +5,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { HomeBucket, HomeEntry } from "../../base/models/home-state.ts";
-import type { SiteHealth, SiteReports } from "../../base/status/site-reports.ts";
+import type { SiteReports } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -13,7 +13,7 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { HomeMirror } from "../policies/home-mirror.ts";
 import { type Buckets, bucketsOf, tagOf } from "./buckets.ts";
 import type { MirrorApplier } from "./mirror-applier.ts";
-import type { SiteReporter } from "./site-reporter.ts";
+import type { CheckedHealth, SiteReporter } from "./site-reporter.ts";
 
 export type FollowLimits = {
   /** How long home holds a poll while nothing changes. */
@@ -187,7 +187,7 @@ export class HomeFollower {
 
   async #report(signal: AbortSignal): Promise<void> {
     const { reporter, clock, logger, limits } = this.#deps;
-    let checked: Omit<SiteHealth, "pendingModels"> | undefined;
+    let checked: CheckedHealth | undefined;
     let [checkMs, tagAtHome, pendingAtHome] = [0, "", -1];
     while (!signal.aborted) {
       const home = this.#deps.home();
@@ -202,7 +202,7 @@ export class HomeFollower {
           const isDue = beganMs >= checkMs;
           if (checked === undefined || isDue) checked = await reporter.health(signal);
           if (isDue || versionsTag !== tagAtHome || pendingModels !== pendingAtHome) {
-            const health = { ...checked, pendingModels };
+            const health = { ...checked, pendingModels, workers: reporter.workerCount };
             const request = { health, versionsTag, ...(versionsTag !== tagAtHome && { versions }) };
             tagAtHome = (await home("reportSite", request, { signal, timeoutMs: callTimeoutMs })).versionsTag;
             pendingAtHome = pendingModels;

@@ -25,6 +25,9 @@ const checksTimeoutMs = 10_000;
 const measuredBytesMin = 16 * 1024 * 1024;
 const { listedMax, versionsMax } = siteReportLimits;
 
+/** The part of a report that takes many requests to collect. */
+export type CheckedHealth = Omit<SiteHealth, "pendingModels" | "workers">;
+
 export type SiteReporterDependencies = {
   readonly mirror: HomeMirror;
   readonly automation: Pick<Automation, "reports" | "readiness">;
@@ -40,6 +43,10 @@ export class SiteReporter {
 
   constructor(dependencies: SiteReporterDependencies) {
     this.#deps = dependencies;
+  }
+
+  get workerCount(): number {
+    return this.#deps.automation.readiness.workers().length;
   }
 
   /** The versions that home's policies want, then the other models of home that are READY on a worker. */
@@ -58,8 +65,8 @@ export class SiteReporter {
     return [...driven, ...others].slice(0, versionsMax);
   }
 
-  async health(signal: AbortSignal): Promise<Omit<SiteHealth, "pendingModels">> {
-    const { clock, mirror, automation } = this.#deps;
+  async health(signal: AbortSignal): Promise<CheckedHealth> {
+    const { clock, mirror } = this.#deps;
     const handlers = this.#deps.handlers();
     const deadlineMs = clock.monotonicMs() + checksTimeoutMs;
     const context: RequestContext = {
@@ -79,7 +86,6 @@ export class SiteReporter {
     );
     const seconds = ((measured?.finishedMs ?? 0) - (measured?.startedMs ?? 0)) / 1000;
     return {
-      workers: automation.readiness.workers().length,
       findings: worstFindings(checkCluster(facts))
         .slice(0, listedMax)
         .map(({ code = "", check, state, message }) => ({
