@@ -1,11 +1,18 @@
 /** Generates the command reference from the command tree, with the same texts as `--help`. */
 
-import { commandGroups, commonOptions } from "../../cli/core/help.ts";
+import { commandGroups, commonOptions, modelHelp } from "../../cli/core/help.ts";
 import { buildProgram } from "../../cli/program.ts";
 import { code, prose, table } from "./markdown.ts";
 
 type Command = Awaited<ReturnType<typeof buildProgram>>;
 type Option = Command["options"][number];
+type Row = readonly [parameter: string, description: string];
+
+const headings = ["Parameter", "Description"];
+const modelLink = "Path or [model name](hub-api.md#model-names)";
+
+/** An option that this many commands describe in the same words is described once. */
+const sharedUsesMin = 3;
 
 export async function cliReference(): Promise<string> {
   const program = await buildProgram(new AbortController().signal);
@@ -21,35 +28,55 @@ export async function cliReference(): Promise<string> {
   ]);
   const commands = [...groups.values()].flat().flatMap(withDescendants);
   const common = commands.flatMap(visibleOptions).filter(isCommon);
+  const shared = sharedRows(commands);
   return [
     table(["Area", "Commands"], index),
     "## Common options",
     "Most commands accept these options. `--help` shows which ones apply.",
-    optionTable([...new Map(common.map((option) => [option.flags, option])).values()]),
-    ...commands.flatMap(describe),
+    table(headings, [...new Map(common.map((option) => [code(option.flags), option.description]))]),
+    "## Shared options",
+    "These options have the same meaning in each command that links here.",
+    table(headings, [...shared.values()]),
+    ...commands.flatMap((command) => describe(command, shared)),
   ].join("\n\n");
 }
 
-function describe(command: Command): string[] {
+/** The option rows that several commands have in common, by their text. An option is listed with one meaning only. */
+function sharedRows(commands: readonly Command[]): Map<string, Row> {
+  const uses = Map.groupBy(commands.flatMap(optionRows), String);
+  const frequent = [...uses.values()].filter((rows) => rows.length >= sharedUsesMin).flat();
+  const byFlags = new Map(frequent.map((row) => [row[0], row]));
+  return new Map([...byFlags.values()].map((row) => [String(row), row]));
+}
+
+function describe(command: Command, shared: ReadonlyMap<string, Row>): string[] {
   const isTopLevel = command.parent?.parent === null;
-  const parameters = command.registeredArguments.filter(({ description }) => description !== "");
-  const options = visibleOptions(command).filter((option) => !isCommon(option));
-  const argumentRows = parameters.map((argument) => [code(argument.name()), argument.description]);
-  const examples = textAfterHelp(command);
+  const options = optionRows(command);
+  const rows = [...argumentRows(command), ...options.filter((row) => !shared.has(String(row)))];
+  const linked = options.filter((row) => shared.has(String(row))).map(([flags]) => flags.replace(/ [<[].*/, "`"));
+  const examples = textAfterHelp(command).replace(/^Example:\n +/, "");
   return [
     `${isTopLevel ? "##" : "###"} ${fullName(command)}`,
     prose(command.description()),
-    `\`\`\`\n${fullName(command)} ${command.usage()}\n\`\`\``,
-    parameters.length === 0 ? "" : table(["Argument", "Description"], argumentRows),
-    options.length === 0 ? "" : optionTable(options, command),
-    examples === "" ? "" : `\`\`\`\n${examples}\n\`\`\``,
+    rows.length === 0 ? "" : table(headings, rows),
+    linked.length === 0 ? "" : `[Shared options](#shared-options): ${linked.join(", ")}.`,
+    examples === "" || examples === fullName(command) ? "" : `\`\`\`\n${examples}\n\`\`\``,
   ].filter((part) => part !== "");
 }
 
-function optionTable(options: readonly Option[], command?: Command): string {
-  const help = command?.createHelp();
-  const rows = options.map((option) => [code(option.flags), help?.optionDescription(option) ?? option.description]);
-  return table(["Option", "Description"], rows);
+function argumentRows(command: Command): Row[] {
+  return command.registeredArguments.map((argument) => {
+    const name = `${argument.name()}${argument.variadic ? "..." : ""}`;
+    const description = argument.description === modelHelp ? modelLink : argument.description;
+    return [code(argument.required ? `<${name}>` : `[${name}]`), description];
+  });
+}
+
+function optionRows(command: Command): Row[] {
+  const help = command.createHelp();
+  return visibleOptions(command)
+    .filter((option) => !isCommon(option))
+    .map((option) => [code(option.flags), help.optionDescription(option)]);
 }
 
 /** Commander exposes the text of `addHelpText` only by printing it. */

@@ -9,7 +9,17 @@
  *   1 role pre-candidate term=0 leader=nobody
  *   1→2 pre-vote term=1 last=0/0
  *
- * The commands are explained in docs/internals/raft.md.
+ * Set-up:     add-nodes N [empty|learners=ID,..], limits NAME=VALUE.., log ID 1x3 4x2 term=7
+ * Requests:   elect ID (not transcribed), campaign ID, propose ID TEXT.., read ID CONTEXT, transfer ID TARGET,
+ *             change ID add-voter:ID|add-learner:ID|remove:ID ..
+ * Time:       tick ID|all [N], wait MS (no ticks)
+ * Network:    deliver [TO|FROM>TO] [N], drop [..], repeat [..], swap [..] (last message first), cut FROM>TO .., heal
+ * Disk:       flush ID, begin-flush ID, hang ID, unhang ID
+ * Process:    pause ID, thaw ID, crash ID [SEED], restart ID
+ * Snapshots:  checkpoint ID [KEEP], snapshot-sent|snapshot-failed|unreachable ID PEER, forge-snapshot FROM TO TERM/INDEX
+ * Control:    stabilize [ID..] (deliver everything), status [ID..]
+ *
+ * Scenarios use election timeouts of 100 to 200 ms, heartbeats of 30 ms, ticks of 10 ms and leases of 90 ms.
  */
 
 import { present } from "../../base/assert.ts";
