@@ -8,7 +8,6 @@ type Command = Awaited<ReturnType<typeof buildProgram>>;
 type Option = Command["options"][number];
 type Row = readonly [parameter: string, description: string];
 
-const headings = ["Parameter", "Description"];
 const modelLink = "Path or [model name](hub-api.md#model-names)";
 
 /** An option that this many commands describe in the same words is described once. */
@@ -33,10 +32,10 @@ export async function cliReference(): Promise<string> {
     table(["Area", "Commands"], index),
     "## Common options",
     "Most commands accept these options. `--help` shows which ones apply.",
-    table(headings, [...new Map(common.map((option) => [code(option.flags), option.description]))]),
+    list([...new Map(common.map((option) => [code(option.flags), option.description]))]),
     "## Shared options",
     "These options have the same meaning in each command that links here.",
-    table(headings, [...shared.values()]),
+    list([...shared.values()]),
     ...commands.flatMap((command) => describe(command, shared)),
   ].join("\n\n");
 }
@@ -58,10 +57,14 @@ function describe(command: Command, shared: ReadonlyMap<string, Row>): string[] 
   return [
     `${isTopLevel ? "##" : "###"} ${fullName(command)}`,
     prose(command.description()),
-    rows.length === 0 ? "" : table(headings, rows),
+    rows.length === 0 ? "" : list(rows),
     linked.length === 0 ? "" : `[Shared options](#shared-options): ${linked.join(", ")}.`,
     examples === "" || examples === fullName(command) ? "" : `\`\`\`\n${examples}\n\`\`\``,
   ].filter((part) => part !== "");
+}
+
+function list(rows: readonly Row[]): string {
+  return rows.map((row) => `- ${prose(row.filter((part) => part !== "").join(": "))}`).join("\n");
 }
 
 function argumentRows(command: Command): Row[] {
