@@ -6,6 +6,7 @@
  * With access control off, one cached result covers all callers.
  */
 
+import { SingleFlight } from "../base/single-flight.ts";
 import {
   anonymousCaller,
   type Credential,
@@ -83,7 +84,7 @@ export class GatewayCallers {
   readonly #jwtFallback: MetadataCache;
   /** By credential. */
   readonly #known = new BoundedMap<string, Known | Refusal>({ entriesMax: callersMax });
-  readonly #pending = new Map<string, Promise<GatewayCaller>>();
+  readonly #pending = new SingleFlight<string, GatewayCaller>();
   /** The entry for all callers while access control is off. */
   #everybody: Known | undefined;
   /** When access control was last seen to be on. An older "off" response applies only to its own request. */
@@ -123,11 +124,7 @@ export class GatewayCallers {
   }
 
   #refresh(key: string, credential: Credential): Promise<GatewayCaller> {
-    const running = this.#pending.get(key);
-    if (running !== undefined) return running;
-    const pending = this.#identify(key, credential).finally(() => this.#pending.delete(key));
-    this.#pending.set(key, pending);
-    return pending;
+    return this.#pending.run(key, () => this.#identify(key, credential));
   }
 
   async #identify(key: string, credential: Credential): Promise<GatewayCaller> {

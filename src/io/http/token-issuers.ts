@@ -7,6 +7,7 @@
  * Opaque and encrypted tokens are not supported.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import { readFile } from "node:fs/promises";
 import type { JSONWebKeySet, JWTPayload } from "jose";
 import type { TokenIssuer } from "../../base/auth/access.ts";
@@ -57,7 +58,7 @@ export class TokenIssuers {
   readonly #httpFor: (issuer: TokenIssuer) => Requester;
   readonly #clock: Clock;
   readonly #keys = new Map<string, Keys>();
-  readonly #fetching = new Map<string, Promise<Keys>>();
+  readonly #fetching = new SingleFlight<string, Keys>();
   /** Verified tokens, by hash. */
   readonly #owners = new BoundedMap<string, TokenOwner>({ entriesMax: ownersMax });
 
@@ -134,11 +135,8 @@ export class TokenIssuers {
   async #keysOf(issuer: TokenIssuer, ageMsMax: number): Promise<Keys> {
     const known = this.#keys.get(issuer.issuer);
     if (known !== undefined && this.#clock.monotonicMs() - known.atMs < ageMsMax) return known;
-    const running = this.#fetching.get(issuer.issuer);
-    const fetching = running ?? this.#fetchKeys(issuer).finally(() => this.#fetching.delete(issuer.issuer));
-    this.#fetching.set(issuer.issuer, fetching);
     try {
-      return await fetching;
+      return await this.#fetching.run(issuer.issuer, () => this.#fetchKeys(issuer));
     } catch (error) {
       if (known === undefined) throw error;
       return known;

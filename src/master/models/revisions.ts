@@ -4,6 +4,7 @@
  * state for a while, so a reader can still open their files after the directory changes.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -59,7 +60,7 @@ export class Revisions {
   readonly #deps: RevisionsDependencies;
   /** An entry is valid until something changes below its path. */
   readonly #cache = new BoundedMap<Path, Snapshot>({ entriesMax: cachedMax });
-  readonly #taking = new Map<Path, Promise<Snapshot>>();
+  readonly #taking = new SingleFlight<Path, Snapshot>();
 
   constructor(dependencies: RevisionsDependencies) {
     this.#deps = dependencies;
@@ -174,9 +175,7 @@ export class Revisions {
 
   /** Continues even if all callers abort, so that a retry finds the result. */
   #begin(path: Path, last: Snapshot | undefined): Promise<Snapshot> {
-    const taking = this.#take(path, last).finally(() => this.#taking.delete(path));
-    this.#taking.set(path, taking);
-    return taking;
+    return this.#taking.run(path, () => this.#take(path, last));
   }
 
   async #take(path: Path, last: Snapshot | undefined): Promise<Snapshot> {

@@ -4,6 +4,7 @@
  * atomically, previously known directories are listed again, and lookups in progress restart.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
@@ -27,7 +28,7 @@ export type RootedSyncDependencies = MetadataSyncDependencies & {
 
 export class RootedSync extends MetadataSync {
   readonly #deps: RootedSyncDependencies;
-  readonly #rootChecks = new Map<MountId, Promise<void>>();
+  readonly #rootChecks = new SingleFlight<MountId, void>();
   readonly #pausedUntilMs = new Map<MountId, number>();
   /** Per mount row: the variant that is passed to `MetadataSync`. */
   readonly #below = new WeakMap<SyncedMount, SyncedMount>();
@@ -156,13 +157,7 @@ export class RootedSync extends MetadataSync {
 
   /** Single-flight. Rejects with the under store's error. */
   #checkRoot(mount: SyncedMount): Promise<void> {
-    const running = this.#rootChecks.get(mount.id);
-    if (running !== undefined) return running;
-    const check = untilAborted(this.#followRoot(mount), this.#leading.signal).finally(() =>
-      this.#rootChecks.delete(mount.id),
-    );
-    this.#rootChecks.set(mount.id, check);
-    return check;
+    return this.#rootChecks.run(mount.id, () => untilAborted(this.#followRoot(mount), this.#leading.signal));
   }
 
   async #followRoot({ id: mountId, path, uri }: SyncedMount): Promise<void> {

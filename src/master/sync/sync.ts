@@ -6,6 +6,7 @@
  * If the under store is unreachable or slow, known metadata is still served. Only unknown paths fail, with its error.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
@@ -103,7 +104,7 @@ export class MetadataSync {
   /** Monotonic times until which a directory's children count as fresh. */
   readonly #fresh: BoundedMap<Path, number>;
   /** By path and root of the mount. */
-  readonly #lookups = new Map<string, Promise<void>>();
+  readonly #lookups = new SingleFlight<string, void>();
   readonly #refreshes = new Map<Path, Refresh>();
   readonly #pausedUntilMs = new Map<MountId, number>();
   readonly #background: Slots;
@@ -429,8 +430,7 @@ export class MetadataSync {
 
   /** Single-flight `head` of one path. The result adds, updates or removes the inode. */
   #lookUp(path: Path, mount: SyncedMount): Promise<void> {
-    const name = this.#lookupName(path, mount);
-    return getOrCreate(this.#lookups, name, () => this.#head(path, mount).finally(() => this.#lookups.delete(name)));
+    return this.#lookups.run(this.#lookupName(path, mount), () => this.#head(path, mount));
   }
 
   #lookupName(path: Path, mount: SyncedMount): string {

@@ -3,6 +3,7 @@
  * dead only if that fails, because an owner may itself be waiting for a slow origin.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import { BlockBitmap } from "../../base/blocks.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -132,7 +133,7 @@ export class PeerClient {
   readonly #clock: Clock;
   readonly #limits: PeerLimits;
   readonly #onBytes: (bytes: number) => void;
-  readonly #probes = new Map<string, Promise<boolean>>();
+  readonly #probes = new SingleFlight<string, boolean>();
 
   constructor(options: {
     readonly http: HttpClient;
@@ -382,11 +383,7 @@ export class PeerClient {
 
   /** Whether the peer answers a probe in time. Concurrent callers share the result. */
   isAlive(address: string): Promise<boolean> {
-    const asking = this.#probes.get(address);
-    if (asking !== undefined) return asking;
-    const probe = this.#probe(address).finally(() => this.#probes.delete(address));
-    this.#probes.set(address, probe);
-    return probe;
+    return this.#probes.run(address, () => this.#probe(address));
   }
 
   /** The same, and if it does not answer, whether its system takes a connection for it: what is refused is gone. */

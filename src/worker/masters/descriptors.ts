@@ -3,6 +3,7 @@
  * reachable, a peer's descriptor is trusted for versions that are otherwise unknown.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import { Compile } from "typebox/schema";
 import { blockCount, blockCountMax } from "../../base/blocks.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
@@ -18,7 +19,7 @@ export class Descriptors {
   readonly #cache: BlockCache;
   readonly #describe: (id: FileVersionId) => Promise<FileDescriptor>;
   readonly #known = new Map<FileVersionId, FileDescriptor>();
-  readonly #asking = new Map<FileVersionId, Promise<FileDescriptor>>();
+  readonly #asking = new SingleFlight<FileVersionId, FileDescriptor>();
 
   /** `describe` asks the masters: throws `not-found`, or `unavailable` when none answers. */
   constructor(options: {
@@ -61,16 +62,11 @@ export class Descriptors {
   }
 
   #ask(id: FileVersionId): Promise<FileDescriptor> {
-    const running = this.#asking.get(id);
-    if (running !== undefined) return running;
-    const asking = this.#describe(id)
-      .then((descriptor) => {
-        this.learn(descriptor);
-        return descriptor;
-      })
-      .finally(() => this.#asking.delete(id));
-    this.#asking.set(id, asking);
-    return asking;
+    return this.#asking.run(id, async () => {
+      const descriptor = await this.#describe(id);
+      this.learn(descriptor);
+      return descriptor;
+    });
   }
 }
 

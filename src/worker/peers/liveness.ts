@@ -4,6 +4,7 @@
  * still accepts connections, since its process then exists and is starved or stopped.
  */
 
+import { SingleFlight } from "../../base/single-flight.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 
@@ -29,7 +30,7 @@ export class Liveness {
   readonly #limits: SignsOfLifeLimits;
   readonly #probe: (worker: WorkerId) => Promise<Life>;
   readonly #silences = new Map<WorkerId, Silence>();
-  readonly #probes = new Map<WorkerId, Promise<Sign>>();
+  readonly #probes = new SingleFlight<WorkerId, Sign>();
 
   constructor(options: {
     readonly clock: Clock;
@@ -43,11 +44,7 @@ export class Liveness {
 
   /** Concurrent callers share one probe. */
   look(worker: WorkerId): Promise<Sign> {
-    const probing = this.#probes.get(worker);
-    if (probing !== undefined) return probing;
-    const look = this.#look(worker).finally(() => this.#probes.delete(worker));
-    this.#probes.set(worker, look);
-    return look;
+    return this.#probes.run(worker, () => this.#look(worker));
   }
 
   async #look(worker: WorkerId): Promise<Sign> {

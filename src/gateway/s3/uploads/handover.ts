@@ -6,6 +6,7 @@
  * so a forged offer can neither plant nor read an upload. Requests for the upload wait while it moves.
  */
 
+import { SingleFlight } from "../../../base/single-flight.ts";
 import { HeadpondError } from "../../../base/errors.ts";
 import type { Clock } from "../../../io/clock.ts";
 import { equalSecrets } from "../../../io/hash/hash.ts";
@@ -39,7 +40,7 @@ export type UploadHandoverParts = {
 
 export class UploadHandover {
   readonly #parts: UploadHandoverParts;
-  readonly #moves = new Map<string, Promise<boolean>>();
+  readonly #moves = new SingleFlight<string, boolean>();
   /** Open offers, by upload. */
   readonly #offers = new Map<string, { readonly secret: string; readonly manifest: Manifest }>();
   readonly #closing = new AbortController();
@@ -60,13 +61,8 @@ export class UploadHandover {
     const { peers, store, isDraining } = this.#parts;
     // Only a drain justifies the egress cost of another region.
     const targets = await peers.targets(isDraining() ? "cluster" : "region", this.#closing.signal).catch(() => []);
-    let move = this.#moves.get(id);
-    if (move === undefined) {
-      if (targets.length === 0) return !store.has(id);
-      move = this.#moveTo(targets, id, spareBytes).finally(() => this.#moves.delete(id));
-      this.#moves.set(id, move);
-    }
-    return move;
+    if (targets.length === 0 && !this.#moves.has(id)) return !store.has(id);
+    return this.#moves.run(id, () => this.#moveTo(targets, id, spareBytes));
   }
 
   /** Serves `offer`, `manifest` and `part`. */
