@@ -3,7 +3,7 @@
 import { directoryOfRepository } from "../base/models/hub-layout.ts";
 import { type HubRepository, parseHubUri } from "../base/models/hub-uri.ts";
 import { parseAzureUri } from "./azure/uri.ts";
-import { parseBucketUri } from "./open.ts";
+import { parseBucketUri } from "./scheme.ts";
 
 export type ChangedObject =
   | { readonly store: "s3" | "gs"; readonly bucket: string; readonly key: string }

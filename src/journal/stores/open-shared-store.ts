@@ -11,17 +11,11 @@ import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { googleTokens } from "../../under-store/google/token.ts";
-import {
-  endpointOf,
-  parseBucketUri,
-  parseFileUri,
-  readS3Settings,
-  requestOptions,
-  requestsMaxOf,
-  s3Options,
-  shownUri,
-} from "../../under-store/open.ts";
+import { parseFileUri } from "../../under-store/local/scheme.ts";
 import { type Environment, OptionReader, type OptionTable } from "../../under-store/options.ts";
+import { requestsMaxOf } from "../../under-store/requests/connections.ts";
+import { readS3Settings, s3Options } from "../../under-store/s3/scheme.ts";
+import { endpointOf, parseBucketUri, requestOptions, shownUri } from "../../under-store/scheme.ts";
 import { SharedDirectory, sharedDirectoryLimitsDefault } from "./shared-directory.ts";
 import type { SharedStore } from "./shared-store.ts";
 

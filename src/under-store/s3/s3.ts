@@ -28,12 +28,13 @@ import {
 import type { RequestGate } from "../requests/gate.ts";
 import { contentCoding, httpDateMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
+import { partSizeBytesDefault } from "../scheme.ts";
 import { maybePublished, type PublishOptions, replacedSince } from "../staging.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { S3Connection } from "./connection.ts";
 import { failureOfBody } from "./errors.ts";
 import { contentIdentity, type ListPosition, s3Page } from "./listing.ts";
-import { partSizeBytesDefault, type S3Settings, s3Uri } from "./settings.ts";
+import { type S3Settings, s3Uri } from "./settings.ts";
 import { markName, markOfHandle, S3Upload } from "./upload.ts";
 
 export type S3UnderStoreDependencies = {

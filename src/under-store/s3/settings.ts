@@ -31,7 +31,6 @@ export type S3Settings = {
   readonly outbound?: OutboundSettings;
 };
 
-export const partSizeBytesDefault = 16 * MiB;
 /** S3's own limits. */
 export const partSizeBytesMin = 5 * MiB;
 export const partSizeBytesMax = 5 * 1024 * MiB;

@@ -1,0 +1,69 @@
+/** The URI and the options of `headpond://` mounts. */
+
+import { HeadpondError } from "../../base/errors.ts";
+import { underStoreMetrics } from "../metrics.ts";
+import { httpClient, requestGate, requestsMaxOf } from "../requests/connections.ts";
+import { rereading } from "../rereading.ts";
+import type { Opening, Scheme } from "../scheme.ts";
+import { limitOptions, requestTimeoutMsDefault } from "../scheme.ts";
+import type { UnderStore } from "../under-store.ts";
+import { formatClusterUri, parseClusterUri } from "./uri.ts";
+
+export const clusterScheme: Scheme = {
+  options: { tls: "text", ca: "text", serverName: "text", token: "secret", ...limitOptions },
+  normalise: (uri) => formatClusterUri(parseClusterUri(uri)),
+  open: openHeadpond,
+};
+
+async function openHeadpond(opening: Opening): Promise<UnderStore> {
+  const { uri, options, dependencies } = opening;
+  const { clock, logger, place: near } = dependencies;
+  const place = parseClusterUri(uri);
+  // By default, assume that the other cluster uses TLS if this one does, with a CA that both trust.
+  const isLikeHere = options.oneOf("tls", ["on", "off"], "on") === "on";
+  const [ca, serverName] = [await options.authority(), options.text("serverName")];
+  if (ca === undefined ? serverName !== undefined : !isLikeHere) {
+    throw new HeadpondError("invalid", "option serverName needs option ca, and ca cannot be used with tls=off");
+  }
+  const requestsMax = requestsMaxOf(options);
+  const [{ connectThrough }, { HeadpondUnderStore }, { connectRemote }] = await Promise.all([
+    import("../../client/connect.ts"),
+    import("./headpond.ts"),
+    import("./remote.ts"),
+  ]);
+  const metrics = underStoreMetrics(dependencies.metrics);
+  const requestTimeoutMs = options.durationMs("requestTimeout", requestTimeoutMsDefault);
+  const token = await rereading(clock, () => options.secret("token"));
+  const hasToken = (await token()) !== undefined;
+  const remote = connectRemote({
+    addresses: place.masters,
+    ca,
+    serverName,
+    token: hasToken ? async () => (await token()) ?? "" : undefined,
+    network: isLikeHere ? dependencies.network : undefined,
+    guard: dependencies.guard,
+    timeoutMs: requestTimeoutMs,
+    clock,
+    logger,
+  });
+  const { network } = remote;
+  return new HeadpondUnderStore({
+    place,
+    remote,
+    random: opening.random,
+    client: connectThrough(remote, {
+      clientName: "under store",
+      clock,
+      logger,
+      network,
+      ...(near === undefined ? {} : { place: near }),
+    }),
+    // Extra connections keep liveness probes from queueing behind the block reads that they check on.
+    http: httpClient(dependencies, 2 * requestsMax, { parts: network.tls }),
+    gate: requestGate(opening, formatClusterUri(place), place.masters.join()),
+    clock,
+    metrics,
+    near,
+    requestTimeoutMs,
+  });
+}

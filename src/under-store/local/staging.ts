@@ -1,0 +1,165 @@
+/** Staged writes to a `file://` store. A staged object is a hidden file in the deepest directory of its key that exists. */
+
+import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
+import type { Random } from "../../base/random.ts";
+import { type Disk, type DiskFile, type FileStat, unlinkIfThere } from "../../io/disk/disk.ts";
+import {
+  checkNotReserved,
+  checkStagedName,
+  maybePublished,
+  type ObjectStaging,
+  type PublishOptions,
+  type StagedObject,
+  type StageOptions,
+  stagedName,
+  stagedObjectGone,
+} from "../staging.ts";
+import {
+  bodyChunks,
+  checkFileKey,
+  type ListEntry,
+  lastName,
+  type ObjectInfo,
+  type WriteOptions,
+} from "../under-store.ts";
+import { ignoreAbsence } from "./errors.ts";
+import { isTemporaryName } from "./listings.ts";
+import { LocalRoot, never } from "./root.ts";
+
+type Dependencies = {
+  readonly root: LocalRoot;
+  readonly disk: Disk;
+  readonly random: Random;
+  readonly head: (key: string) => Promise<ListEntry | undefined>;
+};
+
+export class LocalStaging implements ObjectStaging {
+  readonly #root: LocalRoot;
+  readonly #disk: Disk;
+  readonly #random: Random;
+  readonly #head: Dependencies["head"];
+  #hasWritten = false;
+
+  constructor({ root, disk, random, head }: Dependencies) {
+    this.#root = root;
+    this.#disk = disk;
+    this.#random = random;
+    this.#head = head;
+  }
+
+  begin(key: string): Promise<string> {
+    return this.#translated(key, async () => {
+      checkNotReserved(key, isTemporaryName);
+      await this.#checkWritable(key);
+      return stagedName(Array.from({ length: 3 }, () => this.#random.uint32().toString(36).padStart(7, "0")).join("-"));
+    });
+  }
+
+  stage(key: string, handle: string, options: StageOptions): Promise<StagedObject> {
+    return this.#translated(key, () => this.#stage(key, checkStagedName(handle), options));
+  }
+
+  publish(key: string, handle: string, options: PublishOptions): Promise<ObjectInfo> {
+    return this.#translated(key, () => this.#publish(key, checkStagedName(handle), options));
+  }
+
+  discard(key: string, handle: string): Promise<void> {
+    return this.#translated(key, async () => {
+      // In the direction in which `removeDirectory` moves staged files, so that none slips through.
+      for (const directory of await this.#root.existingParents(key)) {
+        await this.#disk.unlink(`${directory}/${checkStagedName(handle)}`).catch(ignoreAbsence);
+      }
+    });
+  }
+
+  /** Masters may see the directory read-only while workers can write. They must know before a body is sent. */
+  async #checkWritable(key: string): Promise<void> {
+    if (this.#hasWritten) return;
+    const [directory = this.#root.path] = await this.#root.existingParents(key);
+    const probe = await this.#root.createTemporary(directory).catch(ignoreAbsence);
+    if (probe === undefined) return;
+    await Promise.all([probe.close(), this.#disk.unlink(probe.path)]);
+    this.#hasWritten = true;
+  }
+
+  async #stage(key: string, name: string, options: StageOptions): Promise<StagedObject> {
+    let file: DiskFile | undefined;
+    for (const directory of await this.#root.existingParents(key)) {
+      // A directory may have been removed meanwhile.
+      file ??= await this.#disk.open(`${directory}/${name}`, "create").catch(ignoreAbsence);
+    }
+    if (file === undefined)
+      throw new HeadpondError("under-store", `${this.#root.uri} is gone: is its file system mounted?`);
+    try {
+      const stat = await fill(file, key, options);
+      await this.#disk.syncDirectory(file.path.slice(0, -name.length - 1) || "/").catch(ignoreAbsence);
+      throwIfCancelled(options.signal);
+      return { sizeBytes: stat.sizeBytes, receipt: fileSystemEtag(stat, never) };
+    } catch (error) {
+      await this.discard(key, name).catch(() => {});
+      throw error;
+    }
+  }
+
+  /** A rename or link changes only the change time, which a receipt lacks. So the receipt identifies the file under either name. */
+  async #publish(key: string, name: string, { receipt, ifAbsent, ifEtag }: PublishOptions): Promise<ObjectInfo> {
+    const staged = await this.#findStaged(key, name);
+    const current = await this.#head(key);
+    const etag = current?.kind === "file" ? current.info.etag : undefined;
+    const stat = staged === undefined ? undefined : await this.#disk.stat(staged);
+    const isPublished = current?.kind === "file" && isSameFile(current.info.etag, receipt);
+    const info = isPublished ? current.info : stat && this.#root.infoOf(key, stat);
+    if (info === undefined || !isSameFile(info.etag, receipt)) throw stagedObjectGone(key);
+    if (!isPublished && ifEtag !== undefined && etag !== ifEtag) {
+      throw new HeadpondError("version-mismatch", `${key} is ${etag ?? "absent"} in ${this.#root.uri}, not ${ifEtag}`);
+    }
+    const directory = await this.#root.resolveParent(key, true);
+    const path = `${directory}/${lastName(key)}`;
+    try {
+      if (staged !== undefined && !isPublished) await this.#disk[ifAbsent === true ? "link" : "rename"](staged, path);
+    } catch (error) {
+      // A network file system can report an error for a repeated request that succeeded the first time.
+      const now = await this.#head(key).catch((thrown: unknown) => Promise.reject(maybePublished(key, thrown)));
+      if (now?.kind !== "file" || !isSameFile(now.info.etag, receipt)) throw error;
+    }
+    try {
+      if (staged !== undefined) await unlinkIfThere(this.#disk, staged);
+      await this.#disk.syncDirectory(directory);
+    } catch (error) {
+      throw maybePublished(key, error);
+    }
+    return this.#root.named(path, info);
+  }
+
+  async #findStaged(key: string, name: string): Promise<string | undefined> {
+    for (const directory of await this.#root.existingParents(key)) {
+      if ((await this.#root.kindOf(`${directory}/${name}`)) === "file") return `${directory}/${name}`;
+    }
+    return undefined;
+  }
+
+  async #translated<T>(key: string, work: () => Promise<T>): Promise<T> {
+    checkFileKey(key);
+    try {
+      return await work();
+    } catch (error) {
+      throw this.#root.failure(error, key);
+    }
+  }
+}
+
+/** Writes the body, makes it durable, and closes the file. */
+export async function fill(file: DiskFile, key: string, options: WriteOptions): Promise<FileStat> {
+  try {
+    let position = 0;
+    for await (const chunk of bodyChunks(key, options)) {
+      await file.write(chunk, position);
+      position += chunk.length;
+    }
+    await file.datasync();
+    return await file.stat();
+  } finally {
+    await file.close();
+  }
+}

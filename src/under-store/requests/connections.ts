@@ -1,0 +1,31 @@
+/** Builds a store's request gate and HTTP client from its mount's options. */
+
+import { HttpClient } from "../../io/http/client.ts";
+import type { OutboundSettings } from "../../io/outbound/settings.ts";
+import type { MutualTls } from "../../io/tls/mutual-tls.ts";
+import { underStoreMetrics } from "../metrics.ts";
+import { OptionReader } from "../options.ts";
+import type { Opening, OpenUnderStoreDependencies } from "../scheme.ts";
+import { RequestGate, requestLimitsDefault } from "./gate.ts";
+
+const requestsMaxLimit = 1024;
+
+export function requestsMaxOf(options: OptionReader): number {
+  return options.count("requestsMax", requestLimitsDefault.requestsMax, requestsMaxLimit);
+}
+
+/** Stores with the same `place` share one request queue. */
+export function requestGate({ options, random, dependencies }: Opening, store: string, place: string): RequestGate {
+  const metrics = underStoreMetrics(dependencies.metrics);
+  const limits = { requestsMax: requestsMaxOf(options) };
+  return new RequestGate({ clock: dependencies.clock, random, metrics, store, limits, place });
+}
+
+/** Each store has its own client, with one connection per allowed request, and closes it. */
+export function httpClient(
+  { clock, threads, guard }: Pick<OpenUnderStoreDependencies, "clock" | "threads" | "guard">,
+  requestsMax: number,
+  servers: { readonly outbound: OutboundSettings | undefined } | { readonly parts: MutualTls | undefined },
+): HttpClient {
+  return new HttpClient({ clock, threads, guard, limits: { connectionsPerOriginMax: requestsMax }, ...servers });
+}
