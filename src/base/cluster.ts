@@ -246,14 +246,14 @@ export const WorkerOrder = Type.Union([
     files: Type.Array(FileDescriptor),
     /** The regions of all workers in this load, if there are several. They fetch cooperatively. */
     domains: Type.Optional(Type.Array(Type.String())),
+    /** The load's span, in the form of the HTTP header. */
+    traceparent: Type.Optional(Type.String()),
     /** Earlier files, best first, against which a file may arrive as a delta. */
     bases: Type.Optional(
       Type.Array(
         Type.Object({ file: FileVersionIdSchema, bases: Type.Array(FileVersionIdSchema, { maxItems: baseFilesMax }) }),
       ),
     ),
-    /** The load's span, in the form of the HTTP header. */
-    traceparent: Type.Optional(Type.String()),
   }),
   Type.Object({ kind: Type.Literal("cancel-load"), jobId: JobIdSchema }),
   Type.Object({ kind: Type.Literal("free"), versions: Type.Array(FileVersionIdSchema) }),
@@ -294,6 +294,16 @@ export const JobFailure = Type.Object({
 export type JobFailure = Static<typeof JobFailure>;
 
 /** The plan of a load, computed before it starts. */
+const wireTraffic = {
+  /** The size of the data that crosses links between regions or clusters. */
+  plainBytes: Count,
+  /** The same after compression and deltas. */
+  wireBytes: Count,
+  savedDollars: Type.Number(),
+};
+export const WireTraffic = Type.Object(wireTraffic);
+export type WireTraffic = Static<typeof WireTraffic>;
+
 export const LoadPlan = Type.Object({
   path: PathSchema,
   files: Count,
@@ -343,6 +353,24 @@ export const LoadPlan = Type.Object({
   autoBytes: Type.Optional(Count),
   /** Patterns of the selection that match no file, if any. */
   unmatched: Type.Optional(Type.Array(Type.String())),
+  /** The expected effect of compression and deltas, if any. The other fields count plain bytes, as an upper bound. */
+  encoding: Type.Optional(
+    Type.Object({
+      ...wireTraffic,
+      /** A worker in the store's region that is no target, but caches the files to send them encoded. */
+      entryWorker: Type.Optional(WorkerIdSchema),
+      /** What an entry worker in `region` would save, and why the plan has none. */
+      missed: Type.Optional(
+        Type.Object({
+          region: Type.String(),
+          dollars: Type.Number(),
+          reason: oneOf("no-worker", "no-space", "budget"),
+        }),
+      ),
+    }),
+  ),
+  /** The base of a load between regions or clusters, and the number of files that can arrive as deltas against it. */
+  base: Type.Optional(Type.Object({ path: PathSchema, files: Count })),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 
@@ -396,6 +424,10 @@ export const JobStatus = Type.Object({
   copiesDollars: Type.Optional(Type.Number()),
   /** The `ErrorCode` of a load that could not be planned. Since 0.3.0. */
   errorCode: Type.Optional(Type.String()),
+  /** The traffic between regions so far, a few seconds late. Absent until encoding has saved something. Since 0.8.0. */
+  encoding: Type.Optional(WireTraffic),
+  /** See `LoadPlan.encoding`. Since 0.8.0. */
+  entryWorker: Type.Optional(WorkerIdSchema),
 });
 export type JobStatus = Static<typeof JobStatus>;
 

@@ -209,6 +209,18 @@ function addEgressMetrics({ metrics, life }: MasterContext, { egress }: Componen
     labels,
     () => egress.totals.all().map((total) => ({ labels: total.labels, value: total.microDollars / 1e6 })),
   );
+  metrics.totalVector(
+    "headpond_master_egress_encoding_saved_bytes_total",
+    "Bytes that compression and deltas kept off the links",
+    labels,
+    () => egress.totals.all().map((total) => ({ labels: total.labels, value: total.savedBytes })),
+  );
+  metrics.totalVector(
+    "headpond_master_egress_encoding_saved_dollars_total",
+    "Cost that compression and deltas avoided",
+    labels,
+    () => egress.totals.all().map((total) => ({ labels: total.labels, value: total.savedMicroDollars / 1e6 })),
+  );
   metrics.gaugeVector(
     "headpond_master_egress_budget_spent_ratio",
     "Fraction of a budget spent in its current day or month",

@@ -7,9 +7,17 @@ type Row = EgressStatement["rows"][number];
 /** Formats RFC 4180 CSV, with the byte order mark and time format that spreadsheets need. */
 export function csvOf({ rows }: EgressStatement, by: readonly EgressGrouping[]): string {
   const names = by.flatMap((group) => csvFields[group]);
-  const sums = ["bytes", "dollars", "copyBytes", "copyDollars", "savedDollars"] as const;
+  const sums = [
+    "bytes",
+    "dollars",
+    "copyBytes",
+    "copyDollars",
+    "savedDollars",
+    "encodingSavedBytes",
+    "encodingSavedDollars",
+  ] as const;
   const cell = (row: Row, name: (typeof names)[number] | (typeof sums)[number]): string => {
-    const value = row[name] ?? "";
+    const value = row[name] ?? (name.startsWith("encodingSaved") ? 0 : "");
     if (typeof value === "number") return String(value);
     return quoted(name === "period" ? value.replace(/^(.*)T(\d\d)Z$/, "$1 $2:00") : value);
   };

@@ -20,8 +20,19 @@ export type EgressAmounts = {
   readonly microDollars: number;
   readonly copyBytes: number;
   readonly copyMicroDollars: number;
+  readonly encodingSavedBytes?: number;
+  readonly encodingSavedMicroDollars?: number;
 };
 export const egressAmountNames = ["bytes", "microDollars", "copyBytes", "copyMicroDollars"] as const;
+/** Amounts that older releases lack. They are absent where they would be 0. */
+export const encodingAmountNames = ["encodingSavedBytes", "encodingSavedMicroDollars"] as const;
+
+/** The sum of two sets of amounts, and no other field. The order of the fields is part of the stored state. */
+export function addAmounts(a: EgressAmounts | undefined, b: EgressAmounts): EgressAmounts {
+  const sumOf = (name: keyof EgressAmounts) => [name, (a?.[name] ?? 0) + (b[name] ?? 0)] as const;
+  const sums = [...egressAmountNames.map(sumOf), ...encodingAmountNames.map(sumOf).filter(([, sum]) => sum > 0)];
+  return Object.fromEntries(sums) as EgressAmounts;
+}
 
 /**
  * `store`: read from an under store; `region`: from a worker in another region or, if both ends are the same region,
@@ -100,6 +111,10 @@ export const EgressSums = Type.Object({
   /** The cost if each machine had read its copy from the under store. */
   copyDollars: Type.Number(),
   savedDollars: Type.Number(),
+  /** How much more than `bytes` would have moved without compression and deltas. Absent if nothing. Since 0.8.0. */
+  encodingSavedBytes: Type.Optional(Sum),
+  /** Its price, which is part of `savedDollars`. */
+  encodingSavedDollars: Type.Optional(Type.Number()),
 });
 export type EgressSums = Static<typeof EgressSums>;
 

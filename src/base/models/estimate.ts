@@ -8,6 +8,8 @@ const forecast = {
   /** Egress charges. Absent if a link on the way has no known price. */
   dollars: Type.Optional(Type.Number()),
 };
+/** The part of `dollars` that compression and deltas are expected to save, if any. Last, because messages are positional. */
+const saving = { savedDollars: Type.Optional(Type.Number()) };
 
 /** One worker, if the model is loaded onto it alone. */
 export const WorkerEstimate = Type.Object({
@@ -21,6 +23,7 @@ export const WorkerEstimate = Type.Object({
   ...forecast,
   /** Why the model cannot be loaded there. */
   problem: Type.Optional(Type.String()),
+  ...saving,
 });
 export type WorkerEstimate = Static<typeof WorkerEstimate>;
 
@@ -31,8 +34,8 @@ export const LoadEstimate = Type.Object({
   /** Soonest first. */
   workers: Type.Array(WorkerEstimate),
   /** Each region, if the model is loaded onto all of its `workers` that can take it, and nowhere else. Soonest first. */
-  regions: Type.Array(Type.Object({ region: Type.String(), workers: Count, ready: Count, ...forecast })),
+  regions: Type.Array(Type.Object({ region: Type.String(), workers: Count, ready: Count, ...forecast, ...saving })),
   /** If `replicas` was given: the workers where that many can be READY soonest. Fewer if no more can take the model. */
-  replicas: Type.Optional(Type.Object({ wanted: Count, workers: Type.Array(WorkerIdSchema), ...forecast })),
+  replicas: Type.Optional(Type.Object({ wanted: Count, workers: Type.Array(WorkerIdSchema), ...forecast, ...saving })),
 });
 export type LoadEstimate = Static<typeof LoadEstimate>;

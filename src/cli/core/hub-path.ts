@@ -6,7 +6,7 @@ import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
-import { type NamedPattern, pathFor, patternOfName } from "../../client/models/name-paths.ts";
+import { type NamedPattern, pathFor, pathOfBase, patternOfName } from "../../client/models/name-paths.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { hubSettingsOf } from "../../server/hub-settings.ts";
 import type { Context } from "./context.ts";
@@ -57,6 +57,16 @@ export async function wholeModelPath(
 /** Like `knownModelPath`, but a model without `@revision` stands for all its commits. */
 export async function allVersionsPath(context: Context, word: string): Promise<Path> {
   return pathFor(await resolveModel(context, word, { offline: true }), "versions");
+}
+
+export const baseHelp = "Between regions, send only the differences from this model, which the targets have cached";
+
+/** Parses `--base`. */
+export async function baseOfFlag(context: Context, word: unknown): Promise<{ readonly base?: Path }> {
+  if (typeof word !== "string") return {};
+  const base = await pathOfBase(context.client(), word, resolveOptions(context, true));
+  if (base === undefined) context.output.note(`the base ${word} is not known in this cluster: continuing without it`);
+  return base === undefined ? {} : { base };
 }
 
 /** Parses `--match`. */

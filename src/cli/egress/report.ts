@@ -138,6 +138,10 @@ const sumColumns: readonly Column<EgressSums>[] = [
   { title: "SAVED", value: ({ savedDollars }) => money(savedDollars), align: "right" },
 ];
 
+const encodingColumns: readonly Column<EgressSums>[] = [
+  { title: "BY ENCODING", value: ({ encodingSavedDollars = 0 }) => money(encodingSavedDollars), align: "right" },
+];
+
 function money(dollars: number): string {
   return dollars < 0 ? `-${formatDollars(-dollars)}` : formatDollars(dollars);
 }
@@ -146,16 +150,31 @@ function showStatement(output: Output, statement: EgressStatement, by: readonly 
   const { rows, total, cutRows = 0, sinceMs, untilMs } = statement;
   const time = `${minute(sinceMs)} to ${minute(untilMs)} UTC`;
   if (rows.length === 0) return output.line(`nothing moved between places: ${time}`);
-  output.table(rows, [...groupColumns(by), ...sumColumns]);
+  output.table(rows, [
+    ...groupColumns(by),
+    ...sumColumns,
+    ...(total.encodingSavedBytes === undefined ? [] : encodingColumns),
+  ]);
   if (cutRows > 0) output.note(`${cutRows} more rows are in the total only: ask for less at once, e.g. by --path`);
   output.line();
   const saved = total.savedDollars > 0 ? `, ${money(total.savedDollars)} saved` : "";
   output.facts([
     ["time", time],
     ["moved", `${formatBytes(total.bytes)} for ${money(total.dollars)}`],
+    ...encodingFacts(total),
     ["copies on machines", `${formatBytes(total.copyBytes)}, from the store ${money(total.copyDollars)}${saved}`],
   ]);
   for (const link of statement.unpriced ?? []) output.line(describeUnpricedLink(link));
+}
+
+function encodingFacts({ encodingSavedBytes, encodingSavedDollars = 0 }: EgressSums): (readonly [string, string])[] {
+  if (encodingSavedBytes === undefined) return [];
+  return [
+    [
+      "compression, deltas",
+      `${formatBytes(encodingSavedBytes)} less on the wire, ${money(encodingSavedDollars)} saved`,
+    ],
+  ];
 }
 
 function minute(timeMs: number): string {

@@ -8,14 +8,14 @@ import { pathFor, selectionOfNames } from "../../client/models/name-paths.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { resolveModel } from "../core/hub-path.ts";
+import { baseHelp, baseOfFlag, resolveModel } from "../core/hub-path.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
 import { estimatesAtSites, showEstimatesAtSites, sitesOf } from "../core/site-views.ts";
 import { parseCount } from "../fs/list.ts";
 
 const workersShownMax = 20;
 
-type Forecast = Pick<WorkerEstimate, "seconds" | "dollars">;
+type Forecast = Pick<WorkerEstimate, "seconds" | "dollars" | "savedDollars">;
 
 const forecastColumns = [
   { title: "READY IN", value: timeOf, align: "right" },
@@ -36,6 +36,7 @@ export function addEstimate({ program, signal }: Commands): void {
     .argument("<model>", modelHelp)
     .option("--to <places>", "Workers to consider: all (default), region=us-east-1, label:KEY=VALUE, or worker=ID")
     .option("--replicas <n>", "Also choose the n workers on which the model can be READY soonest")
+    .option("--base <model>", baseHelp)
     .option("--all", `List every worker, not only the first ${workersShownMax}`);
   withSelectionFlags(command, "all").run(signal, async (context, flags, word: string) => {
     const replicas = flags["replicas"] === undefined ? undefined : parseCount(String(flags["replicas"]), "--replicas");
@@ -45,6 +46,7 @@ export function addEstimate({ program, signal }: Commands): void {
       to: String(flags["to"] ?? "all"),
       ...selectionOfNames([model], selectionOfFlags(flags).selection),
       ...(replicas === undefined ? {} : { replicas }),
+      ...(await baseOfFlag(context, flags["base"])),
       signal,
     });
     const sites = estimatesAtSites(await sitesOf(context, estimate.path), {
@@ -103,6 +105,9 @@ function timeOf({ seconds }: Forecast): string {
   return seconds === undefined ? "never" : seconds === 0 ? "now" : formatDuration(seconds * 1000);
 }
 
-function costOf({ seconds, dollars }: Forecast): string {
-  return seconds === undefined ? "-" : dollars === undefined ? "unknown" : formatDollars(dollars);
+function costOf({ seconds, dollars, savedDollars }: Forecast): string {
+  if (seconds === undefined) return "-";
+  if (dollars === undefined) return "unknown";
+  if (savedDollars === undefined) return formatDollars(dollars);
+  return `about ${formatDollars(dollars - savedDollars)}, at most ${formatDollars(dollars)}`;
 }

@@ -7,6 +7,7 @@
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { describeMissedSaving, describeWireTraffic } from "../../base/egress/savings.ts";
 import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -21,7 +22,7 @@ import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { resolveModel, wholeModelPath } from "../core/hub-path.ts";
+import { baseHelp, baseOfFlag, resolveModel, wholeModelPath } from "../core/hub-path.ts";
 import { holderHere, modelDirectories, workerHere } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
@@ -54,6 +55,7 @@ export function addLoad({ program, signal }: Commands): void {
       "Target workers: all (default), a count, a location such as zone=a, label:KEY=VALUE, or worker=ID",
     );
   withSelectionFlags(command, "all")
+    .option("--base <model>", baseHelp)
     .option("--plan", "Print the plan without loading")
     .option("--priority <p>", "Priority from 0 (lowest) to 9", "5")
     .option("--pin", "Protect the files from eviction")
@@ -74,6 +76,7 @@ export function addLoad({ program, signal }: Commands): void {
       const leaseMs = parseLease(flags["lease"] as string | undefined, wantsPath);
       const to = String(flags["to"] ?? (wantsPath ? `worker=${await workerHere(context)}` : "all"));
       const request = { to, priority: parseCount(String(flags["priority"]), "--priority") };
+      const base = await baseOfFlag(context, flags["base"]);
       const client = context.client();
       if (wantsPath) {
         // Reject an ambiguous path before loading every version below it.
@@ -86,12 +89,12 @@ export function addLoad({ program, signal }: Commands): void {
         }
       }
       if (flags["plan"] === true) {
-        const plan = await client.planLoad(path, { ...request, ...selected, signal });
+        const plan = await client.planLoad(path, { ...request, ...selected, ...base, signal });
         context.output.result(plan, () => showPlan(context, plan));
         return plan.problems.length === 0 ? 0 : 1;
       }
       const options = { ...request, pin: flags["pin"] === true, signal };
-      const load = await client.load(path, { ...options, ...selected });
+      const load = await client.load(path, { ...options, ...selected, ...base });
       const wanted = flags["artifacts"] as true | string | undefined;
       // Artifacts are small, and an engine needs them first.
       const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
@@ -203,8 +206,14 @@ function showProgress(bar: ProgressBar, status: JobStatus): void {
     bytesTotal: status.bytesTotal,
     rate: status.rate,
     etaSeconds: status.etaSeconds,
-    note: status.efficiency > 0 ? `${Math.round(status.efficiency * 100)} % of bound` : undefined,
+    note: progressNote(status),
   });
+}
+
+/** The bound assumes at most compression, so a load with deltas may be far faster. */
+function progressNote({ encoding, efficiency }: JobStatus): string | undefined {
+  if (encoding !== undefined) return `${formatBytes(encoding.wireBytes)} on the wire`;
+  return efficiency > 0 ? `${Math.round(efficiency * 100)} % of bound` : undefined;
 }
 
 export function showPlan(context: Context, plan: LoadPlan): void {
@@ -224,6 +233,7 @@ export function showPlan(context: Context, plan: LoadPlan): void {
         : `${formatDuration(plan.boundSeconds * 1000)} (${plan.rates.source})`,
     ],
     ...(plan.egress === undefined && plan.unpriced === undefined ? [] : [["price", priceOf(plan)] as const]),
+    ...encodingFacts(plan),
   ]);
   if (plan.inexpressible !== undefined) {
     output.line(
@@ -249,6 +259,25 @@ function selectionFacts({ bytes, skipped, autoBytes }: LoadPlan): (readonly [str
       `--weights auto would load ${formatBytes(autoBytes)} and save ${formatBytes(bytes - autoBytes)} per worker`,
     ],
   ];
+}
+
+function encodingFacts({ encoding, base }: LoadPlan): (readonly [string, string])[] {
+  const facts: (readonly [string, string])[] = [];
+  if (encoding !== undefined && encoding.wireBytes < encoding.plainBytes) {
+    facts.push(["encoded", `about ${describeWireTraffic(encoding)}`]);
+  }
+  if (base !== undefined) {
+    const use = `${formatCount(base.files, "file")} as deltas, far smaller if few weights changed`;
+    facts.push([
+      "base",
+      `${base.path}: ${base.files === 0 ? "not used, no matching safetensors file is cached" : use}`,
+    ]);
+  }
+  if (encoding?.entryWorker !== undefined) {
+    facts.push(["entry worker", `${encoding.entryWorker} reads the origin, and keeps an evictable copy`]);
+  }
+  if (encoding?.missed !== undefined) facts.push(["missed saving", describeMissedSaving(encoding.missed)]);
+  return facts;
 }
 
 function priceOf({ egress, unpriced }: LoadPlan): string {
@@ -307,6 +336,7 @@ export function showJob(context: Context, job: JobStatus): void {
     ["job", `${job.id} ${output.state(job.state)}${job.reason === undefined ? "" : ` (${job.reason})`}`],
     ...(job.selection === undefined ? [] : [["selection", describeSelection(job.selection)] as const]),
     ["origin / unique bytes", describeOriginReads(job)],
+    ...(job.encoding === undefined ? [] : [["encoded", describeWireTraffic(job.encoding)] as const]),
     ...(job.finishedMs === undefined
       ? []
       : [["time", `${formatDuration(seconds * 1000)}, ${formatBytes(job.bytesDone / seconds)}/s in all`] as const]),

@@ -27,6 +27,12 @@ export type LoadOptions = ChangeOptions & {
   readonly selection?: FileSelection;
   /** Protect the loaded files from eviction. Default false. */
   readonly pin?: boolean;
+  /**
+   * The path of a model that the targets have cached, such as the previous checkpoint; `resolveModel` gives the path
+   * of a name. Between regions, only the differences from it are sent. Needs `read` on it. A missing or unrelated base
+   * costs only that saving.
+   */
+  readonly base?: string;
 };
 
 /** The methods of `HeadpondClient` for models, load jobs and drains. */
@@ -46,8 +52,8 @@ export abstract class ModelsApi extends FilesApi {
    * const { originBytes, boundSeconds, problems } = await client.planLoad("/models/acme/tiny");
    */
   planLoad(path: string, options: LoadOptions = {}): Promise<LoadPlan> {
-    const { to = "all", priority, pin, selection } = options;
-    return this.#core.read(methods.planLoad, { path, to, ...defined({ priority, pin, selection }) }, options);
+    const { to = "all", priority, pin, selection, base } = options;
+    return this.#core.read(methods.planLoad, { path, to, ...defined({ priority, pin, selection, base }) }, options);
   }
 
   /**
@@ -59,10 +65,10 @@ export abstract class ModelsApi extends FilesApi {
    */
   estimate(
     path: string,
-    options: CallOptions & Pick<LoadOptions, "to" | "selection"> & { readonly replicas?: number } = {},
+    options: CallOptions & Pick<LoadOptions, "to" | "selection" | "base"> & { readonly replicas?: number } = {},
   ): Promise<LoadEstimate> {
-    const { to, selection, replicas } = options;
-    return this.#core.read(methods.estimate, { path, ...defined({ to, selection, replicas }) }, options);
+    const { to, selection, replicas, base } = options;
+    return this.#core.read(methods.estimate, { path, ...defined({ to, selection, replicas, base }) }, options);
   }
 
   /**
@@ -103,8 +109,8 @@ export abstract class ModelsApi extends FilesApi {
    * const { state } = await job.done();
    */
   async load(path: string, options: LoadOptions = {}): Promise<LoadJob> {
-    const { to = "all", priority, pin, selection } = options;
-    const fields = defined({ priority, pin, selection });
+    const { to = "all", priority, pin, selection, base } = options;
+    const fields = defined({ priority, pin, selection, base });
     const reply = await this.#core.session.change(
       methods.load,
       { path, to, ...fields, ...requested(options) },

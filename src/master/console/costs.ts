@@ -42,6 +42,11 @@ export const costs: View = async (visit) => {
           ["Paid", formatDollars(total.dollars), `for ${formatBytes(total.bytes)}`],
           ["Direct reads would cost", formatDollars(total.copyDollars), `for ${formatBytes(total.copyBytes)}`],
           ["Saved", formatDollars(Math.max(0, total.savedDollars))],
+          [
+            "Of that by compression",
+            formatDollars(total.encodingSavedDollars ?? 0),
+            `${formatBytes(total.encodingSavedBytes ?? 0)} less on the wire`,
+          ],
         ),
         html`<div class="columns">${
           "rows" in models &&

@@ -2,6 +2,7 @@
 
 import type { JobState, JobStatus } from "../../base/cluster.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
+import { describeWireTraffic } from "../../base/egress/savings.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
@@ -120,6 +121,8 @@ export const load: View = async (visit) => {
           ["Progress", progressOf(job)],
           ["From the origin", formatBytes(job.originBytes)],
           ["From peers or cache", formatBytes(Math.max(0, job.bytesDone - job.originBytes))],
+          ...(job.encoding === undefined ? [] : [["Between regions", describeWireTraffic(job.encoding)] as const]),
+          ...(job.entryWorker === undefined ? [] : [["Entry worker", job.entryWorker] as const]),
           ["Target", html`<code>${job.to}</code>`],
           ["Priority", job.priority],
           ["Started", ago(visit, job.createdMs)],

@@ -6,16 +6,17 @@
 
 import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
 import {
+  addAmounts,
   type EgressCount,
   type EgressReport,
   type EgressRow,
-  egressAmountNames,
   egressSubjectNames,
 } from "../../base/egress/egress.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { egressReportsMax, egressRowsMax } from "../../namespace/command.ts";
+import { encodingSavingsLevel } from "../../namespace/ledger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { EgressBudgets, Settlement } from "./budgets.ts";
@@ -31,7 +32,7 @@ const attemptsMax = 3;
 export type ModelName = { readonly model: string; readonly version: string };
 
 export type EgressRecorderDependencies = {
-  readonly namespace: Pick<Namespace, "ledger">;
+  readonly namespace: Pick<Namespace, "ledger" | "featureLevel">;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
   /** The model that the files of a directory belong to. */
   readonly modelOf: (directory: Path) => Promise<ModelName>;
@@ -63,9 +64,15 @@ export class EgressRecorder {
   readonly #deps: EgressRecorderDependencies;
   #waiting: Waiting[] = [];
   #isRunning = false;
+  #onCounted: (counts: readonly EgressCount[]) => void = () => {};
 
   constructor(dependencies: EgressRecorderDependencies) {
     this.#deps = dependencies;
+  }
+
+  /** Sets the only listener for the workers' counts. It gets each once, after it is committed. */
+  onCounted(listener: (counts: readonly EgressCount[]) => void): void {
+    this.#onCounted = listener;
   }
 
   /** Resolves when the update is committed. Rejects like `Proposer.propose`, or with `overloaded`. */
@@ -126,7 +133,8 @@ export class EgressRecorder {
       const reports = [...byMeter.values()].flatMap(({ report }) =>
         report === undefined || report.sequence <= ledger.reported(report.meter) ? [] : [report],
       );
-      const rows = await this.#sum(reports.flatMap(({ counts }) => counts));
+      const counted = reports.flatMap(({ counts }) => counts);
+      const rows = await this.#sum(counted);
       const countsOf = new Map(reports.map(({ meter, counts }) => [meter, counts]));
       const { aside, allowances, commit } = budgets.settle(
         Array.from(byMeter.values(), ({ meter, demands = [] }) => ({
@@ -137,7 +145,8 @@ export class EgressRecorder {
       );
       if (reports.length === 0 && aside.length === 0) return allowances;
       const sequences = reports.map(({ meter, sequence }) => [meter, sequence] as const);
-      const fields = { reports: sequences, rows, ...(aside.length === 0 ? {} : { aside }) };
+      const stored = namespace.featureLevel >= encodingSavingsLevel ? rows : rows.map(withoutSavings);
+      const fields = { reports: sequences, rows: stored, ...(aside.length === 0 ? {} : { aside }) };
       try {
         await proposer.propose({ kind: "record-egress", timeMs: proposer.nowMs(), ...fields });
       } catch (error) {
@@ -147,6 +156,7 @@ export class EgressRecorder {
       }
       commit();
       onRecorded?.(rows);
+      this.#onCounted(counted);
       return allowances;
     }
   }
@@ -159,13 +169,7 @@ export class EgressRecorder {
       names.set(directory, name);
       const row = { ...count, ...name };
       const key = JSON.stringify([row.hourMs, ...egressSubjectNames.map((each) => row[each])]);
-      const known = sums.get(key);
-      const sum = known ?? row;
-      const amounts = egressAmountNames.map((each) => [each, row[each] + (known?.[each] ?? 0)]);
-      sums.set(key, {
-        ...sum,
-        ...(Object.fromEntries(amounts) as Pick<EgressRow, (typeof egressAmountNames)[number]>),
-      });
+      sums.set(key, { ...withoutSavings(row), ...addAmounts(sums.get(key), row) });
     }
     return [...sums.values()];
   }
@@ -173,4 +177,12 @@ export class EgressRecorder {
   async #nameOf(directory: string): Promise<ModelName> {
     return directory.startsWith("/") ? this.#deps.modelOf(directory as Path) : { model: directory, version: "" };
   }
+}
+
+function withoutSavings({
+  encodingSavedBytes: _bytes,
+  encodingSavedMicroDollars: _price,
+  ...row
+}: EgressRow): EgressRow {
+  return row;
 }

@@ -7,6 +7,7 @@ import {
   type EgressSubject,
   type EgressSums,
   egressAmountNames,
+  encodingAmountNames,
   otherSubjects,
   type UnpricedLink,
 } from "../../base/egress/egress.ts";
@@ -29,7 +30,7 @@ export const statementRowsMax = 10_000;
 /** Periods without traffic are listed too, unless the range has more periods than this. */
 const emptyPeriodsMax = 100;
 
-type Sums = { -readonly [K in keyof EgressAmounts]: number } & { uploadMicroDollars: number };
+type Sums = { -readonly [K in keyof EgressAmounts]-?: number } & { uploadMicroDollars: number };
 type Group = { readonly names: Omit<EgressStatement["rows"][number], keyof EgressSums>; readonly sums: Sums };
 
 export function egressStatement(
@@ -143,16 +144,26 @@ function compare(a: Group, b: Group, unit: PeriodKind | undefined): number {
 }
 
 function noSums(): Sums {
-  return { bytes: 0, microDollars: 0, copyBytes: 0, copyMicroDollars: 0, uploadMicroDollars: 0 };
+  return {
+    bytes: 0,
+    microDollars: 0,
+    copyBytes: 0,
+    copyMicroDollars: 0,
+    uploadMicroDollars: 0,
+    encodingSavedBytes: 0,
+    encodingSavedMicroDollars: 0,
+  };
 }
 
 function addTo(sums: Sums, row: LedgerRow): void {
   for (const name of egressAmountNames) sums[name] += row[name];
+  for (const name of encodingAmountNames) sums[name] += row[name] ?? 0;
   if (row.way === "upload") sums.uploadMicroDollars += row.microDollars;
 }
 
 function shown(sums: Sums): EgressSums {
-  const { bytes, microDollars, copyBytes, copyMicroDollars, uploadMicroDollars } = sums;
+  const { bytes, microDollars, copyBytes, copyMicroDollars, uploadMicroDollars, encodingSavedBytes } = sums;
+  const encodingSavedDollars = sums.encodingSavedMicroDollars / 1e6;
   return {
     bytes,
     dollars: microDollars / 1e6,
@@ -160,5 +171,6 @@ function shown(sums: Sums): EgressSums {
     copyDollars: copyMicroDollars / 1e6,
     // Uploads cost the same with or without the cache.
     savedDollars: (copyMicroDollars - (microDollars - uploadMicroDollars)) / 1e6,
+    ...(encodingSavedBytes === 0 ? {} : { encodingSavedBytes, encodingSavedDollars }),
   };
 }

@@ -31,6 +31,8 @@ export type ModelLayer = AsyncDisposable & {
   /** Throws `not-found` for an unknown revision. */
   resolve(name: string): Promise<object>;
   path(name: string, use: NameUse): Promise<Selected & { readonly path: string }>;
+  /** The path of a load's base; undefined if the cluster does not know the name. */
+  base(name: string): Promise<string | undefined>;
   /** The patterns of a policy, and its selection with the names' quantization. */
   patterns(
     names: readonly string[],
@@ -65,9 +67,9 @@ type Handler = (request: Readonly<Record<string, unknown>>, context: RequestCont
 
 /** The fields that hold a model's path, in the order in which they are resolved. */
 const namedFields: { readonly [Key in keyof MasterMethods]?: Readonly<Record<string, NameUse>> } = {
-  planLoad: { path: "load" },
-  load: { path: "load" },
-  estimate: { path: "load" },
+  planLoad: { path: "load", base: "cached" },
+  load: { path: "load", base: "cached" },
+  estimate: { path: "load", base: "cached" },
   revision: { path: "load" },
   prepareLease: { path: "load" },
   replicas: { path: "load" },
@@ -114,6 +116,10 @@ export function withModelNames(handlers: Handlers<MasterMethods>, models: ModelL
       for (const [field, usual] of Object.entries(fields)) {
         const name = request[field];
         if (typeof name !== "string" || name.startsWith("/")) continue;
+        if (field === "base") {
+          request[field] = await models.base(name);
+          continue;
+        }
         const { path, selection } = await models.path(name, useOf(method, request, usual));
         if (onAllFiles.has(method)) refuseQuantization(selection, method);
         request[field] = path;
@@ -144,6 +150,7 @@ export const noModelLayer: OpenModelLayer = () => {
   return {
     resolve: refuse,
     path: refuse,
+    base: refuse,
     patterns: refuse,
     acquire: refuse,
     renew: refuse,

@@ -27,7 +27,7 @@ export type EstimateInputs = {
 };
 
 type Rate = { readonly bytesPerSecond: number; readonly basis: WorkerEstimate["basis"] };
-type Forecast = Pick<WorkerEstimate, "seconds" | "dollars">;
+type Forecast = Pick<WorkerEstimate, "seconds" | "dollars" | "savedDollars">;
 type Row = { readonly candidate: Candidate; readonly estimate: WorkerEstimate };
 
 export function estimateLoad(inputs: EstimateInputs): Omit<LoadEstimate, "path" | "bytes"> {
@@ -110,8 +110,10 @@ function rounded(seconds: number): number {
   return Math.ceil(seconds * 10) / 10;
 }
 
-function dollarsOf({ egress, unpriced }: PricedLoad): { readonly dollars?: number } {
-  return unpriced.length > 0 ? {} : { dollars: egress?.dollars ?? 0 };
+function dollarsOf({ egress, unpriced, encoded }: PricedLoad): Omit<Forecast, "seconds"> {
+  if (unpriced.length > 0) return {};
+  const savedDollars = encoded.microDollars / 1e6;
+  return { dollars: egress?.dollars ?? 0, ...(savedDollars === 0 ? {} : { savedDollars }) };
 }
 
 /** Soonest first, then cheapest. Impossible and unknown come last. */

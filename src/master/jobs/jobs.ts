@@ -8,7 +8,8 @@
 
 import { present } from "../../base/assert.ts";
 import type { JobFailure, JobStatus, LoadPlan } from "../../base/cluster.ts";
-import type { PriceLocation } from "../../base/egress/prices.ts";
+import type { EgressCount } from "../../base/egress/egress.ts";
+import { locationOfPlace, type PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
@@ -27,10 +28,10 @@ import type { RequestOf } from "../../rpc/method.ts";
 import { stampOf } from "../leader/leadership.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import {
+  type BaseModel,
   isLoad,
   type JobDocument,
   type JobSeed,
-  packVersions,
   planOf,
   readJobDocument,
   readJobMark,
@@ -44,7 +45,8 @@ import { LoadSpans } from "./load-spans.ts";
 import { MeasuredRates, measuredRatesLimits, type OutsideSource } from "./measured-rates.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
 import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
-import { endedOn, endedStatus, endedText } from "./status.ts";
+import { endedOn, endedStatus, endedText, loadingWorkers } from "./status.ts";
+import { isTrafficOf } from "./wire-traffic.ts";
 
 export type JobLimits = {
   readonly runningMax: number;
@@ -254,6 +256,21 @@ export class Jobs {
     for (const { run } of this.#running.values()) run.arriving(worker, files);
   }
 
+  /** Attributes recorded traffic to the running jobs, each count to one of them. */
+  moved(counts: readonly EgressCount[]): void {
+    let left = counts;
+    for (const { run } of this.#running.values()) {
+      const places = run.document.plan.workers.flatMap((id) => this.#deps.registry.get(id)?.address.place ?? []);
+      const regions = new Set(places.map(locationOfPlace));
+      const { own = [], other = [] } = Object.groupBy(left, (count) =>
+        isTrafficOf(run.document.path, regions, count) ? "own" : "other",
+      );
+      for (const count of own) run.moved(count);
+      if (own.length > 0 && run.isOver) this.#wake.abort();
+      left = other;
+    }
+  }
+
   reported(
     worker: WorkerId,
     jobId: JobId,
@@ -272,7 +289,10 @@ export class Jobs {
 
   async plan(request: LoadRequest, signal?: AbortSignal): Promise<LoadPlan> {
     const selection = normalizeSelection(request.selection);
-    return this.#planner.preview({ path: parsePath(request.path), to: request.to, selection }, signal);
+    return this.#planner.preview(
+      { path: parsePath(request.path), to: request.to, selection, ...baseOf(request) },
+      signal,
+    );
   }
 
   async estimate(request: RequestOf<MasterMethods["estimate"]>, signal?: AbortSignal): Promise<LoadEstimate> {
@@ -286,7 +306,11 @@ export class Jobs {
         0,
       );
     const given = { measured: this.#measuredRates(), origin: this.#originOf(path), queuedBytes, replicas };
-    return this.#planner.estimate({ path, to, selection: normalizeSelection(request.selection) }, given, signal);
+    return this.#planner.estimate(
+      { path, to, selection: normalizeSelection(request.selection), ...baseOf(request) },
+      given,
+      signal,
+    );
   }
 
   /** Ended jobs are measured on demand, because a new leader reads them before their workers have registered. */
@@ -333,6 +357,7 @@ export class Jobs {
       pin: request.pin ?? false,
       ...(request.wish === undefined ? {} : { wish: request.wish }),
       ...(selection === undefined ? {} : { selection }),
+      ...baseOf(request),
       state: "planning",
     };
     const { jobId } = await proposer.propose({
@@ -409,16 +434,16 @@ export class Jobs {
     const before = this.status(id);
     if (this.#running.has(id) || this.#planning.has(id) || before.state === "succeeded") return before;
     const old = this.#document(id);
-    await this.#planner.plan(old, signal, async (plan, files) => {
+    await this.#planner.plan(old, signal, async (planned, files) => {
       const { proposer } = this.#deps;
       const timeMs = proposer.nowMs();
-      const { reason: _reason, planError: _error, finishedMs: _end, workers: _workers, rate: _rate, ...kept } = old;
+      const { reason: _reason, planError: _error, finishedMs: _end, workers: _workers, rate: _rate, ...rest } = old;
+      const { traffic: _traffic, ...kept } = rest;
       const document: JobDocument = {
         ...kept,
         state: "running",
         startedMs: timeMs,
-        plan,
-        versions: packVersions(files),
+        ...planned,
         failed: [],
         failedCount: 0,
         runs: old.runs + 1,
@@ -593,11 +618,12 @@ export class Jobs {
       if (orders.length > 0) this.#deps.orders.pushWorkerList();
       for (const { worker, files } of orders) {
         const { priority } = run.document;
+        const bases = basesField(run.document, files);
         const together = domains.length > 1 ? { domains: [...domains] } : {};
         const trace = this.spans.orderField(run.id);
         registry
           .get(worker)
-          ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace });
+          ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace, ...bases });
       }
     }
   }
@@ -608,7 +634,7 @@ export class Jobs {
     const domains = new Set<string>();
     for (const { run: other, ending } of this.#running.values()) {
       if (other !== run && (ending || first === undefined || !other.hasFile(first.id))) continue;
-      for (const id of other.document.plan.workers) {
+      for (const id of loadingWorkers(other.document.plan)) {
         const place = this.#deps.registry.get(id)?.address.place;
         if (place !== undefined) domains.add(this.#deps.registry.domains.of(place));
       }
@@ -628,8 +654,10 @@ export class Jobs {
     const seconds = Math.max(0.001, (finishedMs - (run.document.startedMs ?? finishedMs)) / 1000);
     const more = run.failedCount - run.failures.length;
     const why = reason ?? (run.failedCount > 0 ? `${run.failedCount} of the files failed on a worker` : undefined);
+    const { baseFiles: _baseFiles, ...kept } = run.document;
     const document: JobDocument = {
-      ...run.document,
+      ...kept,
+      ...(run.traffic && { traffic: run.traffic }),
       state,
       // Excludes the wait for the last origin byte counts.
       finishedMs,
@@ -678,7 +706,7 @@ export class Jobs {
 
   /** Releases the space that workers reserved for the job. */
   #release(run: JobRun): void {
-    for (const { worker } of run.workers()) {
+    for (const worker of loadingWorkers(run.document.plan)) {
       this.#deps.registry.get(worker)?.sink?.push({ kind: "cancel-load", jobId: run.id });
     }
   }
@@ -694,4 +722,14 @@ export class Jobs {
       await proposer.propose({ kind: "remove-job", jobId: oldest, timeMs: proposer.nowMs() });
     }
   }
+}
+
+function baseOf({ base, baseCommit }: Pick<LoadRequest, "base" | "baseCommit">): { readonly base?: BaseModel } {
+  if (base === undefined) return {};
+  return { base: { path: parsePath(base), ...(baseCommit === undefined ? {} : { commit: baseCommit }) } };
+}
+
+function basesField({ baseFiles = {} }: JobDocument, files: readonly FileDescriptor[]) {
+  const bases = files.flatMap(({ id }) => (baseFiles[id] === undefined ? [] : { file: id, bases: baseFiles[id] }));
+  return bases.length === 0 ? {} : { bases };
 }

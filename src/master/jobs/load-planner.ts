@@ -5,6 +5,7 @@
  * A domain (a region, or a zone) fetches once the bytes that none of its live workers has. Prices determine the source (load-price.ts).
  */
 
+import { present } from "../../base/assert.ts";
 import { blockCount } from "../../base/blocks.ts";
 import type { LoadPlan } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
@@ -19,8 +20,10 @@ import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.t
 import { tooLarge } from "../../base/status/space-remedies.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
+import type { Survey } from "./encoding-survey.ts";
 import { describeLeasedSpace, type LeasedModel } from "./leased-space.ts";
 import { exceededBudgets } from "./load-budgets.ts";
+import { type EncodedLoad, type EncodingWorker, planEncoding } from "./load-encoding.ts";
 import { LoadPrice, type LoadPrices, type PricedLoad } from "./load-price.ts";
 
 export type PlannedWorker = {
@@ -28,6 +31,8 @@ export type PlannedWorker = {
   readonly place: Place;
   readonly labels?: Labels;
   readonly capacityBytes: number;
+  /** It sends and receives encoded blocks. */
+  readonly encodes?: boolean;
   /** Cached bytes that cannot be evicted (pinned or being read). */
   readonly keptBytes?: number;
   readonly leases?: readonly LeasedModel[] | undefined;
@@ -77,6 +82,11 @@ export class LoadPlanner {
   readonly #price: LoadPrice;
   readonly #budgets: readonly BudgetStatus[];
   readonly #versions = new Set<FileVersionId>();
+  readonly #survey: Survey | undefined;
+  /** Per worker, the bytes of the model for which it has the best base file. */
+  readonly #baseBytes = new Map<WorkerId, number>();
+  /** Computed on first use, after all files are added. */
+  #encodingWorkers: readonly EncodingWorker[] | undefined;
   #files = 0;
   #bytes = 0;
   #largest: FileDescriptor | undefined;
@@ -96,10 +106,13 @@ export class LoadPlanner {
     readonly prices?: LoadPrices;
     /** If absent, every domain is a region. */
     readonly domains?: Domains;
+    /** If absent, nothing is expected to be encoded. */
+    readonly survey?: Survey | undefined;
   }) {
     parsePlaceSelector(dependencies.to);
     this.#path = dependencies.path;
     this.#to = dependencies.to;
+    this.#survey = dependencies.survey;
     this.#blockMap = dependencies.blockMap;
     this.#rates = dependencies.rates ?? {};
     this.#price = new LoadPrice(dependencies.prices ?? freeOfCharge);
@@ -136,6 +149,23 @@ export class LoadPlanner {
       missing.set(name, sizeBytes - bytes);
     }
     this.#price.add(file, missing);
+    const [base] = this.#survey?.bases.get(file) ?? [];
+    if (base === undefined) return;
+    this.#blockMap.forEachHolder(base.inodeId, base.contentVersion, (id, { complete }) => {
+      if (complete) this.#baseBytes.set(id, (this.#baseBytes.get(id) ?? 0) + sizeBytes);
+    });
+  }
+
+  /**
+   * Whether blocks may reach a target that encodes over a link worth encoding, with an entry worker if need be. Call
+   * after all files are added.
+   */
+  mayEncode(): boolean {
+    const chosen = this.#choose([]);
+    if (!chosen.some(({ encodes }) => encodes === true)) return false;
+    const domains = new Set(chosen.map(({ place }) => this.#domainOf(place)));
+    const { encoded, missed } = this.#price.of([...domains], []);
+    return encoded.plainBytes > 0 || missed !== undefined;
   }
 
   /** `leftOut` counts objects at or below the path that the namespace cannot represent. */
@@ -164,11 +194,13 @@ export class LoadPlanner {
       0,
       ...domains.map((domain) => this.#bytes - (this.#domains.get(domain)?.cachedBytes ?? 0)),
     );
+    const plannedWorkers = chosen.map(({ id }) => id);
     const copies = chosen.map((worker) => ({
       domain: this.#domainOf(worker.place),
       missingBytes: this.#bytes - this.#cachedOn(worker),
     }));
-    const { originBytes, slowest, egress, moved, unpriced } = this.#price.of(domains, copies);
+    const { priced, encoding } = this.#priceEncoded(new Set(plannedWorkers), copies);
+    const { originBytes, slowest, egress, moved, unpriced } = priced;
     const exceeded = exceededBudgets(this.#path, moved, this.#budgets);
     const rates = this.#ratesOf();
     const { originBudgetBytesPerSecond = Number.POSITIVE_INFINITY } = this.#rates;
@@ -187,12 +219,13 @@ export class LoadPlanner {
       originBytes,
       boundSeconds: isLink ? slowest.seconds : boundSeconds,
       rates: isLink ? { ...rates, source: slowest.name } : rates,
-      workers: chosen.map(({ id }) => id),
+      workers: plannedWorkers,
       problems,
       ...(leftOut > 0 ? { inexpressible: leftOut } : {}),
       ...(egress === undefined ? {} : { egress }),
       ...(exceeded.length === 0 ? {} : { exceeded }),
       ...(unpriced.length === 0 ? {} : { unpriced }),
+      ...(encoding === undefined ? {} : { encoding }),
     };
   }
 
@@ -213,7 +246,9 @@ export class LoadPlanner {
 
   /** The traffic if exactly these domains load the files. Call after all files are added. */
   priceOf(domains: readonly PriceLocation[]): PricedLoad {
-    return this.#price.of(domains, []);
+    if (this.#survey === undefined) return this.#price.of(domains, []);
+    const targets = this.#choose([]).filter(({ place }) => domains.includes(this.#domainOf(place)));
+    return this.#priceEncoded(new Set(targets.map(({ id }) => id)), []).priced;
   }
 
   /** Call after `finish`. Throws `not-found`, `unavailable` (workers) or `no-space` if the plan has problems. */
@@ -224,6 +259,30 @@ export class LoadPlanner {
     const left = problems.length - named.length;
     if (left > 0) named.push(`and ${left} more, which \`headpond load --plan\` lists`);
     throw new HeadpondError(this.#obstacle, `cannot load ${path}: ${named.join("; ")}`, options);
+  }
+
+  #priceEncoded(targets: ReadonlySet<WorkerId>, copies: Parameters<LoadPrice["of"]>[1]): EncodedLoad {
+    const workerOf = (id: WorkerId): PlannedWorker => present(this.#live.get(id), "a live worker");
+    if (this.#survey === undefined) {
+      const domains = new Set(Array.from(targets, (id) => this.#domainOf(workerOf(id).place)));
+      return { priced: this.#price.of([...domains], copies) };
+    }
+    // An entry worker should have the least to read from the store, and otherwise the least to evict.
+    const heldBytes = (worker: PlannedWorker): number => this.#cachedOn(worker) + (this.#baseBytes.get(worker.id) ?? 0);
+    this.#encodingWorkers ??= [...this.#live.values()]
+      .sort((a, b) => heldBytes(b) - heldBytes(a) || availableBytes(b) - availableBytes(a) || (a.id < b.id ? -1 : 1))
+      .map(({ id, place, encodes = false }) => {
+        const baseShare = (this.#baseBytes.get(id) ?? 0) / Math.max(1, this.#bytes);
+        return { id, domain: this.#domainOf(place), encodes, baseShare };
+      });
+    return planEncoding({
+      ratio: this.#survey.ratio,
+      targets: this.#encodingWorkers.filter(({ id }) => targets.has(id)),
+      live: this.#encodingWorkers,
+      fits: (id) => this.#spaceProblem(workerOf(id)) === undefined,
+      price: (domains, wireRatio) => this.#price.of(domains, copies, wireRatio),
+      exceededCount: ({ moved }) => exceededBudgets(this.#path, moved, this.#budgets).filter(({ hard }) => hard).length,
+    });
   }
 
   #choose(problems: string[]): readonly PlannedWorker[] {

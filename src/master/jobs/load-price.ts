@@ -7,7 +7,8 @@ import type { LoadPlan } from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
-import { microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
+import { isWorthEncoding, isWorthEncodingFromCluster } from "../../base/egress/encoding.ts";
+import { internet, microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
@@ -16,12 +17,20 @@ export type LoadPrices = {
   readonly prices: PriceView["current"];
   /** Location of a mount's under store. */
   readonly storeOf: (mountId: number) => PriceLocation;
+  /** Whether a mount's under store is another cluster, whose workers can encode blocks. */
+  readonly isCluster?: (mountId: number) => boolean;
   readonly budgets?: readonly BudgetStatus[];
 };
+
+/** Expected wire bytes over plain bytes into a region, from the workers of `sender` or from any that encode. */
+export type WireRatio = (sender: PriceLocation | undefined, to: PriceLocation) => number;
+
+type Saving = { savedBytes: number; microDollars: number };
 
 /** Files that are priced alike: from one under store, and fully cached in the same regions. */
 type Batch = {
   readonly store: PriceLocation;
+  readonly isCluster: boolean;
   readonly holders: readonly PriceLocation[];
   readonly missing: Map<PriceLocation, number>;
 };
@@ -35,7 +44,11 @@ export type PricedLoad = {
   readonly egress?: NonNullable<LoadPlan["egress"]>;
   readonly unpriced: UnpricedLink[];
   readonly originBytes: number;
-  /** Among the links with a known rate. */
+  /** The links that carry encoded blocks. */
+  readonly encoded: Saving & { readonly plainBytes: number };
+  /** What encoding would save on the paid links from the store in `region`. Of several stores, the most expensive. */
+  readonly missed?: (Saving & { readonly region: PriceLocation }) | undefined;
+  /** Among the links with a known rate, after encoding. */
   readonly slowest?: { readonly name: string; readonly seconds: number };
 };
 
@@ -44,6 +57,7 @@ type Link = {
   readonly from: PriceLocation;
   readonly to: PriceLocation;
   readonly store: boolean;
+  readonly isCluster: boolean;
   /** Two domains that the link joins, which determine its price and rate. */
   readonly ends: readonly [from: PriceLocation, to: PriceLocation];
   bytes: number;
@@ -67,8 +81,9 @@ export class LoadPrice {
       this.#batches.size < batchesMax
         ? [...missingBytes].flatMap(([region, bytes]) => (bytes === 0 ? [region] : []))
         : [];
-    const key = [store, ...holders].join(" ");
-    const batch = getOrCreate(this.#batches, key, () => ({ store, holders, missing: new Map() }));
+    const isCluster = this.#given.isCluster?.(file.mountId) === true;
+    const key = [store, isCluster, ...holders].join(" ");
+    const batch = getOrCreate(this.#batches, key, () => ({ store, isCluster, holders, missing: new Map() }));
     for (const [region, bytes] of missingBytes) batch.missing.set(region, (batch.missing.get(region) ?? 0) + bytes);
   }
 
@@ -76,6 +91,7 @@ export class LoadPrice {
   of(
     domains: readonly PriceLocation[],
     copies: readonly { readonly domain: PriceLocation; readonly missingBytes: number }[],
+    wireRatio: WireRatio = () => 1,
   ): PricedLoad {
     const links = new Map<string, Link>();
     for (const batch of this.#batches.values()) this.#route(batch, domains, links);
@@ -87,7 +103,9 @@ export class LoadPrice {
       return { from, to, store, bytes: whole, micros: microDollars(whole, prices.dollarsPerGb(...ends, wayOf(store))) };
     });
     const slowest = all
-      .flatMap(({ from, to, ends, bytes }) => {
+      .flatMap((link) => {
+        const { from, to, ends } = link;
+        const bytes = link.bytes * (this.#isEncoded(link) ? ratioOf(link, wireRatio) : 1);
         const rate = prices.bytesPerSecond(...ends);
         return rate === undefined ? [] : [{ name: `${from} > ${to}`, seconds: bytes / rate }];
       })
@@ -101,6 +119,7 @@ export class LoadPrice {
         .filter(({ ends, store }) => prices.price(...ends, wayOf(store)) === undefined)
         .map(({ from, to, bytes }) => ({ from, to, bytes: Math.round(bytes) })),
       originBytes: Math.round(originBytes),
+      ...this.#savings(all, wireRatio),
       ...(slowest === undefined ? {} : { slowest }),
       ...(micros + copiesMicros === 0
         ? {}
@@ -114,7 +133,36 @@ export class LoadPrice {
     };
   }
 
-  #route({ store, holders, missing }: Batch, domains: readonly PriceLocation[], links: Map<string, Link>): void {
+  #isEncoded({ from, to, store, isCluster }: Link): boolean {
+    const { prices } = this.#given;
+    return store ? isCluster && isWorthEncodingFromCluster(prices, from, to) : isWorthEncoding(prices, from, to);
+  }
+
+  #savings(links: readonly Link[], wireRatio: WireRatio): Pick<PricedLoad, "encoded" | "missed"> {
+    const { prices } = this.#given;
+    const encoded = { plainBytes: 0, savedBytes: 0, microDollars: 0 };
+    const missed = new Map<PriceLocation, NonNullable<PricedLoad["missed"]>>();
+    for (const link of links) {
+      const { from, to, store, ends, bytes } = link;
+      const isEncoded = this.#isEncoded(link);
+      // No worker can be beside a store in an unknown location.
+      if (!isEncoded && (!store || from === internet || prices.dollarsPerGb(from, to) === 0)) continue;
+      const sum = isEncoded
+        ? encoded
+        : getOrCreate(missed, from, () => ({ region: from, savedBytes: 0, microDollars: 0 }));
+      const savedBytes = Math.round(bytes * (1 - ratioOf(link, wireRatio)));
+      sum.savedBytes += savedBytes;
+      sum.microDollars += microDollars(savedBytes, prices.dollarsPerGb(...ends, wayOf(store)));
+      if (isEncoded) encoded.plainBytes += Math.round(bytes);
+    }
+    return { encoded, missed: [...missed.values()].sort((a, b) => b.microDollars - a.microDollars)[0] };
+  }
+
+  #route(
+    { store, isCluster, holders, missing }: Batch,
+    domains: readonly PriceLocation[],
+    links: Map<string, Link>,
+  ): void {
     const { prices } = this.#given;
     for (const to of domains) {
       const bytes = missing.get(to) ?? 0;
@@ -128,7 +176,7 @@ export class LoadPrice {
         const from = isHeld ? nearest : first;
         const isStore = from === "origin";
         const ends = [isStore ? store : from, to] as const;
-        const link = { from: regionOf(ends[0]), to: regionOf(to), store: isStore, ends, bytes: 0 };
+        const link = { from: regionOf(ends[0]), to: regionOf(to), store: isStore, isCluster, ends, bytes: 0 };
         getOrCreate(links, `${link.from}>${link.to}>${isStore}`, () => link).bytes += bytes * share;
       }
     }
@@ -145,6 +193,10 @@ export class LoadPrice {
       0,
     );
   }
+}
+
+function ratioOf({ from, to, store }: Link, wireRatio: WireRatio): number {
+  return wireRatio(store ? undefined : from, to);
 }
 
 function wayOf(isStore: boolean): "store" | "region" {

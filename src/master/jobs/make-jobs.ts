@@ -5,18 +5,21 @@ import { type EgressParts } from "../egress/make-egress.ts";
 import { Leadership } from "../leader/leadership.ts";
 import { type LeaderParts } from "../leader/make-leadership.ts";
 import { WorkerOrders } from "../leader/worker-orders.ts";
+import { committedFiles } from "../models/committed-files.ts";
+import { FileReader } from "../models/file-reader.ts";
 import { type ModelParts } from "../models/make-models.ts";
 import { type MasterContext } from "../options.ts";
 import { storedJobs } from "../state/job-document.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { locationOfMount, originBudget } from "../state/mount-options.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
+import { EncodingSurvey } from "./encoding-survey.ts";
 import { Jobs, type JobsDependencies } from "./jobs.ts";
 import { type LoadPrices } from "./load-price.ts";
 
 export function makeJobs(
-  { namespace, rates, clock, logger, tracer, limits }: MasterContext,
-  { proposer, slices }: StateParts,
+  { namespace, rates, clock, logger, tracer, limits, network, partToken }: MasterContext,
+  { proposer, slices, stores }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
   { files, models }: ModelParts,
@@ -24,7 +27,17 @@ export function makeJobs(
   orders: WorkerOrders,
   selections: JobsDependencies["selections"],
 ): Jobs {
-  return new Jobs({
+  const reader = new FileReader({ stores, leadership, registry, blockMap, network, partToken, clock });
+  const survey = new EncodingSurvey({
+    filesOfBase: async ({ path, commit }, max, signal) =>
+      commit === undefined ? files.known(path, max, signal) : committedFiles(namespace, path, commit),
+    read: (...range) => reader.readCached(...range),
+    blockMap,
+    clock,
+    logger,
+  });
+  const jobs = new Jobs({
+    survey,
     waitsFor: (path) => egress.budgets.waitsFor(path),
     proposer,
     blockMap,
@@ -45,14 +58,18 @@ export function makeJobs(
     limits: limits.jobs,
     runLimits: limits.jobRuns,
   });
+  egress.recorder.onCounted((counts) => jobs.moved(counts));
+  return jobs;
 }
 
 function loadPrices(leadership: Leadership, { prices, budgets }: EgressParts): LoadPrices {
   prices.table();
   const stores = new Map<number, PriceLocation>(leadership.mounts().map((mount) => [mount.id, locationOfMount(mount)]));
+  const clusters = new Set<number>(leadership.mounts().flatMap(({ id, uri }) => (/^headpond:/i.test(uri) ? id : [])));
   return {
     prices: prices.current,
     storeOf: (mountId) => stores.get(mountId) ?? ownNetwork,
+    isCluster: (mountId) => clusters.has(mountId),
     budgets: budgets.statuses(),
   };
 }

@@ -4,6 +4,7 @@
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
+import { locationOfPlace } from "../../base/egress/prices.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
@@ -16,14 +17,23 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import { selectedInTree, sizeOf, unmatchedPatterns } from "../models/subsets.ts";
 import type { JobFiles } from "../models/tree-files.ts";
-import { type JobDocument, type JobSeed, packVersions, unplanned, writeJobDocument } from "../state/job-document.ts";
+import {
+  type BaseModel,
+  type JobDocument,
+  type JobSeed,
+  packVersions,
+  unplanned,
+  writeJobDocument,
+} from "../state/job-document.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { EncodingSurvey, Survey } from "./encoding-survey.ts";
 import { type EstimateInputs, estimateLoad } from "./estimate.ts";
 import { LoadPlanner, type LoadRates, type PlannedWorker } from "./load-planner.ts";
 import type { LoadPrices } from "./load-price.ts";
+import { loadingWorkers } from "./status.ts";
 
 /** Larger loads get no estimate for `weights: "auto"` and no check of their patterns, because both are computed without yielding. */
 const autoEstimateFilesMax = 10_000;
@@ -44,6 +54,8 @@ export type JobPlannerDependencies = {
   readonly originBudgetOf?: (path: Path) => number | undefined;
   /** Current prices. If absent, all traffic is free. */
   readonly prices?: () => LoadPrices;
+  /** If absent, plans expect no saving from encoding, and loads have no base. */
+  readonly survey?: Pick<EncodingSurvey, "of">;
   /** Space that running jobs reserve on a worker. */
   readonly promisedBytes?: (worker: WorkerId, except: ReadonlySet<FileVersionId>) => number;
 };
@@ -52,7 +64,15 @@ export type Planned =
   | { readonly ok: true; readonly document: JobDocument }
   | { readonly ok: false; readonly document: JobDocument; readonly error: Error };
 
-type Wanted = { readonly path: Path; readonly to: string; readonly selection?: FileSelection | undefined };
+type Wanted = {
+  readonly path: Path;
+  readonly to: string;
+  readonly selection?: FileSelection | undefined;
+  readonly base?: BaseModel | undefined;
+};
+
+/** The fields of a job's document that its plan determines. */
+type PlannedFields = Pick<JobDocument, "plan" | "versions" | "baseFiles">;
 
 type Outcome = {
   readonly plan: LoadPlan;
@@ -60,6 +80,7 @@ type Outcome = {
   readonly selected: readonly FileDescriptor[];
   readonly planner: LoadPlanner;
   readonly rates: LoadRates;
+  readonly survey: Survey | undefined;
 };
 
 type Accepted = { readonly workers: ReadonlySet<WorkerId>; readonly files: readonly FileDescriptor[] };
@@ -81,7 +102,7 @@ export class JobPlanner {
     const selector = parsePlaceSelector(to);
     const named = selector.kind === "workers" ? registry.leaving().filter(({ id }) => selector.ids.includes(id)) : [];
     return [...registry.live(), ...named].map((worker) => {
-      const { id, address, labels, capacityBytes, keptBytes, fileBytesMax, leases } = worker;
+      const { id, address, labels, capacityBytes, keptBytes, fileBytesMax, leases, encodes } = worker;
       return {
         id,
         place: address.place,
@@ -89,6 +110,7 @@ export class JobPlanner {
         capacityBytes,
         keptBytes,
         leases,
+        encodes,
         ...(fileBytesMax === undefined ? {} : { fileBytesMax }),
         promisedBytes: (except) => (promisedBytes?.(id, except) ?? 0) + this.#acceptedBytes(id, except),
       };
@@ -119,23 +141,24 @@ export class JobPlanner {
    * path only after it is known to exist and to fit.
    */
   async plan<T>(
-    { path, to, pin, selection }: Wanted & { readonly pin: boolean },
+    { path, to, pin, selection, base }: Wanted & { readonly pin: boolean },
     signal: AbortSignal | undefined,
-    begin: (plan: LoadPlan, files: readonly FileDescriptor[]) => Promise<T>,
+    begin: (planned: PlannedFields, files: readonly FileDescriptor[]) => Promise<T>,
   ): Promise<T> {
     const { proposer, selections } = this.#deps;
     let accepted: Accepted | undefined;
     const accept = (plan: LoadPlan, files: readonly FileDescriptor[]): void => {
-      accepted = { workers: new Set(plan.workers), files };
+      accepted = { workers: new Set(loadingWorkers(plan)), files };
       this.#accepted.add(accepted);
     };
     try {
-      const { plan, files, selected } = await this.#plan({ path, to, selection }, signal, accept);
+      const { plan, files, selected, survey } = await this.#plan({ path, to, selection, base }, signal, accept);
+      const planned = { plan, versions: packVersions(files), ...baseFilesOf(survey) };
       if (selection !== undefined) await selections.add(path, selection, pin ? selected.map((file) => file.path) : []);
       else if (pin) await proposer.propose({ kind: "pin", path, pinned: true, timeMs: proposer.nowMs() });
-      if (!pin) return await begin(plan, files);
+      if (!pin) return await begin(planned, files);
       return await begin(
-        plan,
+        planned,
         files.map((file) => ({ ...file, pinned: true })),
       );
     } finally {
@@ -156,15 +179,13 @@ export class JobPlanner {
     const { proposer } = this.#deps;
     const signal = AbortSignal.any([stopping, cancelling]);
     try {
-      const document = await this.plan(seed, signal, async (plan, files) => {
+      const document = await this.plan(seed, signal, async (fields, files) => {
         const timeMs = proposer.nowMs();
-        const versions = packVersions(files);
         const planned: JobDocument = {
           ...unplanned(seed, timeMs),
           state: "running",
           startedMs: timeMs,
-          plan,
-          versions,
+          ...fields,
         };
         await proposer.propose({ kind: "put-job", jobId: id, document: writeJobDocument(planned), timeMs });
         signal.throwIfAborted();
@@ -191,7 +212,7 @@ export class JobPlanner {
   }
 
   async #plan(
-    { path, to, selection }: Wanted,
+    { path, to, selection, base }: Wanted,
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
@@ -204,28 +225,46 @@ export class JobPlanner {
       selection === undefined
         ? this.#autoEstimate(path, all)
         : { skipped: skippedOf(all, files), ...this.#unmatched(path, all, selection) };
-    const live = this.#plannedWorkers(to);
-    const { blockMap, slices } = this.#deps;
     const budget = this.#deps.originBudgetOf?.(path);
     const rates = { ...this.#deps.rates, ...(budget === undefined ? {} : { originBudgetBytesPerSecond: budget }) };
-    const prices = this.#deps.prices?.();
-    const { domains } = this.#deps.registry;
-    const planner = new LoadPlanner({
-      path,
-      to,
-      live,
-      blockMap,
-      rates,
-      domains,
-      ...(prices === undefined ? {} : { prices }),
-    });
-    await slices.forEach(files, (file) => planner.add(file), signal);
-    const plan = { ...planner.finish(this.#deps.files.leftOutBelow(path)), ...savings };
+    const plain = await this.#plannerOf({ path, to, rates }, files, signal);
+    // Prices do not foresee the traffic of `workers://` files, which a base shrinks as well.
+    const mayEncode = plain.mayEncode() || (base !== undefined && this.#hasSeveralRegions());
+    const survey = mayEncode ? await this.#deps.survey?.of({ path, files, base }, signal) : undefined;
+    // Workers and their caches may have changed during the survey.
+    const planner = survey === undefined ? plain : await this.#plannerOf({ path, to, rates, survey }, files, signal);
+    const plan = {
+      ...planner.finish(this.#deps.files.leftOutBelow(path)),
+      ...savings,
+      ...(base === undefined || survey === undefined ? {} : { base: { path: base.path, files: survey.bases.size } }),
+    };
     if (accept !== undefined) {
       planner.refuseProblems(plan);
       accept(plan, files);
     }
-    return { plan, files, selected, planner, rates };
+    return { plan, files, selected, planner, rates, survey };
+  }
+
+  async #plannerOf(
+    given: { readonly path: Path; readonly to: string; readonly rates: LoadRates; readonly survey?: Survey },
+    files: readonly FileDescriptor[],
+    signal: AbortSignal | undefined,
+  ): Promise<LoadPlanner> {
+    const { blockMap, slices, registry } = this.#deps;
+    const prices = this.#deps.prices?.();
+    const planner = new LoadPlanner({
+      ...given,
+      live: this.#plannedWorkers(given.to),
+      blockMap,
+      domains: registry.domains,
+      ...(prices === undefined ? {} : { prices }),
+    });
+    await slices.forEach(files, (file) => planner.add(file), signal);
+    return planner;
+  }
+
+  #hasSeveralRegions(): boolean {
+    return new Set(Array.from(this.#deps.registry.live(), ({ address }) => locationOfPlace(address.place))).size > 1;
   }
 
   #select(path: Path, files: readonly FileDescriptor[], selection: FileSelection): FileDescriptor[] {
@@ -252,6 +291,11 @@ export class JobPlanner {
     }
     return bytes;
   }
+}
+
+function baseFilesOf(survey: Survey | undefined): Pick<JobDocument, "baseFiles"> {
+  const pairs = Array.from(survey?.bases ?? [], ([{ id }, bases]) => [id, bases.map((base) => base.id)] as const);
+  return pairs.length === 0 ? {} : { baseFiles: Object.fromEntries(pairs) };
 }
 
 /** Files with identical content are fetched once. */

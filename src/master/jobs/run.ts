@@ -3,11 +3,13 @@
  * Synchronous and without I/O: block map changes, reports and worker events go in; orders and a verdict come out.
  *
  * A file is done on a worker when the worker has reported it *and* the block map shows it complete. The job waits a
- * bounded time for a lost worker, and then fails that worker's files.
+ * bounded time for a lost worker, and then fails that worker's files. An entry worker gets orders too, but the job
+ * neither waits for it nor fails with it: the targets then read the store themselves.
  */
 
 import { present } from "../../base/assert.ts";
-import type { JobFailure, JobStatus, JobWorkerProgress } from "../../base/cluster.ts";
+import type { JobFailure, JobStatus, JobWorkerProgress, WireTraffic } from "../../base/cluster.ts";
+import type { EgressCount } from "../../base/egress/egress.ts";
 import { errorTable, isErrorCode } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { InodeId, JobId, WorkerId } from "../../base/ids.ts";
@@ -15,6 +17,7 @@ import { type JobDocument, type JobMark, jobFailuresMax, unpackVersions } from "
 import { type BlockMap, type Coverage, coverageBytes } from "../workers/block-map.ts";
 import { SlotSet } from "../workers/slot-set.ts";
 import { jobStatus } from "./status.ts";
+import { addTraffic } from "./wire-traffic.ts";
 
 export type JobRunLimits = {
   /** Time allowed for a lost worker to return. */
@@ -28,6 +31,8 @@ export type JobRunLimits = {
   readonly orderFilesMax: number;
   /** Origin byte counts arrive shortly after the last block. A job waits this long for missing ones. */
   readonly originSettleMs: number;
+  /** Likewise for the reports of encoded traffic. */
+  readonly trafficSettleMs: number;
   /** A file is ordered again if the block map does not confirm the worker's report within this time. */
   readonly confirmMs: number;
 };
@@ -39,6 +44,7 @@ export const jobRunLimits: JobRunLimits = {
   rateWindowMs: 5000,
   orderFilesMax: 500,
   originSettleMs: 600,
+  trafficSettleMs: 1500,
   confirmMs: 10_000,
 };
 
@@ -124,6 +130,8 @@ export class JobRun {
   readonly #startedMonotonicMs: number;
   /** Origin bytes that block owners outside the job have read since it began. */
   #relayedOriginBytes: number;
+  #traffic: WireTraffic | undefined;
+  #isEntryDue = false;
   #overSinceMs: number | undefined;
   /** Incremented on every change that is visible to watchers. */
   changes = 0;
@@ -148,6 +156,7 @@ export class JobRun {
     this.#failures = (options.failures ?? []).slice(0, jobFailuresMax);
     this.#failedCount = options.failures?.length ?? 0;
     this.#relayedOriginBytes = options.mark.relayed ?? 0;
+    this.#traffic = options.mark.traffic;
     let bytes = 0;
     options.files.forEach((file, index) => {
       this.#indexOf.set(file.id, index);
@@ -175,8 +184,23 @@ export class JobRun {
     }
   }
 
+  /** Whether the worker is a target or the entry worker. */
   has(worker: WorkerId): boolean {
-    return this.#parts.has(worker);
+    return this.#parts.has(worker) || worker === this.#entryWorker();
+  }
+
+  #entryWorker(): WorkerId | undefined {
+    return this.document.plan.encoding?.entryWorker;
+  }
+
+  /** A worker's report of this job's traffic between regions. */
+  moved(count: EgressCount): void {
+    this.#traffic = addTraffic(this.#traffic, count);
+    this.changes++;
+  }
+
+  get traffic(): WireTraffic | undefined {
+    return this.#traffic;
   }
 
   /** Counts partly received blocks: with many in flight on a slow link, none completes for a long time. */
@@ -202,10 +226,10 @@ export class JobRun {
    */
   promisedBytes(worker: WorkerId, except?: ReadonlySet<string>): number {
     const part = this.#parts.get(worker);
-    if (part === undefined) return 0;
+    if (!this.has(worker)) return 0;
     let bytes = 0;
     this.files.forEach((file, index) => {
-      if (!part.failed.has(index) && except?.has(file.id) !== true) bytes += file.sizeBytes;
+      if (part?.failed.has(index) !== true && except?.has(file.id) !== true) bytes += file.sizeBytes;
     });
     return bytes;
   }
@@ -222,6 +246,7 @@ export class JobRun {
     { isFirst = false, trustComplete = false }: { readonly isFirst?: boolean; readonly trustComplete?: boolean } = {},
   ): void {
     const part = this.#parts.get(worker);
+    if (worker === this.#entryWorker()) this.#isEntryDue = true;
     if (part === undefined) return;
     part.live = true;
     part.lostSinceMs = undefined;
@@ -335,6 +360,7 @@ export class JobRun {
 
   /** Reorders all unfinished files from live workers. */
   orderAgain(nowMs: number): void {
+    this.#isEntryDue = true;
     for (const part of this.#parts.values()) {
       if (!part.live) continue;
       for (let index = 0; index < this.files.length; index++) {
@@ -345,7 +371,7 @@ export class JobRun {
 
   /** Orders that are due now. */
   takeOrders(nowMs: number): LoadOrder[] {
-    const orders: LoadOrder[] = [];
+    const orders = this.#takeEntryOrders();
     for (const part of this.#parts.values()) {
       if (!part.live || part.due.size === 0) continue;
       let files: FileDescriptor[] = [];
@@ -362,6 +388,19 @@ export class JobRun {
       if (files.length > 0) orders.push({ worker: part.id, files });
     }
     return orders;
+  }
+
+  /** The entry worker's copies are evictable, even if those of the targets are pinned. */
+  #takeEntryOrders(): LoadOrder[] {
+    const worker = this.#entryWorker();
+    if (worker === undefined || !this.#isEntryDue) return [];
+    this.#isEntryDue = false;
+    const { orderFilesMax } = this.#limits;
+    const files = this.files.map((file) => ({ ...file, pinned: false }));
+    return Array.from({ length: Math.ceil(files.length / orderFilesMax) }, (_, i) => ({
+      worker,
+      files: files.slice(i * orderFilesMax, (i + 1) * orderFilesMax),
+    }));
   }
 
   /** Samples throughput, and fails the files of workers that have been lost for too long. */
@@ -391,7 +430,7 @@ export class JobRun {
     return true;
   }
 
-  /** Time since the job was over; undefined while it runs or waits for origin byte counts. */
+  /** Time since the job was over; undefined while it runs or waits for byte counts. */
   settledForMs(nowMs: number): number | undefined {
     if (!this.isOver) {
       this.#overSinceMs = undefined;
@@ -401,8 +440,13 @@ export class JobRun {
     const overMs = nowMs - this.#overSinceMs;
     let originBytes = this.#relayedOriginBytes;
     for (const part of this.#parts.values()) originBytes += part.originCounted;
-    const isCounted = this.#failedCount > 0 || originBytes >= this.document.plan.originBytes;
-    return isCounted || overMs >= this.#limits.originSettleMs ? overMs : undefined;
+    if (this.#failedCount > 0) return overMs;
+    const { plan } = this.document;
+    const { originSettleMs, trafficSettleMs } = this.#limits;
+    const lacksOrigin = originBytes < plan.originBytes && overMs < originSettleMs;
+    const lacksTraffic =
+      (this.#traffic?.plainBytes ?? 0) < (plan.encoding?.plainBytes ?? 0) && overMs < trafficSettleMs;
+    return lacksOrigin || lacksTraffic ? undefined : overMs;
   }
 
   /** The final state if the job ended now. */
@@ -440,7 +484,7 @@ export class JobRun {
     for (const { id, incarnation, originAbsolute, originCounted } of this.#parts.values()) {
       if (incarnation !== "") origin[id] = { incarnation, absolute: originAbsolute, counted: originCounted };
     }
-    return { origin, relayed: this.#relayedOriginBytes };
+    return { origin, relayed: this.#relayedOriginBytes, ...(this.#traffic && { traffic: this.#traffic }) };
   }
 
   get relayedOriginBytes(): number {
@@ -492,6 +536,7 @@ export class JobRun {
       elapsedSeconds,
       failed: this.#failures,
       relayedOriginBytes: this.#relayedOriginBytes,
+      traffic: this.#traffic,
       ...(rate > 0 ? { etaSeconds: (bytesTotal - bytesDone) / rate } : {}),
     });
   }

@@ -1,6 +1,6 @@
 /** Builds the public status of a job, and the document stored when it ends. */
 
-import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan } from "../../base/cluster.ts";
+import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/cluster.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { type JobDocument, writeJobDocument } from "../state/job-document.ts";
 
@@ -13,10 +13,13 @@ export function jobStatus(
     readonly elapsedSeconds: number;
     readonly failed: readonly JobFailure[];
     readonly relayedOriginBytes: number;
+    readonly traffic: WireTraffic | undefined;
     readonly etaSeconds?: number;
   },
 ): JobStatus {
   const { plan } = document;
+  const { traffic } = numbers;
+  const entryWorker = plan.encoding?.entryWorker;
   const sum = (of: (worker: JobWorkerProgress) => number): number =>
     numbers.workers.reduce((total, worker) => total + of(worker), 0);
   const originBytes = numbers.relayedOriginBytes + sum(({ originBytes: bytes }) => bytes);
@@ -52,7 +55,14 @@ export function jobStatus(
       : { plannedDollars: plan.egress.dollars, copiesDollars: plan.egress.copiesDollars }),
     ...(document.selection === undefined ? {} : { selection: document.selection }),
     ...(document.planError === undefined ? {} : { errorCode: document.planError.code }),
+    ...(traffic === undefined || traffic.wireBytes === traffic.plainBytes ? {} : { encoding: traffic }),
+    ...(entryWorker === undefined ? {} : { entryWorker }),
   };
+}
+
+/** The workers that get orders: the targets and the entry worker. */
+export function loadingWorkers({ workers, encoding }: LoadPlan): readonly WorkerId[] {
+  return encoding?.entryWorker === undefined ? workers : [encoding.entryWorker, ...workers];
 }
 
 /** Minimum load time divided by actual time. For a running job, the actual time is extrapolated from its progress. */
@@ -94,12 +104,14 @@ export function endedStatus(id: JobId, document: JobDocument): JobStatus {
     elapsedSeconds: Math.max(0.001, elapsedMs / 1000),
     failed: document.failed,
     relayedOriginBytes: document.relayedOriginBytes ?? 0,
+    traffic: document.traffic,
   });
 }
 
 /** The worker's jobs that have ended since `sinceMs`. */
 export function endedOn(worker: WorkerId, ended: Iterable<JobStatus>, sinceMs: number): JobId[] {
   return [...ended]
-    .filter(({ finishedMs = 0, workers }) => finishedMs >= sinceMs && workers.some((part) => part.worker === worker))
+    .filter(({ finishedMs = 0 }) => finishedMs >= sinceMs)
+    .filter(({ workers, entryWorker }) => entryWorker === worker || workers.some((part) => part.worker === worker))
     .map(({ id }) => id);
 }

@@ -22,7 +22,7 @@ import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import type { AliasStore } from "./alias-store.ts";
 import { AliasSwitches, leadingFor, newestFor } from "./alias-switches.ts";
 import type { Line } from "./decisions.ts";
-import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
+import { baseOf, type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
 import { nameOf, priorityDefault } from "./demand-names.ts";
 import type { HomeMirror } from "./home-mirror.ts";
 import type { ModelLines } from "./model-lines.ts";
@@ -244,7 +244,8 @@ export class Automation implements PolicyDemands {
   demandsOf(decisions: readonly Decision[]): PolicyDemand[] {
     const workers = this.readiness.workers();
     const demands: PolicyDemand[] = [];
-    for (const { governing, wanted, newest } of decisions) {
+    for (const decision of decisions) {
+      const { governing, wanted, newest } = decision;
       if (governing === undefined) continue;
       const { spread, policy } = governing.rule;
       if (spread === undefined) continue;
@@ -258,6 +259,7 @@ export class Automation implements PolicyDemands {
           files: wantedFiles(version),
           selection: policy.selection,
           priority,
+          base: baseOf(decision, version),
           isNew: version === newest && readyMs === undefined,
           isEverywhere: spread.count === undefined,
         };

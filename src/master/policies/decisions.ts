@@ -2,6 +2,7 @@
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
+import type { BaseModel } from "../state/job-document.ts";
 import type { Governing } from "./policy-store.ts";
 
 export type Version = {
@@ -65,6 +66,12 @@ export type Circumstances = {
 /** The files of a version that are loaded and retained, and that make it READY. */
 export function wantedFiles({ files, selected }: Pick<Version, "files" | "selected">): readonly FileDescriptor[] {
   return selected ?? files;
+}
+
+/** The latest other version that was READY, preferably one that is still retained: the targets probably have it. */
+export function baseOf({ versions, held }: Decision, version: Version): BaseModel | undefined {
+  const base = [...held, ...versions.toReversed()].find((each) => each !== version && each.readyMs !== undefined);
+  return base && { path: base.path, ...(base.isCurrent ? {} : { commit: base.commit }) };
 }
 
 export function decide(line: Line, { nowMs, lacksRoom, isChecked = () => true }: Circumstances): Decision {

@@ -3,8 +3,8 @@
 import { Inspection } from "../../base/models/inspection.ts";
 import type { Path } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
+import { FileReader, type FileReaderDependencies } from "../models/file-reader.ts";
 import { Automation, type AutomationDependencies } from "./automation.ts";
-import { FileReader, type FileReaderDependencies } from "./file-reader.ts";
 import { ModelLines, type ModelLinesDependencies } from "./model-lines.ts";
 import { blockingCauses } from "./obstacles.ts";
 import { PolicyStore } from "./policy-store.ts";

@@ -7,10 +7,11 @@ import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
-import { fileVersionId, type InodeId } from "../../base/ids.ts";
+import type { InodeId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import type { RevisionFile } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
+import { committedFile } from "../models/committed-files.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 
 const treesMax = 100;
@@ -37,14 +38,14 @@ export class RevisionTrees {
 
   /** All files of a commit. Throws `not-found` if the commit is no longer stored. */
   filesOf(root: Path, commit: string): FileDescriptor[] {
-    return [...this.#tree(root, commit).files.values()].map((file) => descriptorOf(root, file));
+    return [...this.#tree(root, commit).files.values()].map((file) => committedFile(root, file));
   }
 
   /** Throws `not-found`, `is-a-directory`. */
   file(root: Path, commit: string, relative: string): FileDescriptor {
     const tree = this.#tree(root, commit);
     const file = tree.files.get(relative);
-    if (file !== undefined) return descriptorOf(root, file);
+    if (file !== undefined) return committedFile(root, file);
     if (tree.children.has(relative)) throw new HeadpondError("is-a-directory", `${root}/${relative} is a directory`);
     throw missing(root, commit, relative);
   }
@@ -139,20 +140,6 @@ function treeOf(list: readonly RevisionFile[]): Tree {
   }
   const sorted = Array.from(children, ([path, names]) => [path, [...names].sort(compareBytes)] as const);
   return { files, children: new Map(sorted) };
-}
-
-function descriptorOf(root: Path, file: RevisionFile): FileDescriptor {
-  const { path, digest, ...rest } = file;
-  const inodeId = file.inodeId as InodeId;
-  return {
-    ...rest,
-    id: fileVersionId(inodeId, file.contentVersion),
-    inodeId,
-    path: joinPath(root, path),
-    blockSizeBytes: blockSizeBytesDefault,
-    pinned: false,
-    ...(digest === undefined ? {} : { digest }),
-  };
 }
 
 function missing(root: Path, commit: string, relative: string): HeadpondError {

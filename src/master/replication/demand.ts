@@ -6,6 +6,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
+import type { BaseModel } from "../state/job-document.ts";
 
 export const drainPriority = 7;
 export const healPriority = 3;
@@ -24,6 +25,8 @@ export type Demand = {
   readonly name?: string;
   /** The selection that picks `files` from `path`, if they are not all of its files. */
   readonly selection?: FileSelection | undefined;
+  /** An earlier version, against which the files may be sent as deltas. */
+  readonly base?: BaseModel | undefined;
 };
 
 export function fileDemand(file: FileDescriptor, copies: number, priority: number, near?: Place): Demand {

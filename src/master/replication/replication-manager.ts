@@ -24,6 +24,7 @@ import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { CachedContents } from "../models/cached-contents.ts";
 import type { Models } from "../models/models.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
+import { baseFields } from "../state/job-document.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -492,7 +493,7 @@ export class ReplicationManager {
   /** Rejects only with `not-leader`. */
   async #startLoad({ path, key, workers, bytes, demand }: CopyTask, release: Release): Promise<void> {
     const { clock, jobs, logger } = this.#deps;
-    const { priority, name, selection } = demand;
+    const { priority, name, selection, base } = demand;
     const keys = workers.map((id) => `${id} ${key}`);
     // Cleared when the load succeeds.
     if (this.#retryMs.size < retriesRememberedMax) {
@@ -500,7 +501,14 @@ export class ReplicationManager {
     }
     try {
       const to = `worker=${workers.join("|")}`;
-      const { job } = await jobs.load({ path, to, priority, wish: name, ...(selection && { selection }) });
+      const { job } = await jobs.load({
+        path,
+        to,
+        priority,
+        wish: name,
+        ...(selection && { selection }),
+        ...baseFields(base),
+      });
       this.#jobs.set(job.id, { keys, name, release });
       logger.info("started a replication load", { path, workers, bytes, jobId: job.id });
     } catch (error) {

@@ -23,9 +23,10 @@ import { isUploading, publishedVersion, versionOfRevision } from "../models/vers
 import type { AliasStore, Followed } from "../policies/alias-store.ts";
 import type { PolicyService } from "../policies/policy-service.ts";
 import type { RevisionTrees } from "../policies/revision-trees.ts";
+import { baseFields } from "../state/job-document.ts";
 import type { DataService } from "./data.ts";
 
-type OnPaths = { readonly path?: string; readonly from?: string; readonly to?: string };
+type OnPaths = { readonly path?: string; readonly from?: string; readonly to?: string; readonly base?: string };
 
 /** Carries a request's commit from `aliased` to `pinnedReads`. Never serialized. */
 const pinned: unique symbol = Symbol("the commit that an alias leads to");
@@ -49,6 +50,16 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
     // If versions are separate directories, the path alone identifies the version.
     const isOverwritten = commit !== undefined && alias.path.startsWith(`${target.path}@`);
     return { ...request, path, ...(isOverwritten ? { [pinned]: { root: target.path, commit } } : {}) };
+  };
+  /** The base of a load may be an alias too. */
+  const withBaseFollowed = (request: OnPaths): OnPaths & { readonly baseCommit?: string } => {
+    const found = find(request.base);
+    if (found === undefined) return request;
+    const version = at({}, found)[pinned];
+    return {
+      ...request,
+      ...baseFields(version ? { path: version.root, commit: version.commit } : { path: found.path }),
+    };
   };
   /** Rewrites a status to the path that the client used. */
   const shown = (status: FileStatus, { alias }: Followed): FileStatus => ({
@@ -103,7 +114,7 @@ export function aliased(handlers: Handlers<MasterMethods>, deps: AliasMiddleware
       case "follow":
       case "pin":
         return (given, context) => {
-          const request = given as OnPaths;
+          const request = withBaseFollowed(given as OnPaths);
           const found = find(request.path);
           if (found === undefined) return handler(request, context);
           return handler(rule.aliases === "pin" ? at(request, found) : { ...request, path: found.path }, context);

@@ -37,7 +37,7 @@ export const featureLevels: readonly { readonly level: number; readonly release:
       enables: "detecting files on file:// mounts that are replaced with the same size and time",
     },
     { level: 10, release: "0.6.0", enables: "workers:// mounts with an archive" },
-    { level: 11, release: "0.8.0", enables: "sites" },
+    { level: 11, release: "0.8.0", enables: "sites, savings from compression in the egress report" },
   ];
 
 /** Maximum nodes named in one message. */

@@ -5,11 +5,11 @@
 
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
-import { JobFailure, JobState, JobWorkerProgress, LoadPlan } from "../../base/cluster.ts";
+import { JobFailure, JobState, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/cluster.ts";
 import { HeadpondError, isErrorCode } from "../../base/errors.ts";
 import type { InodeId, JobId } from "../../base/ids.ts";
 import { FileSelection } from "../../base/models/selection-schema.ts";
-import { Count, PathSchema, TimeMs, Type } from "../../base/schema.ts";
+import { Count, FileVersionIdSchema, PathSchema, TimeMs, Type } from "../../base/schema.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 
 export type StoredJob = { readonly id: JobId; readonly document: string; readonly progress: string | undefined };
@@ -28,6 +28,17 @@ export const jobDocumentBytesMax = 1_000_000;
 /** Maximum failures stored per job. `reason` reports how many more there were. */
 export const jobFailuresMax = 1000;
 
+/** The model against which a load's files may be deltas. `commit` is set if its directory was overwritten. */
+const BaseModel = Type.Object({ path: PathSchema, commit: Type.Optional(Type.String()) });
+export type BaseModel = Static<typeof BaseModel>;
+
+/** A base as the fields of a load request. */
+export function baseFields(base: BaseModel | undefined): { readonly base?: string; readonly baseCommit?: string } {
+  return base === undefined
+    ? {}
+    : { base: base.path, ...(base.commit === undefined ? {} : { baseCommit: base.commit }) };
+}
+
 /**
  * A load request, journaled before its plan under the request's origin. It must be identical for every retry of the
  * request.
@@ -43,6 +54,7 @@ export const JobSeed = Type.Object({
   wish: Type.Optional(Type.String()),
   /** Normalized. */
   selection: Type.Optional(FileSelection),
+  base: Type.Optional(BaseModel),
   state: Type.Literal("planning"),
 });
 export type JobSeed = Static<typeof JobSeed>;
@@ -56,6 +68,11 @@ export const JobDocument = Type.Object({
   pin: Type.Boolean(),
   wish: Type.Optional(Type.String()),
   selection: Type.Optional(FileSelection),
+  base: Type.Optional(BaseModel),
+  /** Until the job ends: the ids of each file's base files, best first. */
+  baseFiles: Type.Optional(Type.Record(Type.String(), Type.Array(FileVersionIdSchema))),
+  /** Once the job has ended: its traffic between regions. */
+  traffic: Type.Optional(WireTraffic),
   state: JobState,
   createdMs: TimeMs,
   startedMs: Type.Optional(TimeMs),
@@ -84,6 +101,7 @@ export const JobMark = Type.Object({
   origin: Type.Record(Type.String(), Type.Object({ incarnation: Type.String(), absolute: Count, counted: Count })),
   /** Bytes read from the under store by other workers, as owners of blocks. */
   relayed: Type.Optional(Count),
+  traffic: Type.Optional(WireTraffic),
 });
 export type JobMark = Static<typeof JobMark>;
 

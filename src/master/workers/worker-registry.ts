@@ -71,6 +71,7 @@ export type Attach = {
   readonly keeps?: boolean;
   readonly featureLevel?: number;
   readonly takesZones?: boolean;
+  readonly encodes?: boolean;
   readonly labels?: Labels;
 };
 
@@ -127,6 +128,8 @@ export type RegisteredWorker = {
   featureLevel: number | undefined;
   /** It understands `zoned` in the worker list. */
   takesZones: boolean;
+  /** It sends and receives encoded blocks. */
+  encodes: boolean;
   /** A worker reattaches when they change, so `onLive` follows each change. */
   labels: Labels;
   /** Monotonic time of the last contact, or when the stream broke. */
@@ -320,6 +323,7 @@ export class WorkerRegistry {
       known.keeps = attach.keeps === true;
       known.featureLevel = attach.featureLevel;
       known.takesZones = attach.takesZones === true;
+      known.encodes = attach.encodes === true;
       const isRelabelled = JSON.stringify(known.labels) !== JSON.stringify(labels);
       known.labels = labels;
       known.isReporting = true;
@@ -363,6 +367,7 @@ export class WorkerRegistry {
       keeps: attach.keeps === true,
       featureLevel: attach.featureLevel,
       takesZones: attach.takesZones === true,
+      encodes: attach.encodes === true,
       labels,
       seenMonotonicMs: this.#clock.monotonicMs(),
       seenWallMs: this.#clock.wallMs(),

@@ -7,10 +7,12 @@
  */
 
 import {
+  addAmounts,
   type EgressAmounts,
   type EgressRow,
   type EgressSubject,
   egressAmountNames,
+  encodingAmountNames,
   otherSubjects,
 } from "../../base/egress/egress.ts";
 import { dayMs, type PeriodKind, periodAt, periodStartMs } from "../../base/egress/periods.ts";
@@ -81,6 +83,7 @@ function problemOf({ reports, rows, aside = [] }: CommandOf<"record-egress">): F
   const isSound =
     reports.every(([meter, sequence]) => isShort(meter) && sequence > 0 && isAmount(sequence)) &&
     rows.every((row) => isAmount(row.hourMs) && egressAmountNames.every((name) => isAmount(row[name]))) &&
+    rows.every((row) => encodingAmountNames.every((name) => isAmount(row[name] ?? 0))) &&
     aside.every(({ budget, meter, amount }) => isShort(budget) && isShort(meter) && isAmount(amount));
   return isSound ? undefined : fail("invalid", "an egress report contains invalid numbers");
 }
@@ -136,8 +139,7 @@ function add(
     if (old === undefined && subject.isFull) continue;
     const before = old === undefined ? undefined : (JSON.parse(old.toString("utf8")) as EgressAmounts);
     const { isFull: _isFull, ...about } = subject;
-    const sums = Object.fromEntries(egressAmountNames.map((name) => [name, (before?.[name] ?? 0) + row[name]]));
-    rows.replace(key, old, Buffer.from(JSON.stringify({ ...about, ...sums })));
+    rows.replace(key, old, Buffer.from(JSON.stringify({ ...about, ...addAmounts(before, row) })));
     if (old === undefined) counts[period] = count + 1;
     return;
   }

@@ -20,7 +20,13 @@ const firstLoadFields = {
   priority: Type.Optional(Type.Integer({ minimum: 0, maximum: 9 })),
   pin: Type.Optional(Type.Boolean()),
 };
-export const LoadRequest = Type.Object({ ...firstLoadFields, selection });
+const baseFields = {
+  /** A model that the targets have cached. Between regions, only the differences from it are sent. Since 0.8.0. */
+  base: Type.Optional(PathText),
+  /** The commit of `base`, if its directory has been overwritten since. */
+  baseCommit: Type.Optional(Type.String({ maxLength: 64 })),
+};
+export const LoadRequest = Type.Object({ ...firstLoadFields, selection, ...baseFields });
 export type LoadRequest = Static<typeof LoadRequest>;
 
 /** Totals of a `free` over all workers, and the files that it skipped because they are pinned or being loaded. */
@@ -46,12 +52,13 @@ export const jobMethods = {
       to: Type.Optional(firstLoadFields.to),
       selection,
       replicas: Type.Optional(Type.Integer({ minimum: 1, maximum: 1_000_000 })),
+      ...baseFields,
     }),
     LoadEstimate,
   ),
   load: unary(
     "load",
-    Type.Object({ ...firstLoadFields, ...mutation, selection }),
+    Type.Object({ ...firstLoadFields, ...mutation, selection, ...baseFields }),
     Type.Object({ job: JobStatus, plan: LoadPlan }),
   ),
   /** The paths of the models whose name contains `search`. Cached models come first. Any master answers. */

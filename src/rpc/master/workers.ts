@@ -46,6 +46,8 @@ export const workerMethods = {
       labels: WorkerStatus.properties.labels,
       /** The highest feature level that it supports. Absent before 0.5.0, when its version tells. */
       featureLevel: Type.Optional(Count),
+      /** The worker sends and receives encoded blocks. */
+      encodes: Type.Optional(Type.Boolean()),
     }),
     WorkerOrder,
   ),

@@ -268,6 +268,7 @@ export class MasterLink {
       keeps: true,
       featureLevel: newestFeatureLevel,
       takesZones: true,
+      encodes: true,
       labels: { ...worker.labels },
     };
     const background: Promise<void>[] = [];

@@ -9,16 +9,23 @@ import type { jobMethods } from "../../../rpc/master/jobs.ts";
 import { rightFor } from "../../../rpc/tickets.ts";
 import { shownArchive, shownJob, shownLease, shownModel, shownWait } from "../partial-views.ts";
 import { administrator, member, to } from "./callers.ts";
-import type { Rule, RulesOf } from "./rule.ts";
+import type { Check, Rule, RulesOf } from "./rule.ts";
 
 /** Maximum entries before filtering. */
 const listedMax = 10_000;
 
+/** The size of a delta tells how much a model has in common with its base. */
+const loadFromBase: Check<{ readonly path: string; readonly base?: string }> = {
+  allows: (requester, { path, base }) =>
+    requester.may("load", path) && (base === undefined || requester.may("read", base)),
+  names: ({ path, base }) => `load ${path}${base === undefined ? "" : ` and read ${base}`}`,
+};
+
 export const jobRules: RulesOf<typeof jobMethods> = {
-  planLoad: { ...to("load"), audit: "quiet", workerCertificate: "allow", aliases: "pin" },
-  estimate: { ...to("load"), audit: "quiet", workerCertificate: "allow", aliases: "pin" },
+  planLoad: { ...loadFromBase, audit: "quiet", workerCertificate: "allow", aliases: "pin" },
+  estimate: { ...loadFromBase, audit: "quiet", workerCertificate: "allow", aliases: "pin" },
   load: {
-    ...to("load"),
+    ...loadFromBase,
     audit: "change",
     workerCertificate: "allow",
     aliases: "pin",

@@ -42,6 +42,16 @@ export class FileReader {
     return Buffer.concat(chunks);
   }
 
+  /** Prefers a worker's copy, which costs no egress and outlives the file's version in the store. */
+  async readCached(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
+    try {
+      return await this.#fromReplica(file, position, length, signal);
+    } catch {
+      signal.throwIfAborted();
+      return this.read(file, position, length, signal);
+    }
+  }
+
   async #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
     const { registry, blockMap, network, partToken, clock } = this.#deps;
     const holders = registry.serving().filter(({ id }) => blockMap.isComplete(id, file.inodeId, file.contentVersion));

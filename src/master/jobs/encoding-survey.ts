@@ -1,0 +1,137 @@
+/**
+ * Reads what a plan needs to know about a model that crosses an encoded link: how well its weights compress, and which
+ * cached files of its base they can be deltas against. Whatever cannot be read in time only lessens the saving.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { indexesAmong } from "../../base/models/uploads.ts";
+import { parseModelJson } from "../../base/models/weight-headers.ts";
+import { type Path, relativePath } from "../../base/path.ts";
+import { MiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Logger } from "../../io/logger.ts";
+import type { BaseModel } from "../state/job-document.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import { type ModelFiles, matchBaseFiles } from "./base-files.ts";
+import { isSafetensors, modelRatio, safetensorsRatio } from "./compression-ratio.ts";
+
+const readTimeoutMs = 3000;
+const indexBytesMax = 32 * MiB;
+const indexesMax = 8;
+/** Larger trees get no base: the job's document stores the matches. */
+const matchedFilesMax = 5000;
+const ratiosMax = 1000;
+
+export type EncodingSurveyDependencies = {
+  /** The known files of a base, without a request to its store. Throws `not-found`, and `invalid` beyond `max`. */
+  readonly filesOfBase: (base: BaseModel, max: number, signal: AbortSignal) => Promise<readonly FileDescriptor[]>;
+  readonly read: (file: FileDescriptor, position: number, length: number, signal: AbortSignal) => Promise<Uint8Array>;
+  readonly blockMap: Pick<BlockMap, "holders">;
+  readonly clock: Clock;
+  readonly logger: Logger;
+};
+
+export type Survey = {
+  /** Expected wire bytes over plain bytes, without a base. */
+  readonly ratio: number;
+  /** The base files of each file that has any, best first. */
+  readonly bases: ReadonlyMap<FileDescriptor, readonly FileDescriptor[]>;
+};
+
+type Surveyed = {
+  readonly path: Path;
+  /** The files to load. */
+  readonly files: readonly FileDescriptor[];
+  readonly base: BaseModel | undefined;
+};
+
+export class EncodingSurvey {
+  readonly #deps: EncodingSurveyDependencies;
+  /** By file version. */
+  readonly #ratios = new BoundedMap<string, number>({ entriesMax: ratiosMax });
+
+  constructor(dependencies: EncodingSurveyDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Rejects only with the reason of `abort`. */
+  async of({ path, files, base }: Surveyed, abort: AbortSignal | undefined): Promise<Survey> {
+    const late = new AbortController();
+    const timer = this.#deps.clock.timer(readTimeoutMs, () =>
+      late.abort(new HeadpondError("timeout", `no answer within ${readTimeoutMs} ms`)),
+    );
+    const signal = abort === undefined ? late.signal : AbortSignal.any([abort, late.signal]);
+    try {
+      const [sampledRatio, bases] = await Promise.all([
+        this.#sampledRatio(files, signal),
+        base === undefined ? undefined : this.#bases(path, files, base, signal),
+      ]);
+      abort?.throwIfAborted();
+      return { ratio: modelRatio(files, sampledRatio ?? 1), bases: bases ?? new Map() };
+    } finally {
+      timer.clear();
+    }
+  }
+
+  /** The largest safetensors file stands for all. */
+  async #sampledRatio(files: readonly FileDescriptor[], signal: AbortSignal): Promise<number | undefined> {
+    let largest: FileDescriptor | undefined;
+    for (const file of files) {
+      if (isSafetensors(file.path) && file.sizeBytes > (largest?.sizeBytes ?? 0)) largest = file;
+    }
+    if (largest === undefined) return undefined;
+    const file = largest;
+    const read = (position: number, length: number) => this.#deps.read(file, position, length, signal);
+    const ratio =
+      this.#ratios.get(file.id) ?? (await this.#attempt(file.path, safetensorsRatio(file.sizeBytes, read), signal));
+    if (ratio !== undefined) this.#ratios.set(file.id, ratio);
+    return ratio;
+  }
+
+  async #bases(
+    path: Path,
+    files: readonly FileDescriptor[],
+    base: BaseModel,
+    signal: AbortSignal,
+  ): Promise<Survey["bases"] | undefined> {
+    const { filesOfBase, blockMap } = this.#deps;
+    if (files.length > matchedFilesMax) return undefined;
+    const baseFiles = (await this.#attempt(base.path, filesOfBase(base, matchedFilesMax, signal), signal)) ?? [];
+    const isCached = ({ inodeId, contentVersion }: FileDescriptor): boolean =>
+      [...blockMap.holders(inodeId, contentVersion)].length > 0;
+    if (!baseFiles.some((file) => isSafetensors(file.path) && isCached(file))) return undefined;
+    const models = await Promise.all([
+      this.#withIndexes(path, files, signal),
+      this.#withIndexes(base.path, baseFiles, signal),
+    ]);
+    const matches = Array.from(matchBaseFiles(...models), ([file, bases]) => [file, bases.filter(isCached)] as const);
+    return new Map(matches.filter(([, bases]) => bases.length > 0));
+  }
+
+  async #withIndexes(path: Path, files: readonly FileDescriptor[], signal: AbortSignal): Promise<ModelFiles> {
+    const names = new Set(indexesAmong(files.map((file) => file.path)));
+    const readable = files.filter((file) => names.has(file.path) && file.sizeBytes <= indexBytesMax);
+    const indexes = readable.slice(0, indexesMax).map(async (file) => {
+      const bytes = await this.#attempt(file.path, this.#deps.read(file, 0, file.sizeBytes, signal), signal);
+      return [relativePath(file.path, path), bytes === undefined ? undefined : parseModelJson(bytes)] as const;
+    });
+    return { path, files, indexes: new Map(await Promise.all(indexes)) };
+  }
+
+  async #attempt<T>(path: Path, work: Promise<T>, signal: AbortSignal): Promise<T | undefined> {
+    try {
+      return await untilAborted(work, signal);
+    } catch (error) {
+      if (!isHeadpondError(error, "not-found")) {
+        this.#deps.logger.warn("could not read a file to plan compression; the load may move more bytes", {
+          path,
+          error,
+        });
+      }
+      return undefined;
+    }
+  }
+}
