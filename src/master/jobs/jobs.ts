@@ -44,7 +44,7 @@ import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts"
 import { LoadSpans } from "./load-spans.ts";
 import { MeasuredRates, measuredRatesLimits, type OutsideSource } from "./measured-rates.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
-import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
+import { JobRun, type JobRunLimits, type LoadOrder, resumedFiles, workerView } from "./run.ts";
 import { endedOn, endedStatus, endedText, loadingWorkers } from "./status.ts";
 import { isTrafficOf } from "./wire-traffic.ts";
 
@@ -616,7 +616,10 @@ export class Jobs {
       const orders = run.takeOrders(nowMs);
       // The orders depend on the current worker list.
       if (orders.length > 0) this.#deps.orders.pushWorkerList();
-      for (const { worker, files } of orders) {
+      for (const order of orders) {
+        const { worker } = order;
+        const files = this.#neededOf(order, run.document.plan);
+        if (files.length === 0) continue;
         const { priority } = run.document;
         const bases = basesField(run.document, files);
         const together = domains.length > 1 ? { domains: [...domains] } : {};
@@ -626,6 +629,13 @@ export class Jobs {
           ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace, ...bases });
       }
     }
+  }
+
+  /** An entry worker skips the files that every target has. */
+  #neededOf({ worker, files }: LoadOrder, { workers, encoding }: LoadPlan): readonly FileDescriptor[] {
+    if (worker !== encoding?.entryWorker) return files;
+    const { blockMap } = this.#deps;
+    return files.filter((file) => workers.some((id) => !blockMap.isComplete(id, file.inodeId, file.contentVersion)));
   }
 
   /** Domains of all workers that are loading this job's files, for any job. */

@@ -54,6 +54,13 @@ test("a policy takes all that it can match, an alias its model and where it lead
     );
     // By way of an alias that she may read: it leads to what she may not.
     await assert.rejects(ann.call(methods.setAlias, { path: "/m/ann/chat@mine", target: prod }), denied);
+    const load = { path: "/m/ann/chat/v1", to: "all" };
+    await ann.call(methods.planLoad, { ...load, base: "/m/ann/chat/v0" });
+    for (const base of ["/m/bo/chat/v1", prod]) {
+      await assert.rejects(ann.call(methods.planLoad, { ...load, base }), denied);
+      await assert.rejects(ann.call(methods.estimate, { ...load, base }), denied);
+      await assert.rejects(ann.call(methods.load, { ...load, base }), denied);
+    }
     await assert.rejects(ann.call(methods.removePolicy, { name: "none" }), /there are ann$/);
     const budget = {
       from: "*",
