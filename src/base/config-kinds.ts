@@ -54,6 +54,10 @@ export function optionalText(help: string): Setting<string | undefined> {
   return { kind: "text", initial: undefined, help, parse };
 }
 
+export function optionalSecret(help: string): Setting<string | undefined> {
+  return { ...optionalText(help), shown: () => "***" };
+}
+
 export function duration(initial: string, help: string): Setting<number> {
   return { kind: "duration", initial, help, parse: (raw) => parseDurationMs(scalar(raw)) };
 }

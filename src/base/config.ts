@@ -27,6 +27,7 @@ import {
   names,
   optionalAddress,
   optionalChoice,
+  optionalSecret,
   optionalSize,
   optionalSpace,
   optionalText,
@@ -269,6 +270,15 @@ export const settings = {
   "access.issuers": issuers(
     "External token (JWT) issuers that masters trust while access control is on: OpenID Connect for people, Kubernetes for pods (docs/operations/access-control.md).",
   ),
+  "site.invitation": optionalSecret(
+    "An invitation from `headpond sites invite`, which makes this cluster a site (docs/guides/sites.md). It is used once, and can stay.",
+  ),
+  "site.invitationFile": optionalText(
+    "File with the invitation, instead of `site.invitation`. It is read again when it changes.",
+  ),
+  "sites.address": optionalText(
+    "At a home cluster: the `host:port` that invitations name. It leads to the data port of one or more workers.",
+  ),
   "audit.dir": optionalText(
     "Directory of the audit log. Default: `audit` in `master.dir` or in the first of `worker.dirs` (docs/operations/security.md).",
   ),
@@ -404,6 +414,7 @@ export function secretsOf(config: Config): string[] {
   const options = Object.entries(config["journal.zookeeper.storeOptions"]);
   return [
     ...Object.values(config["gateways.s3Keys"]),
+    ...(config["site.invitation"] === undefined ? [] : [config["site.invitation"]]),
     ...options.filter(([name, value]) => isSecretStoreOption(name, value)).map(([, value]) => value),
   ];
 }

@@ -39,6 +39,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["egress"], load: async () => (await import("./egress/egress.ts")).addEgress },
   { names: ["artifacts"], load: async () => (await import("./artifacts/artifacts.ts")).addArtifacts },
   { names: ["status", "cluster"], load: async () => (await import("./cluster.ts")).addCluster },
+  { names: ["sites"], load: async () => (await import("./sites.ts")).addSites },
   { names: ["journal"], load: async () => (await import("./journal/journal.ts")).addJournal },
   { names: ["login", "logout"], load: async () => (await import("./security/login.ts")).addLogin },
   { names: ["hooks"], load: async () => (await import("./hooks.ts")).addHooks },

@@ -31,6 +31,7 @@ import { Permissions } from "./permissions.ts";
 import { PriceList } from "./prices.ts";
 import { openProbe, type Probe, type ProbedWorker } from "./probes.ts";
 import type { ReadOptions } from "./read-options.ts";
+import { Sites } from "./sites.ts";
 
 const methods = masterService.methods;
 
@@ -120,6 +121,16 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    */
   get hooks(): Hooks {
     return new Hooks(this.#core.masters, this.#core.session);
+  }
+
+  /**
+   * Sites: other clusters that follow this one, and the home that this one follows.
+   *
+   * @example
+   * for (const { name, state } of (await client.sites.list()).sites) console.log(name, state);
+   */
+  get sites(): Sites {
+    return new Sites(this.#core.masters);
   }
 
   /**

@@ -18,6 +18,8 @@ const mayRaise: ReadonlySet<object> = new Set([
   methods.setAlias,
   methods.setPolicy,
   methods.setHook,
+  methods.inviteSite,
+  methods.joinHome,
   methods.setEgressBudget,
 ]);
 

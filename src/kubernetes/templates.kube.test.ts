@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { before, describe, test } from "node:test";
-import type { V1ConfigMap, V1PodSpec } from "@kubernetes/client-node";
+import type { V1ConfigMap, V1PodSpec, V1Service } from "@kubernetes/client-node";
 import { parse, parseAllDocuments } from "yaml";
 import { loadConfig } from "../base/config.ts";
 import { readTraceSettings } from "../io/tracing/settings.ts";
@@ -59,6 +59,54 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       ],
     ] as const) {
       await assert.rejects(template(values), message);
+    }
+  });
+
+  test("give only the masters a site's invitation, as a value or in an existing Secret", async () => {
+    const invitation = "hp_site1_made-up";
+    for (const [site, secretName] of [
+      [{ invitation }, "cache-headpond-invitation"],
+      [{ existingSecret: "from-vault" }, "from-vault"],
+    ] as const) {
+      const { kinds, config, master, worker } = await render({ site });
+      assert.equal(kinds.includes("Secret"), "invitation" in site);
+      assert.equal(config("master")["site.invitationFile"], "/run/headpond/site/invitation");
+      assert.equal(master?.volumes?.find(({ name }) => name === "site")?.secret?.secretName, secretName);
+      assert.ok(master?.containers[0]?.volumeMounts?.some(({ mountPath }) => mountPath === "/run/headpond/site"));
+      assert.ok(!worker?.volumes?.some(({ name }) => name === "site"));
+    }
+    assert.ok(!(await template({ site: { invitation } })).includes(invitation));
+    await assert.rejects(template({ site: { invitation, existingSecret: "a" } }), /either site\.invitation or/);
+    await assert.rejects(template({ site: { invitation: "Defaulted container" } }), /begins with hp_site/);
+  });
+
+  test("expose only the workers' data port to sites, and name that address in invitations", async () => {
+    const sourceRanges = ["192.0.2.0/24"];
+    const service = { enabled: true, port: 443, sourceRanges, annotations: { "lb.example/type": "tcp" } };
+    const values = {
+      sites: { address: "home.example:443", service, networkPolicy: true },
+      workers: { hostNetwork: false },
+    };
+    const objects = parseAllDocuments(await template(values)).map((document) => document.toJS() as V1Service | null);
+    const [exposed, policy] = objects
+      .filter((each) => each?.metadata?.name === "cache-headpond-sites")
+      .toSorted((a) => (a?.kind === "Service" ? -1 : 1));
+    assert.deepEqual(exposed?.spec?.ports, [{ name: "data", port: 443, targetPort: "data" }]);
+    assert.equal(exposed?.spec?.type, "LoadBalancer");
+    assert.equal(exposed?.spec?.selector?.["app.kubernetes.io/component"], "worker");
+    assert.deepEqual(exposed?.spec?.loadBalancerSourceRanges, sourceRanges);
+    assert.deepEqual(exposed?.metadata?.annotations, service.annotations);
+    assert.deepEqual((policy?.spec as { ingress: unknown[] }).ingress[0], {
+      from: [{ ipBlock: { cidr: "192.0.2.0/24" } }],
+      ports: [{ port: "data" }],
+    });
+    assert.equal((await render(values)).config("master")["sites.address"], "home.example:443");
+    for (const [sites, message] of [
+      [{ address: "https://home.example" }, /address/],
+      [{ service: { enabled: true, type: "NodePort", sourceRanges } }, /sourceRanges needs/],
+      [{ service: { enabled: true }, networkPolicy: true }, /hostNetwork/],
+    ] as const) {
+      await assert.rejects(template({ sites }), message);
     }
   });
 

@@ -41,6 +41,7 @@ import type { StatusService } from "./services/status.ts";
 import type { UpgradeService } from "./services/upgrade.ts";
 import type { Waits } from "./services/waits.ts";
 import type { WorkerService } from "./services/workers.ts";
+import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
@@ -62,6 +63,7 @@ export type Services = {
   readonly aliases: AliasService;
   readonly policies: PolicyService;
   readonly follow: FollowService;
+  readonly sites: Pick<Sites, "registry" | "membership" | "status">;
   readonly summaries: ModelSummaries;
   readonly activity: Activity;
   readonly waits: Waits;
@@ -221,6 +223,12 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     policies: settled((_request, context) => services.policies.list(context.signal)),
     setPolicy: leader((request, context) => services.policies.set(request, context)),
     removePolicy: leader((request, context) => services.policies.remove(request, context)),
+    sites: current(() => services.sites.status()),
+    inviteSite: leader((request) => services.sites.registry.invite(request)),
+    revokeSite: leader((request) => services.sites.registry.revoke(request)),
+    // A deposed leader must not refuse a site that its successor has invited.
+    admitSite: current((request) => services.sites.registry.admit(request)),
+    joinHome: leader(({ invitation }) => services.sites.membership.join(invitation)),
     followHome: settled((request, context) => services.follow.follow(request, context)),
     reportSite: leader((request, context) => services.follow.report(request, context)),
     siteReports: current((request) => services.follow.reports(request)),

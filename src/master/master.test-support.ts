@@ -51,6 +51,8 @@ export class TestMaster {
   alarm: string | undefined;
   /** Takes effect at the next start. */
   configuredAccess: MasterOptions["configuredAccess"];
+  /** Takes effect at the next start. */
+  sites: MasterOptions["sites"];
   readonly #openUnderStore: OpenUnderStore;
   readonly #limits: Partial<MasterLimits>;
   readonly #secrets: SecretKeys;
@@ -58,6 +60,7 @@ export class TestMaster {
   readonly #requestsPerSecond: number;
   readonly #issuers: MasterOptions["issuers"];
   readonly #outside: Outside | undefined;
+  readonly #storeNames: MasterOptions["storeNames"];
   readonly #siteLinks: MasterOptions["siteLinks"];
   readonly #certificates: Pick<MasterOptions, "hub" | "signCertificate">;
 
@@ -79,7 +82,7 @@ export class TestMaster {
       readonly outside?: Outside;
       /** Start on the data of an older release, which left the cluster at this level. */
       readonly featureLevel?: number;
-    } & Pick<MasterOptions, "hub" | "signCertificate" | "siteLinks"> = {},
+    } & Pick<MasterOptions, "hub" | "signCertificate" | "siteLinks" | "sites" | "storeNames"> = {},
   ) {
     this.clusterId = (options.clusterId ?? clusterId) as ClusterId;
     this.clock = options.clock ?? new NodeClock();
@@ -94,6 +97,8 @@ export class TestMaster {
     this.#issuers = options.issuers;
     this.#outside = options.outside;
     this.#siteLinks = options.siteLinks;
+    this.sites = options.sites;
+    this.#storeNames = options.storeNames;
     this.#certificates = { hub: options.hub, signCertificate: options.signCertificate };
     this.#limits = { settleMs: 10, listDelayMs: 1, ...options.limits };
   }
@@ -167,9 +172,10 @@ export class TestMaster {
       callerRates: new CallerRates(this.#requestsPerSecond, () => clock.monotonicMs()),
       issuers: this.#issuers,
       siteLinks: this.#siteLinks,
+      sites: this.sites,
       configuredAccess: this.configuredAccess ?? { grants: [] },
       ...this.#certificates,
-      storeNames: {
+      storeNames: this.#storeNames ?? {
         normalise: (uri) => uri,
         redact: (_uri, { secret, ...options }) => (secret === undefined ? options : { ...options, secret: "***" }),
       },

@@ -199,6 +199,7 @@ export class Master {
     orders.settleIn(this.#limits.settleMs - openMs, this.#limits.settleMaxMs - openMs);
     leader.intents.start();
     jobs.start();
+    this.#parts.sites.start();
     this.#parts.follow.start();
     replication.manager.start();
     housekeeping.start();
@@ -274,7 +275,15 @@ export class Master {
     this.#parts.archiver.stop();
     leader.sync.close();
     orders.pushRole();
-    const running = [replication.manager, jobs, housekeeping, leader.intents, hooks, this.#parts.follow];
+    const running = [
+      replication.manager,
+      jobs,
+      housekeeping,
+      leader.intents,
+      hooks,
+      this.#parts.follow,
+      this.#parts.sites,
+    ];
     await Promise.all(running.map((part) => part.stop()));
   }
 

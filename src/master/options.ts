@@ -28,6 +28,7 @@ import type { OpenModelLayer } from "./http/model-layer.ts";
 import { type LoadRates } from "./jobs/load-planner.ts";
 import { type MasterLimits } from "./limits.ts";
 import { type StoreNames } from "./services/mounts.ts";
+import type { SiteSettings } from "./sites/make-sites.ts";
 import { type OpenUnderStore } from "./state/under-stores.ts";
 
 /** Reads the whole log and reports any damage. */
@@ -94,7 +95,9 @@ export type MasterOptions = {
   readonly storeNames?: StoreNames;
   /** A worker counts as lost this long after its stream breaks. */
   readonly workerTimeoutMs?: number;
-  /** Default: no sites, and no home. */
+  /** The `site.*` and `sites.*` settings. */
+  readonly sites?: SiteSettings | undefined;
+  /** Replaces the registry of sites and the connection to home, for tests. */
   readonly siteLinks?: SiteLinks | undefined;
   readonly rates?: LoadRates;
   /** Namespace path of the Hub's repositories. Default: `hubRootDefault`. */

@@ -9,8 +9,9 @@ import type { MasterMethods } from "../rpc/master-service.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { Handlers } from "../rpc/server.ts";
 import { RpcServer } from "../rpc/server.ts";
+import type { Access } from "./auth/access.ts";
 import { makeEgress } from "./egress/make-egress.ts";
-import { makeFollow, noSiteLinks } from "./follow/make-follow.ts";
+import { makeFollow } from "./follow/make-follow.ts";
 import { makeHooks } from "./hooks/make-hooks.ts";
 import { Admin } from "./http/admin.ts";
 import { Forwarding } from "./http/forwarding.ts";
@@ -31,6 +32,7 @@ import { SelectionStore } from "./policies/selection-store.ts";
 import { makeReplication } from "./replication/make-replication.ts";
 import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
+import { makeSites } from "./sites/make-sites.ts";
 import { makeState } from "./state/make-state.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
 
@@ -153,8 +155,18 @@ export function makeMaster(context: MasterContext) {
     beforeReadySubscription: () => automation.skipReadyModels(),
     limits: limits.storeLooks,
   });
+  const sites = makeSites({
+    ...{ leadership, proposer, secrets, network, metrics, clock, logger },
+    settings: context.sites ?? {},
+    documents: () => namespace.documents,
+    keys: secretKeys,
+    access: (): Access => services.access,
+    isAccessOn: () => namespace.policy.isOn,
+    mount: (request, signal): Promise<unknown> => services.mounts.apply(request, signal),
+    leads: () => leadership.leads,
+  });
   const follow = makeFollow({
-    ...(context.siteLinks ?? noSiteLinks),
+    ...(context.siteLinks ?? sites.links),
     ...{ automation, aliases, mirror, revisions, leadership, namespace, slices, metrics, clock, logger },
     models: models.models,
     refresh: hooks.refresh,
@@ -166,6 +178,7 @@ export function makeMaster(context: MasterContext) {
   });
   const parts = {
     follow,
+    sites,
     state,
     leader,
     workers,

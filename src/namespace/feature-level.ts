@@ -103,7 +103,7 @@ function hasSelection(command: Command): boolean {
 /** An older leader would move aliases without waiting for sites, and at a site would not follow home. */
 function concernsSites(command: Command): boolean {
   if (command.kind !== "set-setting" || command.value === null) return false;
-  if (command.key.startsWith("home/")) return true;
+  if (/^(?:home\/|site\/|site-home$)/.test(command.key)) return true;
   return command.key.startsWith("policy/") && /"(?:sites|siteTo|waitForSitesMs)":/.test(command.value);
 }
 

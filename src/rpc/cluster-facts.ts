@@ -6,7 +6,7 @@ import type { ClusterFacts } from "../base/status/checks.ts";
 import type { MasterMethods } from "./master-service.ts";
 import type { ReplyOf, RequestOf } from "./method.ts";
 
-type Asked = "egressBudgets" | "policies" | "hooks" | "prices" | "why" | "kubernetesStatus" | "siteReports";
+type Asked = "egressBudgets" | "policies" | "hooks" | "prices" | "why" | "kubernetesStatus" | "siteReports" | "sites";
 export type AskLeader = <Name extends Asked>(
   name: Name,
   request: RequestOf<MasterMethods[Name]>,
@@ -26,7 +26,7 @@ export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: A
       return undefined;
     }
   };
-  const [budgets, policies, hooks, prices, why, kubernetes, siteReports] = await Promise.all([
+  const [budgets, policies, hooks, prices, why, kubernetes, siteReports, sites] = await Promise.all([
     optional("egressBudgets", {}),
     optional("policies", {}),
     optional("hooks", {}),
@@ -34,9 +34,10 @@ export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: A
     optional("why", { withReaders: true }),
     optional("kubernetesStatus", {}),
     optional("siteReports", {}),
+    optional("sites", {}),
   ]);
   return {
-    ...{ cluster, nowMs, leaderError, kubernetes, siteReports },
+    ...{ cluster, nowMs, leaderError, kubernetes, siteReports, sites },
     ...{ budgets: budgets?.budgets, policies: policies?.policies, hooks: hooks?.hooks },
     ...{ unpriced: prices?.unpriced, waits: why?.waits },
   };

@@ -16,6 +16,7 @@ import { jobMethods } from "./master/jobs.ts";
 import { locationMethods } from "./master/locations.ts";
 import { namespaceChangeMethods } from "./master/namespace-changes.ts";
 import { namespaceReadMethods } from "./master/namespace-reads.ts";
+import { siteMethods } from "./master/sites.ts";
 import { versionMethods } from "./master/versions.ts";
 import { workerMethods } from "./master/workers.ts";
 import { service } from "./method.ts";
@@ -33,5 +34,6 @@ export const masterService = service("headpond.master", 1, {
   ...egressMethods,
   ...workerMethods,
   ...followMethods,
+  ...siteMethods,
 });
 export type MasterMethods = typeof masterService.methods;

@@ -13,16 +13,18 @@ export const relayedMethods: readonly MethodName[] = [
   "checkChain",
   "confirm",
   "describe",
+  "followHome",
   "identify",
   "list",
   "location",
   "mounts",
+  "reportSite",
   "stat",
   "sync",
 ];
 
 /** Relayed without a token, because the request carries its own proof. */
-export const tokenlessMethods: readonly MethodName[] = [];
+export const tokenlessMethods: readonly MethodName[] = ["admitSite"];
 
 /** `GET /v1/relay/<id>/<block>` serves any block to the holder of a read ticket. */
 export const relayRoute = "relay";

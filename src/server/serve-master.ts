@@ -59,6 +59,7 @@ import {
 } from "./serve.ts";
 import { makeMovingJournal } from "./serve-journal.ts";
 import { openConfiguredStore, sharedJournalToFormat, verifyConfiguredStore } from "./serve-shared-journal.ts";
+import { siteSettingsOf } from "./site-settings.ts";
 import { version } from "./version.ts";
 
 export type ServeMasterOptions = {
@@ -160,6 +161,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       verifyJournal: () => verifyPlace(config, runtime, journal.place),
       openUnderStore: openUnderStoreWith(given, metrics),
       outside: receivers,
+      sites: siteSettingsOf(config, given),
       workerTimeoutMs: config["master.workerTimeout"],
       rates: definedRates(config),
       hubRoot: parsePath(config["gateways.hubRoot"]),

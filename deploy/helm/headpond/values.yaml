@@ -51,6 +51,34 @@ grants: []
 # change its URI, run `headpond unmount`.
 mounts: []
 
+# Makes this cluster a site of a home cluster (docs/guides/sites.md). Set one of these. It is used once, and can stay.
+site:
+  # What `headpond sites invite` printed at home.
+  invitation: ""
+  # Or the name of a Secret with the key `invitation`.
+  existingSecret: ""
+
+# Makes this cluster a home: one address in front of the workers' data port, for sites to connect to.
+sites:
+  # The HOST:PORT that invitations name: a DNS name or fixed address of the Service. Default: `sites invite --address`.
+  address: ""
+  service:
+    enabled: false
+    # LoadBalancer, NodePort or ClusterIP. A load balancer must pass TCP through, without ending TLS.
+    type: LoadBalancer
+    port: 7080
+    # 0: Kubernetes chooses one.
+    nodePort: 0
+    annotations: {}
+    loadBalancerClass: ""
+    # The addresses that sites connect from, as CIDRs. Empty: any.
+    sourceRanges: []
+    # Local keeps the sites' addresses, and avoids a hop between nodes.
+    externalTrafficPolicy: Local
+  # Creates a NetworkPolicy that admits sourceRanges, and all pods of this cluster, to the workers. It needs
+  # workers.hostNetwork: false.
+  networkPolicy: false
+
 # Scheduled backups of the masters' metadata. Empty: none.
 backup:
   # A bucket or directory that only this cluster writes backups to, e.g. s3://bucket/headpond-backups.

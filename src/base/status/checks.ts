@@ -11,6 +11,7 @@ import { describeFeatureLevel } from "../feature-level-status.ts";
 import { formatCount, formatDuration } from "../units.ts";
 import { checkArchive } from "./archives.ts";
 import { describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
+import { checkSiteMembership, type SiteMembership } from "./site-membership.ts";
 import { checkSiteReports, type SiteReports } from "./site-reports.ts";
 import { isStopped, type Wait } from "./waits.ts";
 
@@ -49,6 +50,7 @@ export type ClusterFacts = {
   readonly unpriced?: Maybe<readonly { readonly mount: string; readonly from: string }[]>;
   readonly waits?: Maybe<readonly Wait[]>;
   readonly kubernetes?: Maybe<KubernetesStatus>;
+  readonly sites?: Maybe<SiteMembership>;
   readonly siteReports?: Maybe<SiteReports>;
 };
 
@@ -69,6 +71,7 @@ export function checkCluster(facts: ClusterFacts): Finding[] {
     ...unchecked.map(warning("unchecked", "leader")),
     ...checkWorkers(cluster),
     ...checkKubernetes(facts),
+    ...checkSiteMembership(facts.sites ?? { sites: [] }),
     ...checkSiteReports(facts.siteReports ?? { sites: [] }),
     ...checkUpgrade(cluster),
     ...(cluster.archives ?? []).map((archive) => ({ code: "archive", ...checkArchive(archive) })),

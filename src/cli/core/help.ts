@@ -13,7 +13,7 @@ export const commandGroups: Readonly<Record<string, readonly string[]>> = {
   "Data:": ["mount", "unmount", "mounts", "fs", "fuse", "load", "estimate", "free", "jobs", "why"],
   "Models:": ["run", "models", "leases", "publish", "policy", "alias", "rollback", "artifacts"],
   "Costs and webhooks:": ["egress", "hooks"],
-  "Operations:": ["status", "cluster", "journal", "doctor", "report", "logs", "bench", "config"],
+  "Operations:": ["status", "cluster", "sites", "journal", "doctor", "report", "logs", "bench", "config"],
   "Security:": ["login", "logout", "access", "tokens", "certs", "secrets", "audit"],
   "Other:": ["version", "completion", "help"],
 };

@@ -1,6 +1,5 @@
 /** Assembles both sides of following: home's service and tracker, and a site's follower. A cluster may be both. */
 
-import { HeadpondError } from "../../base/errors.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { DesiredState, type DesiredStateDependencies } from "./desired-state.ts";
 import { FollowService, type FollowServiceDependencies } from "./follow-service.ts";
@@ -13,14 +12,6 @@ import { SiteTracker, type SiteTrackerDependencies } from "./site-tracker.ts";
 export type SiteLinks = Pick<SiteTrackerDependencies, "sites"> &
   Pick<FollowServiceDependencies, "siteOf"> &
   Pick<HomeFollowerDependencies, "home">;
-
-export const noSiteLinks: SiteLinks = {
-  sites: () => [],
-  siteOf: () => {
-    throw new HeadpondError("denied", "only a site may call this method");
-  },
-  home: () => undefined,
-};
 
 type FollowParts = SiteLinks &
   DesiredStateDependencies &

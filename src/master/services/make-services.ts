@@ -42,6 +42,7 @@ import { PolicyService } from "../policies/policy-service.ts";
 import { RevisionTrees } from "../policies/revision-trees.ts";
 import type { SelectionStore } from "../policies/selection-store.ts";
 import { type ReplicationParts } from "../replication/make-replication.ts";
+import type { Sites } from "../sites/make-sites.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { Activity } from "./activity.ts";
@@ -88,6 +89,7 @@ export type Components = {
   readonly automation: Automation;
   readonly hooks: Hooks;
   readonly follow: Follow;
+  readonly sites: Sites;
 };
 
 export function makeServices(context: MasterContext, parts: Components) {
@@ -310,6 +312,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       files,
     }),
     follow: parts.follow.service,
+    sites: parts.sites,
     policies,
     events,
     orders,
@@ -356,6 +359,7 @@ export function makeServices(context: MasterContext, parts: Components) {
       keys: secretKeys,
       secrets,
       hooks: hooks.book,
+      home: parts.sites.store,
       leadership,
     }),
   });
@@ -386,7 +390,17 @@ export function makeServices(context: MasterContext, parts: Components) {
     audit: context.audit ?? noAudit,
     rates: context.callerRates,
   });
-  return { handlers: audited, unguarded: handlers, activity, waits, housekeeping, archiver, access, accessService };
+  return {
+    handlers: audited,
+    unguarded: handlers,
+    activity,
+    waits,
+    housekeeping,
+    archiver,
+    mounts,
+    access,
+    accessService,
+  };
 }
 
 export function addAccessMetrics(metrics: Metrics, access: Pick<Access, "policy">): void {

@@ -1,6 +1,6 @@
 /**
  * Steps of a secret key rotation (docs/operations/security.md): report keys, generate one, transfer wrapped keys between masters
- * so that the client cannot read them, and re-encrypt the secrets of mounts, access keys and webhooks. Every step can
+ * so that the client cannot read them, and re-encrypt the secrets of mounts, access keys, webhooks and a site. Every step can
  * be repeated.
  */
 
@@ -21,6 +21,8 @@ export type SecretServiceDependencies = {
   readonly keys: SecretKeys;
   readonly secrets: MountSecrets;
   readonly hooks: Pick<HookStore, "sealed">;
+  /** A site's credential. */
+  readonly home: Pick<HookStore, "sealed">;
   readonly leadership: Leadership;
 };
 
@@ -87,8 +89,12 @@ export class SecretService {
   }
 
   #report(): SecretKeysReport {
-    const { keys, secrets, leadership, hooks } = this.#deps;
-    const states = leadership.mounts().map((mount) => secrets.state(mount));
+    const { keys, secrets, leadership, hooks, home } = this.#deps;
+    // A site's credential counts as the secret of one more mount.
+    const states = [
+      ...leadership.mounts().map((mount) => secrets.state(mount)),
+      ...home.sealed().map(({ keyId }) => (keyId === undefined ? "plain" : keyId === keys.id ? "sealed" : "other")),
+    ];
     const count = (state: (typeof states)[number]): number => states.filter((each) => each === state).length;
     const accessKeys = this.#accessKeys();
     const webhooks = hooks.sealed();
@@ -122,7 +128,7 @@ export class SecretService {
   }
 
   async #seal(signal: AbortSignal): Promise<void> {
-    const { keys, secrets, leadership, hooks } = this.#deps;
+    const { keys, secrets, leadership, hooks, home } = this.#deps;
     leadership.requireLeader();
     if (keys.id === undefined) {
       throw new HeadpondError("unsupported", "there is no key for secrets: `headpond secrets rotate` makes one");
@@ -148,7 +154,7 @@ export class SecretService {
         const sealAgain = Object.fromEntries(again) as Record<string, string>;
         await propose({ kind: "change-access", sealAgain, timeMs: leadership.proposer.nowMs() });
       }
-      for (const { setting: key, keyId, again } of hooks.sealed()) {
+      for (const { setting: key, keyId, again } of [...hooks.sealed(), ...home.sealed()]) {
         if (keyId === keys.id) continue;
         await propose({ kind: "set-setting", key, value: again(), timeMs: leadership.proposer.nowMs() });
       }

@@ -24,6 +24,7 @@ import { addFindingMetrics } from "../../master/services/finding-metrics.ts";
 import { addHealthMetrics } from "../../master/services/health-metrics.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
 import { addWaitMetrics } from "../../master/services/waits.ts";
+import { addSiteMetrics } from "../../master/sites/make-sites.ts";
 import { rpcServerMetrics } from "../../rpc/server-metrics.ts";
 import { makeMetrics } from "../../server/serve.ts";
 import { underStoreMetrics } from "../../under-store/metrics.ts";
@@ -50,6 +51,7 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addRolloutMetrics(metrics, inert()),
     addWaitMetrics(metrics, inert()),
     addFollowMetrics(metrics, inert()),
+    addSiteMetrics(metrics, inert()),
     addHealthMetrics(inert({ metrics }), inert()),
     addFindingMetrics(inert({ metrics }), inert(), inert()),
     addHubMetrics(metrics, inert()),

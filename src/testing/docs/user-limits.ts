@@ -52,6 +52,16 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "It gets copies of further ones",
     ],
   ],
+  Sites: [
+    ["master/sites/site-registry.ts#sitesMax", "Sites of one home", "`overloaded`"],
+    ["rpc/master/sites.ts#sitePathsMax", "Paths of one site", "`invalid`"],
+    ["master/sites/site-registry.ts#invitationMsMax", "Lifetime of an invitation", "`invalid`"],
+    [
+      "master/sites/site-tokens.ts#siteTokenMsMax",
+      "Lifetime of a site's token",
+      "The site gets a new one when it reaches home",
+    ],
+  ],
   "Policies and webhooks": [
     ["master/policies/policy-store.ts#policiesMax", "Policies", "A new one is refused"],
     ["master/policies/alias-store.ts#aliasesMax", "Aliases", "A new one is refused"],

@@ -5,6 +5,15 @@
 {{ regexReplaceAll "i$" . "iB" | quote }}
 {{- end -}}
 
+{{/* The name of the Secret with a site's invitation, if any. */}}
+{{- define "headpond.invitationSecret" -}}
+{{- if (.Values.site).invitation -}}
+{{ include "headpond.name" . }}-invitation
+{{- else -}}
+{{ (.Values.site).existingSecret | default "" }}
+{{- end -}}
+{{- end -}}
+
 {{- define "headpond.commonConfig" -}}
 cluster:
   name: {{ include "headpond.name" . }}
@@ -58,6 +67,14 @@ access:
       path: {{ .path | quote }}
     {{- end }}
   {{- end }}
+{{- with (.Values.sites).address }}
+sites:
+  address: {{ quote . }}
+{{- end }}
+{{- if include "headpond.invitationSecret" . }}
+site:
+  invitationFile: /run/headpond/site/invitation
+{{- end }}
 {{- end -}}
 
 {{- define "headpond.workerSettings" -}}

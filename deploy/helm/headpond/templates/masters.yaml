@@ -145,6 +145,9 @@ spec:
             - { name: data, mountPath: /var/lib/headpond }
             - { name: keys, mountPath: /run/headpond/keys, readOnly: true }
             - { name: restore, mountPath: /run/headpond/restore, readOnly: true }
+            {{- if include "headpond.invitationSecret" . }}
+            - { name: site, mountPath: /run/headpond/site, readOnly: true }
+            {{- end }}
             {{- include "headpond.volumeMounts" . | nindent 12 }}
       volumes:
         # Written by the hook in prepare.yaml, once a restore has been requested.
@@ -156,6 +159,11 @@ spec:
             sources:
               - secret: { name: {{ include "headpond.name" . }}-keys }
               - secret: { name: {{ include "headpond.name" . }}-admin }
+        {{- with include "headpond.invitationSecret" . }}
+        # Optional, because masters must start after a used invitation has been deleted.
+        - name: site
+          secret: { secretName: {{ quote . }}, defaultMode: 0440, optional: true }
+        {{- end }}
         {{- include "headpond.volumes" $component | nindent 8 }}
   volumeClaimTemplates:
     - apiVersion: v1

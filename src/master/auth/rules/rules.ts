@@ -14,6 +14,7 @@ import { locationRules } from "./locations.ts";
 import { namespaceChangeRules } from "./namespace-changes.ts";
 import { namespaceReadRules } from "./namespace-reads.ts";
 import type { AnyHandler, AnyRule, RulesOf } from "./rule.ts";
+import { siteRules } from "./sites.ts";
 import { versionRules } from "./versions.ts";
 import { workerRules } from "./workers.ts";
 
@@ -28,6 +29,7 @@ export const rules: RulesOf<MasterMethods> = {
   ...locationRules,
   ...namespaceChangeRules,
   ...namespaceReadRules,
+  ...siteRules,
   ...versionRules,
   ...workerRules,
 };

@@ -1,0 +1,34 @@
+/** Rules of the methods by which clusters become sites. */
+
+import { rootPath } from "../../../base/path.ts";
+import type { siteMethods } from "../../../rpc/master/sites.ts";
+import { administrator, anyone, member } from "./callers.ts";
+import type { RulesOf } from "./rule.ts";
+
+const change = { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" } as const;
+
+export const siteRules: RulesOf<typeof siteMethods> = {
+  sites: {
+    ...member,
+    audit: "quiet",
+    workerCertificate: "allow",
+    aliases: "ignore",
+    view: (requester) => ({
+      show: (membership) => {
+        if (requester.may("admin", rootPath)) return membership;
+        const { home } = membership;
+        // Problems may name any path.
+        const problems = home?.problems.length ? ["this site has a problem that an administrator can see"] : [];
+        return {
+          sites: [],
+          ...(home && { home: { ...home, paths: home.paths.filter((path) => requester.sees(path)), problems } }),
+        };
+      },
+    }),
+  },
+  inviteSite: change,
+  revokeSite: change,
+  joinHome: change,
+  // sites/site-registry.ts verifies the secret or the key in the request. Workers relay it.
+  admitSite: { ...anyone, audit: "change", workerCertificate: "allow", aliases: "ignore" },
+};

@@ -1,0 +1,255 @@
+/**
+ * Home's register of sites: it invites, admits and revokes them. Each site is a setting `site/NAME`, which holds only
+ * hashes of secrets. A site proves itself with a key that it chose when it joined, and gets short-lived tokens for it.
+ */
+
+import { HeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
+import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import {
+  describeRefusal,
+  type SiteRefusal,
+  type SiteStatus,
+  siteNamePattern,
+} from "../../base/status/site-membership.ts";
+import { formatDuration } from "../../base/units.ts";
+import type { Clock } from "../../io/clock.ts";
+import { randomSecret } from "../../io/crypto/random-secret.ts";
+import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
+import type { Network } from "../../io/network.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+import { formatInvitation, parseHomeAddress } from "./invitation.ts";
+import { type SiteTokens, siteTokenRenewalMs } from "./site-tokens.ts";
+
+type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
+type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
+
+const sitesMax = 1000;
+const invitationMsDefault = 86_400_000;
+const invitationMsMax = 30 * 86_400_000;
+/** A refused site tries again more often than this. */
+const refusalShownMs = 300_000;
+
+type Site = { readonly name: string; readonly paths: readonly Path[] };
+
+type SiteRecord = {
+  readonly name: string;
+  /** Unused. */
+  readonly invitation?: {
+    readonly secretHash: string;
+    readonly paths: readonly Path[];
+    readonly createdMs: number;
+    readonly expiresMs: number;
+  };
+  /** The cluster that used the last invitation. */
+  readonly member?: {
+    readonly secretHash: string;
+    readonly keyHash: string;
+    readonly paths: readonly Path[];
+    readonly joinedMs: number;
+    readonly revokedMs?: number;
+  };
+  /** The member before that one. */
+  readonly replacedKeyHash?: string;
+};
+
+export type SiteRegistryDependencies = StoredDocumentsParts & {
+  readonly tokens: SiteTokens;
+  /** The setting `sites.address`. */
+  readonly address: string | undefined;
+  readonly network: Pick<Network, "tls">;
+  readonly isAccessOn: () => boolean;
+  readonly clock: Clock;
+};
+
+export class SiteRegistry {
+  readonly #deps: SiteRegistryDependencies;
+  readonly #records: StoredDocuments<SiteRecord>;
+  /** A record and its tokens change in two commands, which no other change may come between. */
+  readonly #changing = new Mutex();
+  readonly #refused = new Map<string, { readonly refusal: SiteRefusal; readonly atMs: number }>();
+
+  constructor(dependencies: SiteRegistryDependencies) {
+    this.#deps = dependencies;
+    this.#records = new StoredDocuments(dependencies, "site/", sitesMax);
+  }
+
+  /** Called when this master becomes leader. */
+  begin(): void {
+    this.#records.forget();
+    this.#refused.clear();
+  }
+
+  /** The sites that have joined and are not revoked. */
+  joined(): Site[] {
+    return this.#records.all().flatMap((record) => joinedSite(record) ?? []);
+  }
+
+  /** Throws `denied` unless the caller is one of `joined`. */
+  siteOf(context: RequestContext): Site {
+    const name = this.#deps.isAccessOn() ? this.#deps.tokens.siteOf(context) : undefined;
+    const site = name === undefined ? undefined : joinedSite(this.#records.get(name));
+    if (site !== undefined) return site;
+    throw new HeadpondError("denied", "only a site that has joined may call this method, with access control on");
+  }
+
+  statuses(): SiteStatus[] {
+    const { clock } = this.#deps;
+    return this.#records.all().map((record) => {
+      const { refusal, atMs = Number.NEGATIVE_INFINITY } = this.#refused.get(record.name) ?? {};
+      const refused = clock.monotonicMs() - atMs < refusalShownMs ? refusal : undefined;
+      return { ...statusOf(record, clock.wallMs()), ...(refused && { refused }) };
+    });
+  }
+
+  async invite(request: Request<"inviteSite">): Promise<Reply<"inviteSite">> {
+    const { name, lifetimeMs = invitationMsDefault } = request;
+    const trust = this.#requireSecured();
+    if (!siteNamePattern.test(name)) {
+      throw new HeadpondError(
+        "invalid",
+        `${JSON.stringify(name)} cannot name a site: use up to 40 lower-case letters, digits and hyphens`,
+      );
+    }
+    if (lifetimeMs <= 0 || lifetimeMs > invitationMsMax) {
+      throw new HeadpondError(
+        "invalid",
+        `an invitation must expire within ${formatDuration(invitationMsMax)}, and not at once`,
+      );
+    }
+    const given = request.address ?? this.#deps.address;
+    if (given === undefined) {
+      throw new HeadpondError(
+        "invalid",
+        "this cluster does not know the address at which sites reach its workers' data port: pass --address HOST:PORT, or set sites.address",
+      );
+    }
+    const [address, paths, secret] = [parseHomeAddress(given), outermost(request.paths.map(parsePath)), randomSecret()];
+    const createdMs = this.#deps.clock.wallMs();
+    const invitation = { secretHash: hashOf(secret), paths, createdMs, expiresMs: createdMs + lifetimeMs };
+    await this.#changing.run(() =>
+      this.#records.change(name, (record) => {
+        if (joinedSite(record) === undefined || request.replace === true) return { ...record, name, invitation };
+        throw new HeadpondError(
+          "already-exists",
+          `the site ${name} has joined already: to reinstall it or to change its paths, add --replace`,
+        );
+      }),
+    );
+    this.#refused.delete(name);
+    const text = formatInvitation({ name, address, ...trust, secret });
+    return { name, invitation: text, address, paths, expiresMs: invitation.expiresMs };
+  }
+
+  revoke({ name, remove }: Request<"revokeSite">): Promise<Reply<"revokeSite">> {
+    return this.#changing.run(async () => {
+      const record = this.#records.get(name);
+      if (record === undefined)
+        throw new HeadpondError("not-found", `there is no site ${JSON.stringify(name)}: see \`headpond sites\``);
+      // Tokens first: after a failure in between, a site must not look revoked and still have access.
+      await this.#deps.tokens.revoke(name);
+      const { member } = record;
+      const isKept = member !== undefined && remove !== true;
+      await this.#records.change(name, () =>
+        isKept ? { name, member: { revokedMs: this.#deps.clock.wallMs(), ...member } } : undefined,
+      );
+      this.#refused.delete(name);
+      return {};
+    });
+  }
+
+  admit({ name, secret, key, tokenId }: Request<"admitSite">): Promise<Reply<"admitSite">> {
+    return this.#changing.run(async () => {
+      const { ca } = this.#requireSecured();
+      const record = this.#records.get(name);
+      const [secretHash, keyHash] = [hashOf(secret), hashOf(key)];
+      let site = isSame(keyHash, record?.member?.keyHash) ? joinedSite(record) : undefined;
+      site ??= await this.#redeem(name, record, secretHash, keyHash);
+      const token = await this.#deps.tokens.issue(name, site.paths, tokenId);
+      return { token, renewAfterMs: siteTokenRenewalMs, paths: [...site.paths], ca };
+    });
+  }
+
+  /** Makes the holder of the key the site's only member. Throws `denied`. */
+  async #redeem(name: string, record: SiteRecord | undefined, secretHash: string, keyHash: string): Promise<Site> {
+    const { invitation, member, replacedKeyHash } = record ?? {};
+    const joinedMs = this.#deps.clock.wallMs();
+    if (isSame(keyHash, member?.keyHash)) throw this.#refuse(name, "revoked");
+    if (isSame(keyHash, replacedKeyHash)) throw this.#refuse(name, "replaced");
+    if (isSame(secretHash, member?.secretHash)) throw this.#refuse(name, "used");
+    if (invitation === undefined || !isSame(secretHash, invitation.secretHash)) throw this.#refuse(name, "unknown");
+    if (invitation.expiresMs <= joinedMs) throw this.#refuse(name, "expired");
+    const { paths } = invitation;
+    await this.#deps.tokens.revoke(name);
+    await this.#records.change(name, () => ({
+      name,
+      member: { secretHash, keyHash, paths, joinedMs },
+      ...(member && { replacedKeyHash: member.keyHash }),
+    }));
+    this.#refused.delete(name);
+    return { name, paths };
+  }
+
+  #refuse(name: string, refusal: SiteRefusal): HeadpondError {
+    // A caller without any secret must not be able to raise a warning.
+    if (refusal !== "unknown") this.#refused.set(name, { refusal, atMs: this.#deps.clock.monotonicMs() });
+    return new HeadpondError("denied", `home refuses the site ${name}: ${describeRefusal(refusal)}`, {
+      details: { refusal },
+    });
+  }
+
+  /** Returns what a site needs to verify this cluster. Throws `unsupported` if sites could not be limited or protected. */
+  #requireSecured(): { readonly ca: string; readonly serverName?: string } {
+    const { tls } = this.#deps.network;
+    if (tls === undefined) {
+      throw new HeadpondError(
+        "unsupported",
+        "a home needs TLS, or a site's token would cross the network in plain text: see docs/operations/tls.md",
+      );
+    }
+    if (!this.#deps.isAccessOn()) {
+      throw new HeadpondError(
+        "unsupported",
+        "a home needs access control, or a site could not be limited or revoked: run `headpond access on` at home",
+      );
+    }
+    const { serverName } = tls.options;
+    const certificates = tls.identity().ca.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+    return { ca: `${certificates.join("\n")}\n`, ...(serverName && { serverName }) };
+  }
+}
+
+function joinedSite(record: SiteRecord | undefined): Site | undefined {
+  if (record?.member === undefined || record.member.revokedMs !== undefined) return undefined;
+  return { name: record.name, paths: record.member.paths };
+}
+
+function statusOf({ name, invitation, member }: SiteRecord, nowMs: number): SiteStatus {
+  const about = { name, ...(invitation && { invitationExpiresMs: invitation.expiresMs }) };
+  if (member !== undefined && member.revokedMs === undefined) {
+    return { ...about, state: "joined", paths: [...member.paths], sinceMs: member.joinedMs };
+  }
+  if (invitation === undefined) {
+    return { ...about, state: "revoked", paths: [...(member?.paths ?? [])], sinceMs: member?.revokedMs ?? 0 };
+  }
+  const state = invitation.expiresMs <= nowMs ? "expired" : "invited";
+  return { ...about, state, paths: [...invitation.paths], sinceMs: invitation.createdMs };
+}
+
+/** Drops the paths that lie within others, which would be mounted twice. */
+function outermost(paths: readonly Path[]): Path[] {
+  return [...new Set(paths)]
+    .filter((path) => !paths.some((other) => other !== path && isWithin(path, other)))
+    .toSorted();
+}
+
+function hashOf(secret: string): string {
+  return digestHex("sha256", secret);
+}
+
+function isSame(hash: string, stored: string | undefined): boolean {
+  return stored !== undefined && equalSecrets(hash, stored);
+}

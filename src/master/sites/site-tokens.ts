@@ -1,0 +1,77 @@
+/**
+ * A site's access at home: ordinary tokens of the user `site:NAME`, and read grants. So the usual rules enforce its
+ * paths, and the usual revocation ends its open connections and transfers.
+ */
+
+import type { Path } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import { randomId, randomSecret } from "../../io/crypto/random-secret.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import type { ChangeAccess } from "../../namespace/command.ts";
+import type { RequestContext } from "../../rpc/server.ts";
+import type { Access } from "../auth/access.ts";
+import type { Proposer } from "../state/proposer.ts";
+
+const siteTokenMsMax = 7 * 86_400_000;
+export const siteTokenRenewalMs = 86_400_000;
+const userPrefix = "site:";
+
+export type SiteTokensDependencies = {
+  readonly access: () => Pick<Access, "storedPolicy" | "refresh" | "requesterOf">;
+  readonly proposer: Pick<Proposer, "propose" | "nowMs">;
+  readonly clock: Clock;
+};
+
+export class SiteTokens {
+  readonly #deps: SiteTokensDependencies;
+
+  constructor(dependencies: SiteTokensDependencies) {
+    this.#deps = dependencies;
+  }
+
+  /** Returns a new token. Of the site's earlier tokens, only `keptId` stays valid. */
+  async issue(site: string, paths: readonly Path[], keptId: string | undefined): Promise<string> {
+    const [name, id, secret] = [userPrefix + site, `site-${randomId()}`, randomSecret()];
+    // The scope keeps grants to `everyone` from widening the site's access.
+    const within = paths.map((path) => ({ right: "read", path }) as const);
+    const expiresMs = this.#deps.clock.wallMs() + siteTokenMsMax;
+    const { ids, grants } = this.#ownedBy(name);
+    await this.#change({
+      removeCredentials: ids.filter((each) => each !== keptId),
+      addCredentials: [{ id, name, groups: [], hash: digestHex("sha256", secret), within, expiresMs, madeBy: "sites" }],
+      revoke: grants.filter(({ path }) => !paths.includes(path)),
+      grant: within.map((limit) => ({ to: name, ...limit })),
+    });
+    return `hp_${id}_${secret}`;
+  }
+
+  async revoke(site: string): Promise<void> {
+    const { ids, grants } = this.#ownedBy(userPrefix + site);
+    if (ids.length + grants.length > 0) await this.#change({ removeCredentials: ids, revoke: grants });
+  }
+
+  /** The site whose token the caller presents, if any. Throws `unauthenticated` if the token is not valid. */
+  siteOf(context: RequestContext): string | undefined {
+    const { caller, source } = this.#deps.access().requesterOf(context);
+    const isSite = source.credentialId !== undefined && caller.name.startsWith(userPrefix);
+    return isSite ? caller.name.slice(userPrefix.length) : undefined;
+  }
+
+  #ownedBy(user: string): { readonly ids: string[]; readonly grants: { to: string; path: Path }[] } {
+    const { credentials, grants } = this.#deps.access().storedPolicy;
+    return {
+      ids: [...credentials.values()].filter(({ name }) => name === user).map(({ id }) => id),
+      grants: grants.filter(({ to }) => to === user).map(({ to, path }) => ({ to, path })),
+    };
+  }
+
+  async #change(change: Omit<ChangeAccess, "kind" | "timeMs">): Promise<void> {
+    const { proposer, access } = this.#deps;
+    await proposer.propose({ kind: "change-access", ...change, timeMs: proposer.nowMs() });
+    await access().refresh();
+  }
+}
+
+export function tokenIdOf(token: string): string | undefined {
+  return /^hp_([^_]+)_/.exec(token)?.[1];
+}

@@ -1,0 +1,89 @@
+/**
+ * A master and a worker on one host of a `HostNetwork`, with the chart's security: its own CA, a worker certificate,
+ * access control and a key for secrets. They use the default ports.
+ */
+
+import { mkdir, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { randomSecret } from "../../io/crypto/random-secret.ts";
+import { newSecretKey } from "../../io/crypto/seal.ts";
+import { issue, makeAuthority } from "../../io/tls/authority.ts";
+import { type CliResult, runCli } from "./cluster.ts";
+import type { HostNetwork } from "./network-namespaces.ts";
+import { startConfiguredRole } from "./role-process.ts";
+
+export type HostedCluster = {
+  /** An administrator's client, on the host `self`. */
+  readonly client: HeadpondClient;
+  /** Runs the CLI as an administrator. */
+  readonly run: (...args: readonly string[]) => Promise<CliResult>;
+  readonly logs: () => string;
+};
+
+/** The processes end with the namespaces. `settings` are added to the master's. */
+export async function startHostedCluster(
+  network: HostNetwork,
+  host: string,
+  parent: string,
+  settings: object = {},
+): Promise<HostedCluster> {
+  const [directory, ip, serverName] = [join(parent, host), network.address(host), "headpond.headpond.svc"];
+  await mkdir(directory);
+  const save = async (name: string, text: string): Promise<string> => {
+    await writeFile(join(directory, name), text, { mode: 0o600 });
+    return join(directory, name);
+  };
+  const authority = await makeAuthority(host, Date.now(), 2);
+  const ca = await save("ca.crt", authority.certificate);
+  const tlsOf = async (use: "part" | "worker" | "client") => {
+    const issued = await issue(authority, { names: [use, serverName], use, nowMs: Date.now(), days: 1 });
+    const [certificate, key] = [await save(`${use}.crt`, issued.certificate), await save(`${use}.key`, issued.key)];
+    return { mode: "require", ca, certificate, key, serverName } as const;
+  };
+  const [token, masters, options] = [`hp_first_${randomSecret()}`, [`${ip}:7070`], { prefix: network.prefix(host) }];
+  const secretsFile = await save("secrets.key", newSecretKey());
+  const master = await startConfiguredRole(
+    "master",
+    "master",
+    directory,
+    {
+      cluster: { name: host },
+      master: { dir: join(directory, "master"), rpc: masters[0], http: `${ip}:7071`, secretsFile },
+      access: { initialTokenFile: await save("token", token) },
+      tls: await tlsOf("part"),
+      ...settings,
+    },
+    options,
+  );
+  const dirs = [{ path: join(directory, "cache"), capacity: "1GiB" }];
+  const worker = await startConfiguredRole(
+    "worker",
+    "worker",
+    directory,
+    {
+      worker: {
+        id: host,
+        masters,
+        dirs,
+        files: "ready",
+        place: `${host}/region/zone/host`,
+        data: `${ip}:7080`,
+        http: `${ip}:7081`,
+      },
+      tls: await tlsOf("worker"),
+    },
+    options,
+  );
+  const tls = await tlsOf("client");
+  const config = await save("client.yaml", JSON.stringify({ tls }));
+  return {
+    client: connect({ masters, token, tls }),
+    run: (...args) =>
+      runCli([...args, "--masters", masters.join(), "--config", config], directory, undefined, {
+        HEADPOND_TOKEN: token,
+      }),
+    logs: () =>
+      [master, worker].map(({ process }) => `== ${host} ${process.name}\n${process.log.slice(-2000)}`).join("\n"),
+  };
+}
