@@ -202,6 +202,11 @@ export const settings = {
   "worker.peerRate": optionalSize(
     "Limit on block traffic between this worker and other workers, in bytes per second and for each direction, such as `2GB`. Default: no limit.",
   ),
+  "worker.encoding": choice(
+    "auto",
+    ["auto", "off"],
+    "With `auto`, blocks cross priced or slow links between regions and clusters compressed, or as deltas (docs/formats/encoded-blocks.md). With `off`, this worker sends and receives only plain blocks.",
+  ),
   "worker.fillBuffers": size(
     "96MiB",
     "Memory for blocks that are arriving or have just arrived. Needs at least 4 MiB for each read with a reserved buffer: 23 reads, or fewer at lower concurrency limits.",

@@ -4,6 +4,7 @@ import { parentPort } from "node:worker_threads";
 import { present } from "../base/assert.ts";
 import { errnoOf, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import { readSmallFiles } from "./disk/file-reads.ts";
+import { decodeOperation, encodeOperation } from "./frame-operations.ts";
 import { cacheBlocks, endSha256, scanBlocks } from "./hash/scan-blocks.ts";
 import { closeHttpClient, httpRequest } from "./http/client.ts";
 import { drainUrl } from "./http/drain-url.ts";
@@ -28,6 +29,8 @@ const operations: readonly Operation<never, unknown, unknown, never>[] = [
   cacheBlocks,
   endSha256,
   readSmallFiles,
+  encodeOperation,
+  decodeOperation,
 ];
 
 const port = present(parentPort, "the main thread");

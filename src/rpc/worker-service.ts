@@ -86,6 +86,12 @@ export const waitingParameter = "waiting";
 export const togetherParameter = "together";
 /** For a peer of another cluster: the cluster that owns the file (else `404`). Version ids are unique per cluster. */
 export const clusterParameter = "cluster";
+/** Encoded blocks (docs/formats/encoded-blocks.md): the formats that the requester accepts, and the one in the response. */
+export const encodingsParameter = "encodings";
+export const encodingHeader = "x-headpond-encoding";
+/** The base files that the requester has, and for a client the read ticket of each. Both are separated by commas. */
+export const basesParameter = "bases";
+export const baseTicketsHeader = "x-headpond-base-tickets";
 export const workersHeader = "x-headpond-workers";
 export const descriptorHeader = "x-headpond-descriptor";
 

@@ -203,6 +203,7 @@ async function startWorker(
     http: config["worker.http"],
     advertisedHost: parts.host,
     peerRate: config["worker.peerRate"],
+    encoding: config["worker.encoding"],
     cardHosts: config["worker.cards"],
     gateways: parts.gateways,
     callerOf: parts.callerOf,

@@ -40,7 +40,7 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
-  base: ["models", "egress", "auth", "status"],
+  base: ["codec", "models", "egress", "auth", "status"],
   io: [
     "system",
     "tracing",
@@ -65,7 +65,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
     ...["jobs", "replication", "policies", "hub", "hooks", "follow", "sites", "archive", "services", "console", "http"],
   ],
   worker: [
-    ...["egress", "cache", "files", "peers", "claims", "fill", "origin", "fetch"],
+    ...["egress", "cache", "files", "peers", "claims", "fill", "encoding", "origin", "fetch"],
     ...["verify", "masters", "loads", "writes", "bench", "waits", "serve"],
   ],
   client: ["api", "models"],

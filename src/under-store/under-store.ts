@@ -103,6 +103,19 @@ export type ReadOptions = {
    * because the store may then deliver them unverified.
    */
   readonly onChecksum?: (checksum: RangeChecksum) => void;
+  /** Lets a store with `traits.encodesBlocks` request the range compressed, or as a delta. Needs `onChecksum`. */
+  readonly encoding?: ReadEncoding | undefined;
+};
+
+export type ReadEncoding = {
+  /** Objects of this store that the caller has, by their position in the request. Undefined keeps a position free. */
+  readonly bases: readonly ({ readonly key: string; readonly etag: string } | undefined)[];
+  /** Passes the plain bytes of an encoded response to `onChunk`, and returns their block's xxh64. */
+  readonly decode: (
+    response: HttpClientResponse,
+    lengthBytes: number,
+    onChunk: ReadOptions["onChunk"],
+  ) => Promise<Uint8Array>;
 };
 
 /** The xxh64 of a byte range that ends where the read ends, and may start before it. */
@@ -167,6 +180,8 @@ export type UnderStoreTraits = {
   readonly readBytesPreferred: number;
   /** `receive` gets only bytes of the wanted version, so the start of a long range may be used before its end. */
   readonly streamsRanges?: boolean;
+  /** The store is another cluster, and takes `ReadOptions.encoding`. */
+  readonly encodesBlocks?: boolean;
   /** The mount's idle timeout for reads, if it has one. */
   readonly silenceMsMax?: number;
 };

@@ -299,13 +299,15 @@ export class TestCluster {
       readonly digest?: boolean;
       readonly pinned?: boolean;
       readonly path?: string;
+      /** In place of random bytes. */
+      readonly bytes?: Uint8Array;
     } = {},
   ): {
     readonly file: FileDescriptor;
     readonly bytes: Uint8Array;
   } {
     const inode = ++this.#inode;
-    const bytes = new Random(options.seed ?? inode).bytes(sizeBytes);
+    const bytes = options.bytes ?? new Random(options.seed ?? inode).bytes(sizeBytes);
     const key = `file-${inode}`;
     const { etag, modifiedMs } = this.memory.put(key, bytes);
     const file: FileDescriptor = {

@@ -8,6 +8,7 @@ import { claimLimits } from "./claims/table.ts";
 import { type AllowanceLimits, allowanceLimits } from "./egress/allowances.ts";
 import { type MeterLimits, meterLimits } from "./egress/meter.ts";
 import { type ReporterLimits, reporterLimits } from "./egress/reporter.ts";
+import { type EncodingLimits, encodingLimits } from "./encoding/limits.ts";
 import { type FetcherLimits, fetcherLimits } from "./fetch/fetcher.ts";
 import { type PeerLimits, peerLimits } from "./fetch/peer-client.ts";
 import { type ModelFilesLimits, modelFilesLimits } from "./files/model-files.ts";
@@ -29,6 +30,7 @@ import { type ReadAheadLimits, readAheadLimits } from "./verify/read-ahead.ts";
 export type WorkerLimits = {
   readonly cache: BlockCacheLimits;
   readonly fetcher: FetcherLimits;
+  readonly encoding: EncodingLimits;
   readonly origin: OriginLimits;
   readonly originShares: OriginSharesLimits;
   readonly peer: PeerLimits;
@@ -80,6 +82,7 @@ export type WorkerLimits = {
 export const workerLimits: WorkerLimits = {
   cache: blockCacheLimits,
   fetcher: fetcherLimits,
+  encoding: encodingLimits,
   origin: originLimits,
   originShares: originSharesLimits,
   peer: peerLimits,

@@ -4,6 +4,7 @@ import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
 import { constant, type Metrics } from "../io/metrics.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
+import { type EncodingMetrics, encodingMetrics } from "./encoding/metrics.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
@@ -18,8 +19,11 @@ export class WorkerMetrics {
   readonly served: RateMeter;
   /** The part of `served` that was cached when it was requested. */
   readonly hits: RateMeter;
+  readonly encoding: EncodingMetrics;
   damagedBlocks = 0;
-  readonly originBytes: (file: FileVersionId, bytes: number, mount: string) => void;
+  /** Plain bytes received beyond those on the wire. */
+  encodingSavedBytes = 0;
+  readonly originBytes: (file: FileVersionId, bytes: number, mount: string, plainBytes?: number) => void;
   /** Reads of the under store were held back for so long. */
   readonly originWaited: (ms: number, mount: string) => void;
   /** A read of the under store was far slower than the others. */
@@ -45,6 +49,7 @@ export class WorkerMetrics {
     this.peerIn = new RateMeter(clock);
     this.peerOut = new RateMeter(clock);
     this.served = new RateMeter(clock);
+    this.encoding = encodingMetrics(metrics);
     this.hits = new RateMeter(clock);
     const origin = metrics.counter(name("origin_bytes_total"), "Bytes read from under stores.", ["mount"]);
     const originWaits = metrics.counter(
@@ -70,8 +75,8 @@ export class WorkerMetrics {
       ["where"],
     );
     const stale = metrics.counter(name("stale_versions_total"), "Versions whose content changed in the under store.");
-    this.originBytes = (file, bytes, mount) => {
-      this.#originBytesOf.set(file, this.originBytesOf(file) + bytes);
+    this.originBytes = (file, bytes, mount, plainBytes = bytes) => {
+      this.#originBytesOf.set(file, this.originBytesOf(file) + plainBytes);
       this.origin.add(bytes);
       origin(bytes, { mount });
     };
@@ -140,12 +145,12 @@ export class WorkerMetrics {
     );
   }
 
-  /** From under stores and other workers. */
+  /** Plain bytes from under stores and other workers. */
   get receivedBytes(): number {
-    return this.origin.totalBytes + this.peerIn.totalBytes;
+    return this.origin.totalBytes + this.peerIn.totalBytes + this.encodingSavedBytes;
   }
 
-  /** Bytes of the version read from its under store since the start, whether it is still held or not. */
+  /** Plain bytes of the version read from its under store since the start, whether it is still held or not. */
   originBytesOf(file: FileVersionId): number {
     return this.#originBytesOf.get(file) ?? 0;
   }

@@ -85,6 +85,8 @@ export type WorkerOptions = {
   readonly sender?: FileSender | undefined;
   /** Bytes per second of block traffic to peers, and from peers. Absent: unlimited. */
   readonly peerRate?: number | undefined;
+  /** With `off`, the worker neither requests nor sends encoded blocks. Default: `auto`. */
+  readonly encoding?: "auto" | "off";
   /** Machine utilization; without it no bottleneck is reported. */
   readonly machine?: { read(): MachineLoad };
   /** With `local`, the worker computes every file digest itself instead of relying on a peer. Default: `shared`. */

@@ -3,6 +3,7 @@
  * memory that is allocated on demand shrink with its memory limit, so that they fit into 512 MiB even when all are in use.
  */
 
+import { frameBytesMax } from "../base/codec/frames.ts";
 import { MiB } from "../base/units.ts";
 import { requestLimitsDefault } from "../under-store/requests/gate.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
@@ -27,6 +28,7 @@ const memoryShares = {
   writeBehind: 1 / 16,
   reserve: 1 / 16,
   responses: 1 / 32,
+  encodedPieces: 1 / 64,
   /** Each of the three kinds of write. */
   writes: 1 / 32,
 } as const;
@@ -59,9 +61,9 @@ export function scaledLimits({
   peerConcurrency,
 }: Machine): Pick<
   WorkerLimits,
-  "cache" | "piecesMax" | "fetcher" | "claims" | "peerConnectionsMax" | "peerStreamsMax"
+  "cache" | "encoding" | "piecesMax" | "fetcher" | "claims" | "peerConnectionsMax" | "peerStreamsMax"
 > {
-  const { cache, fetcher, claims, peerConnectionsMax, peerStreamsMax, piecesMax, pieceBytes } = workerLimits;
+  const { cache, encoding, fetcher, claims, peerConnectionsMax, peerStreamsMax, piecesMax, pieceBytes } = workerLimits;
   const blockBytes = cache.blockSizeBytesMax;
   const fitting = (share: number, eachBytes: number, least: number, most: number): number =>
     Math.max(least, Math.min(most, Math.floor((memoryBytes * share) / eachBytes)));
@@ -88,6 +90,10 @@ export function scaledLimits({
       writtenAtOnceMax: writes(cache.writtenAtOnceMax),
       copiedAtOnceMax: writes(cache.copiedAtOnceMax),
       keptAtOnceMax: writes(cache.keptAtOnceMax),
+    },
+    encoding: {
+      ...encoding,
+      cachedPiecesMax: fitting(memoryShares.encodedPieces, frameBytesMax, 16, encoding.cachedPiecesMax),
     },
     piecesMax: fitting(memoryShares.responses, pieceBytes, 8, piecesMax),
     fetcher: {

@@ -61,6 +61,7 @@ export type WorkerStatusDependencies = {
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
+  readonly encodes: boolean;
   /** The currently advertised address. */
   readonly address: () => WorkerAddress;
   readonly cache: BlockCache;
@@ -96,6 +97,7 @@ export class WorkerStatus implements WorkerView {
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
+  readonly encodes: boolean;
   readonly address: () => WorkerAddress;
   readonly #deps: WorkerStatusDependencies;
 
@@ -104,6 +106,7 @@ export class WorkerStatus implements WorkerView {
     this.id = dependencies.id;
     this.incarnation = dependencies.incarnation;
     this.software = dependencies.software;
+    this.encodes = dependencies.encodes;
     this.address = dependencies.address;
   }
 

@@ -64,6 +64,7 @@ export function makeWorker(opened: OpenedWorker) {
     id,
     incarnation,
     software,
+    encodes: opened.encoding !== "off",
     address,
     cache,
     files,

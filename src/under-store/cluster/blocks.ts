@@ -9,6 +9,7 @@
 
 import type { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import { encodingName } from "../../base/codec/frames.ts";
 import {
   type ErrorCode,
   errorFromDocument,
@@ -27,17 +28,22 @@ import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import { relayRoute } from "../../rpc/relay.ts";
 import {
+  basesParameter,
+  baseTicketsHeader,
   checksumHeader,
   clusterParameter,
   descriptorHeader,
+  encodingHeader,
+  encodingsParameter,
   tailBytes,
   tailHeader,
   tailParameter,
 } from "../../rpc/worker-service.ts";
 import type { RequestGate } from "../requests/gate.ts";
-import { CallerError, handOver, type ReadOptions } from "../under-store.ts";
+import { CallerError, handOver, type ReadEncoding, type ReadOptions } from "../under-store.ts";
 import type { RelayedReads, RelayedRequest } from "./relayed-reads.ts";
 import type { RemoteMasters } from "./remote.ts";
+import type { RemoteBase } from "./remote-bases.ts";
 
 /** A worker that has `all` of a file cached, or these blocks. */
 export type Holder = { readonly worker: WorkerAddress; readonly blocks: "all" | BlockBitmap };
@@ -49,7 +55,11 @@ export type BlockRead = Pick<ReadOptions, "signal" | "onChunk" | "onUnused" | "i
   /** Offset in the block at which the read starts. */
   readonly from: number;
   readonly length: number;
+  readonly encoding?: BlockEncoding | undefined;
 };
+
+/** `ReadEncoding`, with the bases as the remote cluster knows them. */
+export type BlockEncoding = Pick<ReadEncoding, "decode"> & { readonly bases: readonly (RemoteBase | undefined)[] };
 
 type RangeRead = Pick<ReadOptions, "position" | "length" | "signal" | "onChunk" | "budget"> & {
   readonly file: FileDescriptor;
@@ -279,10 +289,19 @@ export class HeadpondBlocks {
     const clusterId = this.#parts.clusterId();
     if (clusterId !== undefined) query.set(clusterParameter, clusterId);
     if (first > 0) query.set("from", String(first));
+    const encoding = again === 0 ? read.encoding : undefined;
+    const headers = { ...target.request.headers, ...(encoding && offerEncoding(encoding, query)) };
     const url = `${target.url}?${query}`;
-    const response = await this.#parts.http.request({ ...target.request, method: "GET", url, signal });
+    const response = await this.#parts.http.request({ ...target.request, method: "GET", url, headers, signal });
     if (response.status !== 200) throw await refusal(response);
     response.onLost = read.onUnused;
+    if (encoding !== undefined && response.headers[encodingHeader] === encodingName) {
+      const decoding = encoding.decode(response, length - progress.doneBytes, (chunk) => {
+        progress.doneBytes += chunk.length;
+        return handOver(onChunk, chunk);
+      });
+      return decoding.finally(() => response.destroy());
+    }
     const tail: number[] = [];
     const tailMax = response.headers[tailHeader] === "xxh64" ? tailBytes : 0;
     let unwanted = again;
@@ -334,6 +353,14 @@ export class HeadpondBlocks {
     this.#list = { workers, askedMs: nowMs };
     return workers;
   }
+}
+
+/** Adds the offer to `query`, and returns its headers. */
+function offerEncoding({ bases }: BlockEncoding, query: URLSearchParams): Readonly<Record<string, string>> {
+  query.set(encodingsParameter, encodingName);
+  if (bases.length > 0) query.set(basesParameter, bases.map((base) => base?.id).join(","));
+  const tickets = bases.map((base) => base?.ticket);
+  return tickets.some((ticket) => ticket !== undefined) ? { [baseTicketsHeader]: tickets.join(",") } : {};
 }
 
 /** The block owners: the workers of the nearest region, without draining ones unless all are draining. */

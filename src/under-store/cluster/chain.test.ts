@@ -79,7 +79,9 @@ test("50 readers of 4 workers: each byte leaves the far cluster's store once, an
     const all = await Promise.all(Array.from({ length: 50 }, () => readAll(client, "/far/acme/model.bin")));
     for (const read of all) assert.equal(Buffer.compare(read, bytes), 0);
     assert.equal(upstream.store("/models").originBytes(), bytes.length);
-    assert.equal(await sentBytes(upstream), bytes.length);
+    // Random bytes do not shrink, and each frame has a head.
+    const sent = await sentBytes(upstream);
+    assert.ok(sent >= bytes.length && sent <= 1.0001 * bytes.length, `${sent}`);
   });
 });
 

@@ -8,14 +8,14 @@ import { BlockBitmap, blockCount, blockRange } from "../../base/blocks.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import type { BlockIndex } from "../../base/ids.ts";
+import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { FileLocation } from "../../rpc/master/locations.ts";
 import { handOver, type ReadOptions } from "../under-store.ts";
-import type { HeadpondBlocks, Holder } from "./blocks.ts";
+import type { BlockEncoding, HeadpondBlocks, Holder } from "./blocks.ts";
 import type { RemoteMasters } from "./remote.ts";
 
 /** Size of the version cache, and the age at which an entry's locations are refreshed. */
@@ -36,6 +36,7 @@ export type HeadpondContentsParts = {
   readonly requestTimeoutMs: number;
 };
 
+type ContentRead = Omit<ReadOptions, "encoding"> & { readonly encoding?: BlockEncoding | undefined };
 /** `isUnchecked`: the delivered bytes can be verified only against the checksum of their whole block. */
 type Progress = { doneBytes: number; isUnchecked: boolean };
 type Opened = { readonly file: FileDescriptor; readonly holders: readonly Holder[]; readonly locatedMs: number };
@@ -50,7 +51,7 @@ export class HeadpondContents {
   }
 
   /** Like `UnderStore.read`. Errors of `onChunk` are wrapped in `CallerError`. */
-  async read(path: Path, options: ReadOptions): Promise<void> {
+  async read(path: Path, options: ContentRead): Promise<void> {
     const { etag } = options;
     const progress: Progress = { doneBytes: 0, isUnchecked: false };
     let goneId: string | undefined;
@@ -74,7 +75,12 @@ export class HeadpondContents {
     throw new HeadpondError("version-mismatch", `${path}: the content ${etag} is no longer available`);
   }
 
-  async #readVersion(opened: Opened, options: ReadOptions, progress: Progress): Promise<void> {
+  /** The remote version with this content. Throws like `read`. */
+  async versionOf(path: Path, etag: string): Promise<FileVersionId> {
+    return (await this.#open(path, etag)).file.id;
+  }
+
+  async #readVersion(opened: Opened, options: ContentRead, progress: Progress): Promise<void> {
     const { file, holders } = opened;
     const { position, length, signal, onChunk, onUnused, into, budget, onChecksum } = options;
     if (length === 0) return;
@@ -97,6 +103,7 @@ export class HeadpondContents {
         length: length - doneBytes,
         signal,
         onChunk: counted,
+        encoding: options.encoding,
         ...(onUnused === undefined ? {} : { onUnused }),
         ...(into === undefined ? {} : { into: into.subarray(doneBytes, length) }),
         ...(budget === undefined ? {} : { budget }),
@@ -212,7 +219,7 @@ function keyOf(path: Path, etag: string): string {
   return `${path}\n${etag}`;
 }
 
-function checkRange({ path, sizeBytes }: FileDescriptor, { position, length }: ReadOptions): void {
+function checkRange({ path, sizeBytes }: FileDescriptor, { position, length }: ContentRead): void {
   const isRange = Number.isSafeInteger(position) && Number.isSafeInteger(length) && position >= 0 && length >= 0;
   if (isRange && position + length <= sizeBytes) return;
   throw new HeadpondError("invalid", `${path} has ${sizeBytes} bytes, not ${position} + ${length}`);

@@ -44,6 +44,7 @@ import { etagOf, HeadpondContents } from "./contents.ts";
 import { HeadpondListings } from "./listing.ts";
 import { RelayedReads } from "./relayed-reads.ts";
 import type { RemoteMasters } from "./remote.ts";
+import { RemoteBases } from "./remote-bases.ts";
 import { type ClusterPlace, formatClusterUri } from "./uri.ts";
 
 export type HeadpondUnderStoreDependencies = {
@@ -83,6 +84,7 @@ export class HeadpondUnderStore implements UnderStore {
   readonly #client: HeadpondClient;
   readonly #http: HttpClient;
   readonly #gate: RequestGate;
+  readonly #bases: RemoteBases;
   readonly #metrics: UnderStoreMetrics;
   readonly #requestTimeoutMs: number;
   /** Learned from the first chain check. */
@@ -108,6 +110,7 @@ export class HeadpondUnderStore implements UnderStore {
       rename: "copy",
       // The remote masters fetch the digest when a file larger than one block is opened.
       digestsByHead: true,
+      encodesBlocks: true,
       repositoryDepth,
       listPageMax,
       readBytesPreferred: blockSizeBytesDefault,
@@ -131,6 +134,13 @@ export class HeadpondUnderStore implements UnderStore {
       clusterId: () => this.#clusterId,
     });
     this.#contents = new HeadpondContents({ client, remote, blocks, http, clock, requestTimeoutMs });
+    this.#bases = new RemoteBases({
+      clock,
+      resolve: async (key, etag) => {
+        const id = await this.#contents.versionOf(this.#pathOf(key), etag);
+        return { id, ticket: await relayed.ticketFor(id) };
+      },
+    });
   }
 
   async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {
@@ -174,9 +184,13 @@ export class HeadpondUnderStore implements UnderStore {
         this.#metrics.readBytes(chunk.length, { store: this.uri });
         return onChunk(chunk);
       };
-      await this.#chain.run(signal, (both) =>
-        this.#contents.read(this.#pathOf(key), { ...options, signal: both, onChunk: counted }),
-      );
+      await this.#chain.run(signal, async (both) => {
+        const encoding = options.encoding && {
+          ...options.encoding,
+          bases: await this.#bases.of(options.encoding.bases),
+        };
+        await this.#contents.read(this.#pathOf(key), { ...options, signal: both, onChunk: counted, encoding });
+      });
     } catch (error) {
       throwIfCancelled(signal);
       throw error instanceof HeadpondError ? named(error, this.uri) : unwrapCaller(error);

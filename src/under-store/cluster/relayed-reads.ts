@@ -84,6 +84,11 @@ export class RelayedReads {
     }
   }
 
+  /** A read ticket for another file than the one being read. Undefined if the remote cluster needs none. */
+  ticketFor(id: FileVersionId): Promise<string | undefined> {
+    return this.#ticket(id).text;
+  }
+
   /** Concurrent reads share one request, which none of their signals can abort. */
   #ticket(id: FileVersionId): Ticket {
     const { masters, clock } = this.#parts;

@@ -88,6 +88,8 @@ type Subject = {
 type Row = Subject & {
   bytes: number;
   copyBytes: number;
+  /** Absent until encoding has saved any. */
+  encodingSavedBytes?: number | undefined;
   /** Outstanding bytes of running reads. */
   openBytes: number;
   /** `bytes` in the latest write, which may still be running. */
@@ -98,7 +100,7 @@ type Row = Subject & {
   pastBytes: number;
 };
 
-type KeptRow = Subject & Pick<Row, "bytes" | "copyBytes">;
+type KeptRow = Subject & Pick<Row, "bytes" | "copyBytes" | "encodingSavedBytes">;
 
 type Kept = {
   readonly meter: string;
@@ -202,6 +204,13 @@ export class EgressMeter {
     void this.#add(this.#row(file, from, way), bytes);
   }
 
+  /** Counts bytes that compression or a delta has kept off the link. */
+  saved({ file, from, store, bytes }: Movement): void {
+    const row = this.#row(file, from, store ? "store" : "region");
+    row.encodingSavedBytes = (row.encodingSavedBytes ?? 0) + bytes;
+    this.#deps.onUpdate?.();
+  }
+
   /** Announces an upload to the under store, which must await the result, if any. Rejects like `begin`. */
   uploaded(file: CountedFile, bytes: number): Promise<void> | undefined {
     const { stores, self, allowances } = this.#deps;
@@ -234,6 +243,7 @@ export class EgressMeter {
         row.keptBytes -= row.bytes;
         row.bytes = 0;
         row.copyBytes = 0;
+        row.encodingSavedBytes = undefined;
       }
       this.#epoch++;
       void this.#write();
@@ -310,7 +320,7 @@ export class EgressMeter {
       row.keptBytes = Math.min(row.keptBytes, row.writtenBytes);
     }
     const rows = [...this.#rows.values()]
-      .filter((row) => row.writtenBytes > 0 || row.copyBytes > 0)
+      .filter((row) => row.writtenBytes > 0 || hasCounts(row))
       .map((row) => keptRow(row, row.writtenBytes));
     const kept: Kept = { meter: this.#name, sequence: this.#sequence, closed: this.#closed, rows };
     const { egressStore } = this.#deps;
@@ -382,8 +392,8 @@ function named(text: string): string {
   return text.length > nameLengthMax ? otherSubjects : text;
 }
 
-function hasCounts({ bytes, copyBytes }: Row): boolean {
-  return bytes > 0 || copyBytes > 0;
+function hasCounts({ bytes, copyBytes, encodingSavedBytes = 0 }: Row): boolean {
+  return bytes > 0 || copyBytes > 0 || encodingSavedBytes > 0;
 }
 
 function keyOf({ hourMs: hour, mount, store, directory, from, to, way, dollarsPerGb }: Subject): string {
@@ -391,17 +401,20 @@ function keyOf({ hourMs: hour, mount, store, directory, from, to, way, dollarsPe
 }
 
 function countOf(row: Row): EgressCount {
-  const { dollarsPerGb, ...count } = keptRow(row, row.bytes);
+  const { dollarsPerGb, encodingSavedBytes, ...count } = keptRow(row, row.bytes);
   return {
     ...count,
     microDollars: microDollars(count.bytes, dollarsPerGb),
     copyMicroDollars: microDollars(count.copyBytes, dollarsPerGb),
+    ...(encodingSavedBytes === undefined
+      ? {}
+      : { encodingSavedBytes, encodingSavedMicroDollars: microDollars(encodingSavedBytes, dollarsPerGb) }),
   };
 }
 
 function keptRow(
-  { hourMs: hour, mount, store, directory, from, to, way, dollarsPerGb, copyBytes }: Row,
+  { hourMs: hour, mount, store, directory, from, to, way, dollarsPerGb, copyBytes, encodingSavedBytes }: Row,
   bytes: number,
 ): KeptRow {
-  return { hourMs: hour, mount, store, directory, from, to, way, dollarsPerGb, bytes, copyBytes };
+  return { hourMs: hour, mount, store, directory, from, to, way, dollarsPerGb, bytes, copyBytes, encodingSavedBytes };
 }

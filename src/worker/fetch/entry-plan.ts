@@ -242,7 +242,7 @@ function watchSilence(fill: PlannedFill, clock: Clock): AttemptWatch {
   return watchAttempt({
     clock,
     intervalMs: checkMs,
-    progress: () => fill.filledBytes,
+    progress: () => fill.filledBytes + (fill.encodedBytes ?? 0),
     isExcused: () => fill.awaitsResources,
     abortReason: (idleMs) =>
       idleMs >= (fill.filledBytes > firstBytes ? askAgainMidwayMs : askAgainMs) ? askAgain : undefined,

@@ -10,6 +10,7 @@ import type { OriginParts } from "../origin/make-origin.ts";
 import { LoadingDomains } from "../peers/loading-domains.ts";
 import { CrossRegionSources } from "./cross-region-sources.ts";
 import { Fetcher, type FetcherDependencies } from "./fetcher.ts";
+import { makeDecoding, makeEncoder } from "./make-encoding.ts";
 import type { PeeringParts } from "./make-peering.ts";
 
 export type FetchingParts = ReturnType<typeof makeFetching>;
@@ -39,7 +40,11 @@ export function makeFetching(
     loading: domains,
     heldElsewhere: (file) => holders.elsewhere(file),
   });
+  const { bases, encodedReads } = makeDecoding(context, origin);
+  const beginEncoded: FetcherDependencies["origin"]["beginEncoded"] = (fill) =>
+    encodedReads.begin(fill, { from: stores.locationOf(fill.file.descriptor.mountId), store: true });
   const fetcher = new Fetcher({
+    encodedReads,
     hasNoUnderStore: (file) => stores.hasNoUnderStore(file),
     outside,
     egress,
@@ -57,11 +62,11 @@ export function makeFetching(
     holders,
     claims,
     pace,
-    origin: originDependencies(context, origin, onFailure),
+    origin: { ...originDependencies(context, origin, onFailure), beginEncoded },
     holdersOf: (ids) => links.holders(ids),
     events: fetchEvents(context, origin),
   });
-  return { buffers, domains, fetcher };
+  return { buffers, domains, fetcher, bases, encoder: makeEncoder(context, peering, origin, fetcher) };
 }
 
 function makeBuffers({ cache, clock, limits, threads }: WorkerContext): FillBuffers {
@@ -81,7 +86,7 @@ function originDependencies(
   { clock, limits, links, metrics, history }: WorkerContext,
   { stores, origins, egress }: OriginParts,
   onFailure: Users["onFailure"],
-): FetcherDependencies["origin"] {
+): Omit<FetcherDependencies["origin"], "beginEncoded"> {
   return {
     clock,
     limits: limits.origin,
@@ -94,10 +99,10 @@ function originDependencies(
     signpost: ({ mountId, key, etag }) => links.signpost({ mountId, key, etag }),
     relay: ({ mountId, key, etag }, position, length) =>
       links.relay({ mountId, key, etag, range: { position, length } }),
-    onBytes: (read, bytes) => {
+    onBytes: (read, bytes, plainBytes) => {
       const { id, descriptor } = read.file;
       const { mountId } = descriptor;
-      metrics.originBytes(id, bytes, stores.path(mountId));
+      metrics.originBytes(id, bytes, stores.path(mountId), plainBytes);
       egress.moved({ file: descriptor, from: stores.locationOf(mountId), store: true, bytes, read });
     },
     onUnused: ({ file: { descriptor } }, bytes) => {

@@ -3,12 +3,13 @@
  * dead only if that fails, because an owner may itself be waiting for a slow origin.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import { BlockBitmap } from "../../base/blocks.ts";
+import { encodingName } from "../../base/codec/frames.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { readerPriority } from "../../base/slots.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
@@ -17,8 +18,10 @@ import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { ReceiveOrder } from "../../io/ring/receive-run.ts";
 import { traceHeaders } from "../../io/tracing/span.ts";
 import {
+  basesParameter,
   checksumHeader,
   descriptorHeader,
+  encodingsParameter,
   runHeader,
   runParameter,
   tailBytes,
@@ -90,6 +93,8 @@ export type PeerBlockRequest = Omit<PeerSource, "kind"> & {
   readonly waiting?: readonly string[];
   /** Those that load the file at the same time. */
   readonly together?: readonly string[];
+  /** Set if the requester accepts the block encoded: the base files that it offers. */
+  readonly bases?: readonly FileVersionId[] | undefined;
   /** Told of the bytes that come, too. */
   readonly onBytes?: (bytes: number) => void;
   /** The requester aborts a silent attempt itself. */
@@ -441,7 +446,7 @@ function poolOf(file: CachedFile | undefined, isForReader: boolean): string {
 }
 
 function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string {
-  const { address, by, isSlow, workersVersion, waiting, together = [] } = request;
+  const { address, by, isSlow, workersVersion, waiting, together = [], bases } = request;
   const { skipped = [], heldOnly, isUpstream, passesOn, claimant } = request;
   const query = new URLSearchParams({
     workers: String(workersVersion),
@@ -456,6 +461,8 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string
   if (claimant !== undefined) query.set("claimant", claimant);
   if (waiting !== undefined) query.set(waitingParameter, waiting.join(","));
   if (together.length > 1) query.set(togetherParameter, together.join(","));
+  if (bases !== undefined) query.set(encodingsParameter, encodingName);
+  if (bases !== undefined && bases.length > 0) query.set(basesParameter, bases.join(","));
   if (blocks > 1) query.set(runParameter, String(blocks));
   if (fill.filledBytes > 0) query.set("from", String(fill.filledBytes));
   return `http://${address}/v1/blocks/${fill.file.id}/${fill.block}?${query}`;

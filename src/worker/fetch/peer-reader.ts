@@ -1,10 +1,14 @@
 /** Makes one request to another worker for consecutive blocks, and records what its outcome says about that worker. */
 
+import { encodingName } from "../../base/codec/frames.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
+import { encodingHeader } from "../../rpc/worker-service.ts";
+import { UnusableBase } from "../encoding/block-decoder.ts";
+import type { EncodedRead, EncodedReads } from "../encoding/encoded-reads.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { FillCapacity, FillResources } from "../fill/resources.ts";
 import { type OnBlock, Run } from "../fill/run.ts";
@@ -32,6 +36,7 @@ export type PeerReaderDependencies = EgressDependencies & {
   readonly peers: PeerClient;
   readonly pace: Pace;
   readonly bandwidth: PeerBandwidth;
+  readonly encodedReads: EncodedReads;
   readonly events: {
     /** `domain`: the other region that it came from. */
     readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: PriceLocation) => void;
@@ -51,6 +56,27 @@ export class PeerReader {
 
   /** The peer may send fewer blocks than were requested, but at least one. */
   async read(blocks: readonly FillResources[], source: PeerSource, onBlock: OnBlock): Promise<void> {
+    if (source.elsewhere === undefined) return this.#read(blocks, source, onBlock, undefined);
+    const [first] = blocks as readonly [FillResources];
+    // Each unusable base is left out of the next offer, and the bytes received so far stay.
+    for (;;) {
+      const encoded = await this.#deps.encodedReads.begin(first.fill, { from: source.elsewhere.domain, store: false });
+      try {
+        return await this.#read(encoded === undefined ? blocks : [first], source, onBlock, encoded);
+      } catch (error) {
+        if (!(error instanceof UnusableBase)) throw error;
+      } finally {
+        encoded?.release();
+      }
+    }
+  }
+
+  async #read(
+    blocks: readonly FillResources[],
+    source: PeerSource,
+    onBlock: OnBlock,
+    encoded: EncodedRead | undefined,
+  ): Promise<void> {
     const { members, events, clock } = this.#deps;
     const { worker, elsewhere } = source;
     const fills = blocks.map(({ fill }) => fill);
@@ -76,12 +102,12 @@ export class PeerReader {
     const mayWait = source.claimant !== undefined || elsewhere !== undefined || blocks.length > 1;
     if (!mayWait) await begin(new Run(blocks, onVerified));
     first.keepLastByteMissing();
-    await this.#request(fills, address, source, async (response) => {
+    await this.#request(fills, address, source, encoded, async (response) => {
       const run = new Run(blocks.slice(0, response.blockCount), onVerified);
       const endEgress = elsewhere && (await beginEgress(this.#deps, first, elsewhere.domain, false));
       try {
         await begin(run);
-        await this.#receive(run, response, worker);
+        await this.#receive(run, response, worker, encoded);
       } finally {
         run.end();
         endEgress?.();
@@ -89,20 +115,28 @@ export class PeerReader {
     }).finally(leaveBudget);
   }
 
-  async #receive(run: Run, { response, checksums, signal, onBytes }: BlockResponse, worker: WorkerId): Promise<void> {
+  async #receive(run: Run, blocks: BlockResponse, worker: WorkerId, encoded: EncodedRead | undefined): Promise<void> {
+    const { response, checksums, signal, onBytes } = blocks;
     const { events, logger, bandwidth, members, peers } = this.#deps;
-    const outcome = await run.receive(response, {
-      checksums,
-      endsBody: true,
-      stepBytes: bandwidth.receiving.stepBytes,
-      signal,
-      onBytes: (bytes) => {
-        onBytes(bytes);
-        const paced = bandwidth.receiving.take(bytes, () => run.priority, signal);
-        if (paced !== undefined) run.awaitsResources = true;
-        return paced?.finally(() => (run.awaitsResources = false));
-      },
-    });
+    const pace = (bytes: number): Promise<void> | undefined => {
+      const paced = bandwidth.receiving.take(bytes, () => run.priority, signal);
+      if (paced !== undefined) run.awaitsResources = true;
+      return paced?.finally(() => (run.awaitsResources = false));
+    };
+    const outcome = await (encoded !== undefined && response.headers[encodingHeader] === encodingName
+      ? run.readFrom(false, ({ length, append }) =>
+          encoded.decode(response, { lengthBytes: length, onChunk: append, onWireBytes: onBytes, pace }),
+        )
+      : run.receive(response, {
+          checksums,
+          endsBody: true,
+          stepBytes: bandwidth.receiving.stepBytes,
+          signal,
+          onBytes: (bytes) => {
+            onBytes(bytes);
+            return pace(bytes);
+          },
+        }));
     if (outcome === "complete") return;
     const { block, file } = run.current;
     if (outcome === "mismatch") {
@@ -120,6 +154,7 @@ export class PeerReader {
     fills: readonly Fill[],
     address: string,
     source: PeerSource,
+    encoded: EncodedRead | undefined,
     receive: (response: BlockResponse) => Promise<void>,
   ): Promise<void> {
     const { members, peers, pace, egress, clock } = this.#deps;
@@ -140,6 +175,7 @@ export class PeerReader {
         workersVersion: members.version,
         by: members.self,
         isSlow: pace.isSlow,
+        bases: encoded?.bases.map(({ id }) => id),
         isWatched: source.claimant !== undefined && source.claimant !== worker,
         ...(elsewhere === undefined ? {} : { waiting: elsewhere.waiting, together: elsewhere.together, onBytes }),
       };

@@ -12,7 +12,10 @@ import type { OutsideFile } from "./cross-region-sources.ts";
 export type PlannedFill = Pick<
   Fill,
   "block" | "length" | "phase" | "filledBytes" | "awaitsResources" | "readsOrigin" | "priority" | "waits"
-> & { readonly file: OutsideFile & Pick<CachedFile, "descriptor" | "has" | "isGone" | "goneError"> };
+> &
+  Partial<Pick<Fill, "encodedBytes">> & {
+    readonly file: OutsideFile & Pick<CachedFile, "descriptor" | "has" | "isGone" | "goneError">;
+  };
 
 export type RunBlock<F extends PlannedFill = PlannedFill> = {
   readonly fill: F;

@@ -32,6 +32,8 @@ export class Fill {
   readsOrigin = false;
   /** A peer has asked this worker as the block's owner. */
   isForPeer = false;
+  /** Bytes that have arrived encoded. They show progress while `filledBytes` waits for the end of a frame. */
+  encodedBytes = 0;
   /** Set during an origin read for readers: hands the rest of the fetch over to another worker. */
   handOver: ((to: WorkerId) => void) | undefined;
   /** Resolves when readers may use the bytes; rejects if the fetch fails. */

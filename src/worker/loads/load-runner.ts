@@ -19,6 +19,7 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import { isOverBudget } from "../egress/allowances.ts";
+import type { OfferedBases } from "../encoding/offered-bases.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { FileSpans, LoadFileSpan } from "../file-spans.ts";
 import type { LoadingDomains } from "../peers/loading-domains.ts";
@@ -72,6 +73,7 @@ export type LoadRunnerDependencies = {
   readonly digests: FileDigests;
   readonly guard: Pick<ReadGuard, "isReady" | "verifyWhole">;
   readonly domains: LoadingDomains;
+  readonly bases: Pick<OfferedBases, "begin" | "end">;
   readonly clock: Clock;
   readonly logger: Logger;
   readonly spans?: FileSpans | undefined;
@@ -176,6 +178,7 @@ export class LoadRunner {
     this.#stays(order.jobId);
     const { jobId, domains = [], files } = order;
     this.#deps.spans?.ordered(jobId, order.traceparent);
+    this.#deps.bases.begin(order);
     this.#deps.domains.begin(
       jobId,
       domains,
@@ -479,6 +482,7 @@ export class LoadRunner {
   #releaseJob(jobId: JobId): void {
     this.#stays(jobId);
     this.#deps.domains.end(jobId);
+    this.#deps.bases.end(jobId);
     this.#deps.spans?.forget(jobId);
     const kept = this.#kept.get(jobId);
     this.#kept.delete(jobId);

@@ -38,7 +38,7 @@ export function makeLoads(
   context: WorkerContext,
   { members }: PeeringParts,
   { egressReports }: OriginParts,
-  { fetcher, domains }: FetchingParts,
+  { fetcher, domains, bases }: FetchingParts,
   { digests, guard, readAhead }: VerificationParts,
   claims: Claims,
 ) {
@@ -87,6 +87,7 @@ export function makeLoads(
     digests,
     guard,
     domains,
+    bases,
     clock,
     logger,
     spans,

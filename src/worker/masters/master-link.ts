@@ -90,6 +90,8 @@ export type WorkerView = {
   readonly id: WorkerId;
   readonly incarnation: string;
   readonly software: string;
+  /** False if encoding is turned off. */
+  readonly encodes?: boolean;
   readonly labels?: Labels;
   address(): WorkerAddress;
   heartbeat(): Omit<HeartbeatRequest, "workerId" | "incarnation">;
@@ -268,7 +270,7 @@ export class MasterLink {
       keeps: true,
       featureLevel: newestFeatureLevel,
       takesZones: true,
-      encodes: true,
+      encodes: worker.encodes !== false,
       labels: { ...worker.labels },
     };
     const background: Promise<void>[] = [];

@@ -41,9 +41,9 @@ export class OriginReader {
 
   constructor(dependencies: OriginReaderDependencies) {
     const { origin } = dependencies;
-    const onBytes = (run: Pick<Fill, "file">, bytes: number): void => {
+    const onBytes = (run: Pick<Fill, "file">, bytes: number, plainBytes?: number): void => {
       this.receivedMs = origin.clock.monotonicMs();
-      origin.onBytes(run, bytes);
+      origin.onBytes(run, bytes, plainBytes);
     };
     this.#deps = { ...dependencies, origin: { ...origin, onBytes } };
     this.#paths = new AlternatePaths(origin.places ?? (() => Promise.resolve([])));

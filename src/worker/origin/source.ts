@@ -11,8 +11,16 @@ import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { Priority } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { CallerError, type RangeChecksum, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
+import {
+  CallerError,
+  type RangeChecksum,
+  type ReadEncoding,
+  type ReadOptions,
+  type UnderStore,
+} from "../../under-store/under-store.ts";
 import { isOverBudget } from "../egress/allowances.ts";
+import { UnusableBase } from "../encoding/block-decoder.ts";
+import type { EncodedRead } from "../encoding/encoded-reads.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Run, RunPart } from "../fill/run.ts";
 import type { FindPlaces } from "./alternate-paths.ts";
@@ -63,8 +71,10 @@ export type OriginDependencies = {
     position: number,
     length: number,
   ) => Promise<Uint8Array | undefined>;
-  /** Every byte that arrived, also of attempts that failed. */
-  readonly onBytes: (run: Pick<Fill, "file">, bytes: number) => void;
+  /** For a store that can encode blocks. Undefined if this one should arrive plain. */
+  readonly beginEncoded: (fill: Fill) => Promise<EncodedRead | undefined>;
+  /** Every byte that arrived, also of attempts that failed. `plainBytes` differs for an encoded block. */
+  readonly onBytes: (run: Pick<Fill, "file">, bytes: number, plainBytes?: number) => void;
   /** Bytes that arrived in addition to the requested ones. */
   readonly onUnused?: (run: Pick<Fill, "file">, bytes: number) => void;
   readonly onRestarted: (run: Pick<Fill, "file">) => void;
@@ -123,6 +133,8 @@ export async function readOrigin(
       if (run.isComplete) return;
       if (signal.aborted) throw signal.reason;
       if (thrown instanceof SlotYielded || run.hasDiskFailed) throw thrown;
+      // The next attempt does not offer that base.
+      if (thrown instanceof UnusableBase) continue;
       if (thrown instanceof ReadRestarted) {
         restarts++;
         dependencies.onRestarted(run);
@@ -197,7 +209,34 @@ async function readOnce(
     });
     if (outcome === "long") throw new CallerError(wrongBytes(run, "more bytes than it announced"));
   };
-  const read = async ({ position, length, into, append }: RunPart): Promise<Uint8Array | undefined> => {
+  /** Chunks are plain bytes, and those on the wire are counted separately. */
+  let isDecoding = false;
+  const encodingOf = ({ bases, decode }: EncodedRead): ReadEncoding => ({
+    bases: bases.map((base) => (base.descriptor.mountId === descriptor.mountId ? base.descriptor : undefined)),
+    decode: async (response, lengthBytes, onChunk) => {
+      const onWireBytes = (bytes: number): void => {
+        onBytes(run, bytes, 0);
+        if (!attempt.signal.aborted) watch.noteBytes();
+      };
+      isDecoding = true;
+      try {
+        return await decode(response, { lengthBytes, onChunk, onWireBytes, pace: onReceived });
+      } catch (error) {
+        throw error instanceof UnusableBase ? new CallerError(error) : error;
+      } finally {
+        isDecoding = false;
+      }
+    },
+  });
+  const read = async (part: RunPart): Promise<Uint8Array | undefined> => {
+    if (store.traits.encodesBlocks !== true) return readPart(part, undefined);
+    const encoded = await dependencies.beginEncoded(run.current);
+    return readPart(part, encoded && encodingOf(encoded)).finally(() => encoded?.release());
+  };
+  const readPart = async (
+    { position, length, into, append }: RunPart,
+    encoding: ReadEncoding | undefined,
+  ): Promise<Uint8Array | undefined> => {
     let told: RangeChecksum | undefined;
     const reading = store.read(descriptor.key, {
       position,
@@ -208,10 +247,12 @@ async function readOnce(
       onChecksum: (checksum) => {
         told = checksum;
       },
+      encoding,
       onChunk: (chunk) => {
-        onBytes(run, chunk.length);
+        onBytes(run, isDecoding ? 0 : chunk.length, chunk.length);
         // A store that ignores its signal must not write into a buffer that has been reused.
         attempt.signal.throwIfAborted();
+        if (isDecoding) return append(chunk);
         return append(chunk)?.then(() => onReceived(chunk.length)) ?? onReceived(chunk.length);
       },
       onUnused: (bytes) => onUnused?.(run, bytes),

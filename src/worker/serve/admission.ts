@@ -6,6 +6,7 @@
 import { redactError } from "../../base/auth/redaction.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { FileVersionId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import { equalSecrets } from "../../io/hash/hash.ts";
 import type { PeerCertificate } from "../../io/network.ts";
@@ -77,6 +78,16 @@ export class Admission {
     const { certificate, part } = request.shown;
     const hasSecret = part !== undefined && this.#partToken !== undefined && equalSecrets(part, this.#partToken);
     return hasSecret || certificate?.isPart === true ? request.serve(unchanged) : this.#admitClient(request);
+  }
+
+  /** Whether an admitted client may also read this file. */
+  mayRead(id: FileVersionId, ticket: string | undefined): boolean {
+    try {
+      if (this.#state.isOn) this.#holderOf(ticket, { read: id });
+      return true;
+    } catch {
+      return false;
+    }
   }
 
   async #admitClient<T>({ shown, subject, serve, cut }: AdmittedRequest<T>): Promise<T> {

@@ -44,7 +44,7 @@ export function makeServing(context: WorkerContext, parts: Parts, registry: Metr
   const { peering, origin } = parts;
   const { members, pace, holders } = peering;
   const { stores, egress } = origin;
-  const { buffers, fetcher, domains } = parts.fetching;
+  const { buffers, fetcher, domains, encoder } = parts.fetching;
   const { digests, guard } = parts.verification;
   const { claims, scheduler, readerLoads, spans } = parts.loading;
   const { written, kept, copies } = parts.writing;
@@ -114,6 +114,8 @@ export function makeServing(context: WorkerContext, parts: Parts, registry: Metr
       bandwidth: peering.bandwidth,
       clock,
       sender,
+      encoder,
+      admission,
       streamsMax: limits.peerStreamsMax,
       listWaitMs: limits.fetcher.listWaitMs,
       onSent: (bytes) => metrics.peerBytesOut(bytes),

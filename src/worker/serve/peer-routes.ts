@@ -6,6 +6,8 @@
  */
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
+import { baseFilesMax } from "../../base/cluster.ts";
+import { encodingName } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import { type Release, Slots } from "../../base/slots.ts";
@@ -13,9 +15,12 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import {
   awaitsHeader,
+  basesParameter,
+  baseTicketsHeader,
   checksumHeader,
   clusterParameter,
   descriptorHeader,
+  encodingsParameter,
   runHeader,
   runParameter,
   tailBytes,
@@ -28,6 +33,8 @@ import {
 import type { BlockCache } from "../cache/block-cache.ts";
 import { readOf } from "../cache/cache-reads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { Bases } from "../encoding/base-matcher.ts";
+import type { BlockEncoder } from "../encoding/block-encoder.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { defersToNext } from "../fetch/owner-plan.ts";
 import { groupBytesMax, groupFilesMax, paceHeader } from "../fetch/peer-client.ts";
@@ -39,7 +46,7 @@ import type { Pace } from "../peers/pace.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
-import type { Redact } from "./admission.ts";
+import type { Admission, Redact } from "./admission.ts";
 import { answerReadError } from "./file-routes.ts";
 import type { PeerLoads } from "./peer-loads.ts";
 import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
@@ -52,6 +59,9 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly members: Members;
   readonly pace: Pace;
   readonly descriptors: Descriptors;
+  /** Absent if encoding is off. */
+  readonly encoder: BlockEncoder | undefined;
+  readonly admission: Pick<Admission, "mayRead">;
   /** Concurrent block transfers to peers; further requests get `429`. */
   readonly streamsMax: number;
   /** How long to wait for a newer worker list that the requester already has. */
@@ -67,7 +77,7 @@ const runBlocksMax = 64;
 const streamReserve = { perStore: 16, forReaders: 16 };
 /** Regions that may wait for one block. */
 const waitingMax = 256;
-const relayedParameters: readonly string[] = ["from", tailParameter];
+const relayedParameters: readonly string[] = ["from", tailParameter, encodingsParameter, basesParameter];
 const onlyBlock = 0 as BlockIndex;
 
 type BlockRequest = {
@@ -95,6 +105,8 @@ type BlockRequest = {
   readonly together: readonly string[];
   /** The requester is another cluster that cannot choose the worker. */
   readonly isRelayed: boolean;
+  /** Set if the requester accepts the block encoded: the base files that it has. */
+  readonly bases: Bases<FileVersionId> | undefined;
 };
 
 export class PeerRoutes {
@@ -182,6 +194,7 @@ export class PeerRoutes {
     const block = parseBlockIndex(blockText);
     if (file === undefined || block >= file.blockCount || !file.has(block)) throw notHeld(idText, block);
     file.distrustBlock(block);
+    this.#deps.encoder?.forget(file.id);
     fetcher.start(file, block, { priority: readerPriority });
     response.empty(204);
   }
@@ -388,6 +401,27 @@ export class PeerRoutes {
     if (!takesItselfForOwner(members.self, members.order(file.id, block), skipped)) throw notOwner(file.id, block);
   }
 
+  /** False unless both ends use encoding. A base that the requester may not read is ignored, like one that is unknown. */
+  async #sendEncoded(
+    { headers, signal }: HttpRequest,
+    response: HttpResponse,
+    file: CachedFile,
+    asked: BlockRequest,
+    source: Uint8Array | Fill,
+  ): Promise<boolean> {
+    const { encoder, admission, onSent, onRelayed } = this.#deps;
+    const { block, from, priority, isRelayed } = asked;
+    if (encoder === undefined || asked.bases === undefined) return false;
+    const tickets = headers[baseTicketsHeader]?.split(",", baseFilesMax) ?? [];
+    // Only the relay serves callers that are not nodes of this cluster.
+    const bases = asked.bases.map((id, i) =>
+      id && (!isRelayed || admission.mayRead(id, tickets[i])) ? id : undefined,
+    );
+    const order = { file, block, from, bases, priority, signal, onSent: isRelayed ? onRelayed : onSent };
+    await encoder.send(response, order, source);
+    return true;
+  }
+
   /** False if the block turned out to be damaged and must be fetched. */
   async #sendHeld(
     request: HttpRequest,
@@ -398,6 +432,7 @@ export class PeerRoutes {
     const { block, priority, from } = asked;
     const checksum = await this.#heldChecksum(file, block, priority);
     if (checksum === undefined) return false;
+    if (await this.#sendEncoded(request, response, file, asked, checksum)) return true;
     response.head(200, {
       "content-length": file.blockLength(block) - from,
       [checksumHeader]: Buffer.from(checksum).toString("hex"),
@@ -415,6 +450,7 @@ export class PeerRoutes {
     const { pace } = this.#deps;
     await fill.arrival(from);
     fill.throwIfFailed();
+    if (await this.#sendEncoded(request, response, fill.file, asked, fill)) return;
     const type = { "content-type": "application/octet-stream" };
     if (takesTail)
       response.head(200, { ...type, "content-length": fill.length - from + tailBytes, [tailHeader]: "xxh64" });
@@ -490,7 +526,14 @@ function parseBlockRequest({ query }: Pick<HttpRequest, "query">, blockText: str
     waiting: namesIn(query.get(waitingParameter)),
     together: namesIn(query.get(togetherParameter)) ?? [],
     isRelayed: false,
+    bases: namesIn(query.get(encodingsParameter))?.includes(encodingName) ? parseBases(query) : undefined,
   };
+}
+
+/** An empty entry keeps the positions of the others. */
+function parseBases(query: URLSearchParams): Bases<FileVersionId> {
+  const names = query.get(basesParameter)?.split(",", baseFilesMax) ?? [];
+  return names.map((name) => (name === "" ? undefined : parseFileVersionId(name).id));
 }
 
 function parseBlockIndex(text: string): BlockIndex {

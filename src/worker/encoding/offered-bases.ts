@@ -1,0 +1,73 @@
+/**
+ * The receiver's side of base files: which ones the load orders name for a file, and which of them to offer to a sender.
+ * A base is protected only while a request uses it, so it never keeps a load from getting its space.
+ */
+
+import { BoundedMap } from "../../base/bounded-map.ts";
+import type { WorkerOrder } from "../../base/cluster.ts";
+import type { BlockIndex, FileVersionId, JobId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
+import type { CachedFile } from "../cache/cached-file.ts";
+
+/** Complete files, which are not evicted before `release`. */
+export type Offer = { readonly bases: readonly CachedFile[]; readonly release: () => void };
+
+type LoadOrder = Pick<Extract<WorkerOrder, { kind: "load" }>, "jobId" | "bases">;
+
+/** Base files whose sample check is remembered. */
+const checksMax = 4096;
+
+export class OfferedBases {
+  readonly #cache: Pick<BlockCache, "get">;
+  readonly #byJob = new Map<JobId, Map<FileVersionId, readonly FileVersionId[]>>();
+  /** Whether each base is usable, until a load ends. */
+  readonly #checks = new BoundedMap<FileVersionId, Promise<boolean>>({ entriesMax: checksMax });
+
+  constructor(cache: Pick<BlockCache, "get">) {
+    this.#cache = cache;
+  }
+
+  begin({ jobId, bases = [] }: LoadOrder): void {
+    for (const each of bases) getOrCreate(this.#byJob, jobId, () => new Map()).set(each.file, each.bases);
+  }
+
+  end(jobId: JobId): void {
+    if (this.#byJob.delete(jobId)) this.#checks.clear();
+  }
+
+  async offer(id: FileVersionId): Promise<Offer> {
+    const named = [...this.#byJob.values()].find((files) => files.has(id))?.get(id) ?? [];
+    const intact: CachedFile[] = [];
+    for (const base of named.flatMap((each) => this.#cache.get(each) ?? [])) {
+      if (isIntact(base) && (await this.#check(base))) intact.push(base);
+    }
+    const bases = intact.filter(isIntact);
+    for (const base of bases) base.acquire();
+    return { bases, release: () => bases.forEach((base) => base.release()) };
+  }
+
+  /** The base differs from the sender's, or cannot be read. It is not offered again during this load. */
+  reject(base: CachedFile): void {
+    this.#checks.set(base.id, Promise.resolve(false));
+  }
+
+  /**
+   * Reads one block before the first offer. That reveals a file that was changed or lost as a whole, for which every
+   * request in flight would be paid twice.
+   */
+  #check(base: CachedFile): Promise<boolean> {
+    const sample = async (): Promise<boolean> => {
+      const block = (base.blockCount >> 1) as BlockIndex;
+      await base.readBlock(block, Buffer.allocUnsafe(base.blockLength(block)));
+      return true;
+    };
+    const check = this.#checks.get(base.id) ?? sample().catch(() => false);
+    this.#checks.set(base.id, check);
+    return check;
+  }
+}
+
+function isIntact(base: CachedFile): boolean {
+  return base.blockCount > 0 && base.isComplete && !base.isSuspect && !base.isGone;
+}
