@@ -235,6 +235,8 @@ export type FakeWorkerOptions = {
   readonly version?: string;
   /** It can store `workers://` files. */
   readonly keeps?: boolean;
+  /** It claims to send and receive encoded blocks. */
+  readonly encodes?: boolean;
   /** What the worker does with a file that it is ordered to load; by default it has it at once. */
   readonly onLoad?: (file: FileDescriptor) => Verdict | Promise<Verdict>;
 };
@@ -294,6 +296,7 @@ export class FakeWorker {
           version: this.#options.version ?? "test",
           takesChanges: this.#options.takesChanges === true,
           keeps: this.#options.keeps === true,
+          encodes: this.#options.encodes === true,
           labels: this.labels,
         },
         { signal: this.#stream.signal },

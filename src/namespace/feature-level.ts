@@ -5,6 +5,7 @@
  */
 
 import { isSealed } from "../base/auth/sealed.ts";
+import { encodingAmountNames } from "../base/egress/egress.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { newestFeatureLevel } from "../base/feature-level-max.ts";
 import { archiveOf, isWorkerStorage } from "../base/worker-storage.ts";
@@ -49,6 +50,8 @@ export const archiveLevel = 10;
 
 /** From this level on, a cluster may have sites, or be one. */
 const sitesLevel = 11;
+/** From this level on, ledger rows have the savings of compression and deltas. Older masters would drop them. */
+export const encodingSavingsLevel = 11;
 
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
@@ -76,6 +79,8 @@ export function featureLevelOf(command: Command): number {
   if (command.kind === "set-setting" && command.value !== null && command.key.startsWith("read-lease/"))
     return readLeasesLevel;
   if (concernsSites(command)) return sitesLevel;
+  if (command.kind === "record-egress" && command.rows.some((row) => encodingAmountNames.some((name) => name in row)))
+    return encodingSavingsLevel;
   if (command.kind === "mount") {
     if (archiveOf(command) !== undefined) return archiveLevel;
     if (command.replaces === true) return hubRecordsLevel;

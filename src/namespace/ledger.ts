@@ -10,9 +10,6 @@ import { hashBytes, hashHigh, hashLow } from "./hash.ts";
 import { egressPrefix } from "./keys.ts";
 import type { RowTable } from "./row-table.ts";
 
-/** From this feature level on, rows have the savings of compression and deltas. Older masters would drop them. */
-export const encodingSavingsLevel = 11;
-
 export const periodKinds: readonly PeriodKind[] = ["hour", "day", "month"];
 
 /** Row counts per period, and other summaries that spare `apply/egress.ts` a full scan. */

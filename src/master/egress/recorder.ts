@@ -16,7 +16,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { egressReportsMax, egressRowsMax } from "../../namespace/command.ts";
-import { encodingSavingsLevel } from "../../namespace/ledger.ts";
+import { encodingSavingsLevel } from "../../namespace/feature-level.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { EgressBudgets, Settlement } from "./budgets.ts";
