@@ -309,7 +309,7 @@ export const settings = {
   "tls.blocksInZone": choice(
     "encrypted",
     ["encrypted", "plain"],
-    "`plain`: workers of one zone that both have this value exchange file contents without encryption, which saves CPU time. Anyone on that network can then read and change them (docs/operations/security.md).",
+    "`plain`: workers of one zone that both have this value exchange file contents without encryption, which saves CPU time. Anyone on that network can then read and change them (docs/operations/tls.md).",
   ),
   "log.level": choice("info", ["debug", "info", "warn", "error"], "Minimum severity of logged messages."),
   "log.slowOperation": duration(

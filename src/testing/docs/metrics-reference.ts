@@ -85,13 +85,13 @@ export async function metricsReference(): Promise<string> {
     return [`## ${title}`, table(["Metric", "Type", "Labels", "Description"], rows)];
   });
   const exposition = await makeMetrics(inert()).text();
-  const processRows = [...exposition.matchAll(/^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)$/gm)].map(
-    ([, name = "", help = "", type = ""]) => [code(name), type, help],
-  );
+  const processRows = [...exposition.matchAll(/^# HELP (\S+) (.*)\n# TYPE \S+ (\S+)$/gm)]
+    .filter(([, name = ""]) => !/^(headpond_)?(process|nodejs)_/.test(name))
+    .map(([, name = "", help = "", type = ""]) => [code(name), type, help]);
   return [
     ...parts,
     "## Process",
-    "Masters and workers both report these. The `process` and `nodejs` metrics are the defaults of prom-client on Linux, with its labels.",
+    "Masters and workers both report these, and the default metrics of prom-client for CPU time, memory, descriptors, garbage collection and event loop lag. Those are named `headpond_process_*` and `headpond_nodejs_*`, and the first also `process_*`.",
     table(["Metric", "Type", "Description"], processRows.toSorted(byName)),
   ].join("\n\n");
 }
