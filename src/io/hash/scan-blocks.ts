@@ -3,11 +3,11 @@
  * caller. A SHA-256 spans many calls, which must run on one thread, in order.
  */
 
-import { type ChunkedRead, readChunks } from "../disk/read-chunks.ts";
 import type { Operation } from "../io-threads.ts";
 import { systemCalls } from "../system/system-calls.ts";
 import type { CrcAlgorithm } from "./crc-combine.ts";
 import { Digest, Xxh64, xxh64 } from "./hash.ts";
+import { type ChunkedRead, readChunks } from "./read-chunks.ts";
 import { streamingDigest } from "./streaming-digest.ts";
 
 export type ScanRequest = ChunkedRead & {
