@@ -59,8 +59,13 @@ function describe(command: Command, shared: ReadonlyMap<string, Row>): string[] 
     prose(command.description()),
     rows.length === 0 ? "" : list(rows),
     linked.length === 0 ? "" : `[Shared options](#shared-options): ${linked.join(", ")}.`,
-    examples === "" || examples === fullName(command) ? "" : `\`\`\`\n${examples}\n\`\`\``,
+    showsMore(examples) ? `\`\`\`\n${examples}\n\`\`\`` : "",
   ].filter((part) => part !== "");
+}
+
+/** Whether an example shows more than the list of parameters does. It does not if it only fills in the arguments. */
+function showsMore(example: string): boolean {
+  return /\s-(?!-(json|config)\b)|[\n<>$]/.test(example);
 }
 
 function list(rows: readonly Row[]): string {
