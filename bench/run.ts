@@ -37,6 +37,7 @@ import { readThreads } from "./read-threads.ts";
 import { s3Clients } from "./s3-clients.ts";
 import { s3Read } from "./s3-read.ts";
 import { permissionsCost } from "./secure.ts";
+import { siteLink } from "./site-link.ts";
 import { snapshot } from "./snapshot.ts";
 import { tlsCost } from "./tls.ts";
 import { tracingCost } from "./tracing.ts";
@@ -60,6 +61,7 @@ const benchmarks: readonly Benchmark[] = [
   s3Read,
   s3Clients,
   chain,
+  siteLink,
   webConsole,
   estimate,
   loadSmall,

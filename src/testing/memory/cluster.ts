@@ -150,6 +150,7 @@ export class MemoryCluster {
       metrics: new Metrics(),
       masters: [announcing(wire, this.master)],
       partToken,
+      relayTo: { network: new TcpNetwork(), masters: [this.master.master.rpcAddress] },
       openUnderStore: ({ uri, options }) => this.#openUnderStore(uri, options),
       data: { host: "127.0.0.1", port: 0 },
       http: { host: "127.0.0.1", port: 0 },

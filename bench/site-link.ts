@@ -1,0 +1,23 @@
+/** Benchmark of a site that may reach only one address of its home, over a link with 50 ms of round-trip delay. */
+
+import { existsSync } from "node:fs";
+import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
+import { type Benchmark, type BenchmarkContext, bySize, type Result } from "./lib/benchmark.ts";
+import { withDirectory } from "./lib/processes.ts";
+
+export const siteLink: Benchmark = {
+  name: "site-link",
+  description: "a load at a site through one address of its home, vs. the link's rate and the model's size",
+  run: (context) => withDirectory((directory) => run(context, directory)),
+};
+
+async function run({ size, emit, note }: BenchmarkContext, directory: string): Promise<void> {
+  const reason = whyNoNamespaces() || (!existsSync("/dev/net/tun") && "there is no /dev/net/tun");
+  if (reason !== false) return note(`skipped: ${reason}`);
+  /** MiB, workers on each side, and seconds of the outage. */
+  const words = bySize(size, { full: [256, 3, 70], quick: [128, 2, 0], smoke: [2, 1, 0] }).map(String);
+  const script = new URL("lib/site-link-in-namespaces.ts", import.meta.url);
+  const onLine = (line: string): void => emit(JSON.parse(line) as Result);
+  const { code, log } = await runInNamespaces(script, [directory, ...words], { onLine });
+  if (code !== 0) throw new Error(`the clusters ended with ${code}: ${log}`);
+}
