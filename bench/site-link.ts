@@ -15,7 +15,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string): P
   const reason = whyNoNamespaces() || (!existsSync("/dev/net/tun") && "there is no /dev/net/tun");
   if (reason !== false) return note(`skipped: ${reason}`);
   /** MiB, workers on each side, and seconds of the outage. */
-  const words = bySize(size, { full: [256, 3, 70], quick: [128, 2, 0], smoke: [2, 1, 0] }).map(String);
+  const words = bySize(size, { full: [512, 3, 70], quick: [128, 2, 0], smoke: [2, 1, 0] }).map(String);
   const script = new URL("lib/site-link-in-namespaces.ts", import.meta.url);
   const onLine = (line: string): void => emit(JSON.parse(line) as Result);
   const { code, log } = await runInNamespaces(script, [directory, ...words], { onLine });

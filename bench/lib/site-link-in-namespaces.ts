@@ -23,6 +23,7 @@ import { writeRandomFile } from "./random-file.ts";
 const [directory = "", ...numbers] = process.argv.slice(2);
 const [mib = 0, workerCount = 0, outageSeconds = 0] = numbers.map(Number);
 const modelBytes = mib * MiB;
+const interruptedBytes = modelBytes / 2;
 /** Low enough that the link is the limit, and not the CPU. */
 const bytesPerSecond = 10e6;
 const oneWaySeconds = 0.025;
@@ -34,7 +35,7 @@ const crossedBytes = await startLink();
 const store = join(directory, "store");
 await mkdir(store);
 await writeRandomFile(store, "steady", modelBytes);
-if (outageSeconds > 0) await writeRandomFile(store, "interrupted", modelBytes);
+if (outageSeconds > 0) await writeRandomFile(store, "interrupted", interruptedBytes);
 const [home] = await Promise.all([startSecureHome(join(directory, "home"), store, workerCount), startSite()]);
 const balancer = await Balancer.listen(home.dataAddresses, homeHost, port);
 const options = [`ca=${home.ca}`, `token=${home.siteToken}`].flatMap((option) => ["--option", option]);
@@ -45,7 +46,7 @@ emit("link_utilization", modelBytes / steady.seconds / bytesPerSecond);
 emit("link_amplification", steady.bytes / modelBytes);
 if (outageSeconds > 0) {
   const [interrupted] = await Promise.all([load("interrupted"), cutHalfway()]);
-  emit(`link_amplification_with_${outageSeconds}s_outage`, interrupted.bytes / modelBytes);
+  emit(`link_amplification_with_${outageSeconds}s_outage`, interrupted.bytes / interruptedBytes);
 }
 const refused = /counter packets (\d+)/.exec(shell("nft list table ip firewall"))?.[1];
 if (refused !== "0") throw new Error(`the firewall refused ${refused} packets to other addresses`);
@@ -91,7 +92,7 @@ async function load(name: string): Promise<{ readonly seconds: number; readonly 
 
 /** Drops all packets for a while. Fails unless the site serves the cached file meanwhile. */
 async function cutHalfway(): Promise<void> {
-  const halfway = (await crossedBytes()) + modelBytes / 2;
+  const halfway = (await crossedBytes()) + interruptedBytes / 2;
   while ((await crossedBytes()) < halfway) await sleep(100);
   shell(`nft add table ip cut
     nft 'add chain ip cut in { type filter hook input priority -1; }'; nft add rule ip cut in iifname home0 drop

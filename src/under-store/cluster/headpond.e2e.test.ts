@@ -25,10 +25,13 @@ test("a model comes from another cluster, also while a new leader is elected the
         const uri = `headpond://${far.masters.addresses.join(",")}/models`;
         const mounted = await near.run("mount", "/models", uri, "--option", "sync=always");
         assert.equal(mounted.code, 0, mounted.stderr);
+        const relayed = `headpond://${far.workers[0]?.ready.endpoints["data"]}/models`;
+        assert.equal((await near.run("mount", "/relayed", relayed, "--option", "sync=always")).code, 0);
 
         const killing = far.masters.leader().then((leader) => leader.kill());
+        const reading = killing.then(() => near.run("fs", "cat", "/relayed/acme/falls/config.json"));
         const job = await near.json<JobStatus>("load", "/models/acme/falls", "--to", "all");
-        await killing;
+        assert.equal((await reading).stdout, "{}", "the worker relays to the new leader");
         assert.equal(job.state, "succeeded", JSON.stringify(job));
         assert.equal(job.originAmplification, 1);
         const read = await near.run("fs", "cat", "/models/acme/falls/model.safetensors");

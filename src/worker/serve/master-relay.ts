@@ -18,11 +18,13 @@ import { relayedMethods, tokenlessMethods } from "../../rpc/relay.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { AccessState } from "./access-state.ts";
 
+/** Distinct pairs of token and host with connections to the masters. */
+const callersMax = 256;
+/** Calls under way for all callers, and likewise streams. */
+const callsMax = 4096;
+
 export const relayLimits = {
-  /** Distinct pairs of token and host with connections to the masters. */
-  callersMax: 256,
-  /** Calls and streams under way, for all callers. */
-  callsMax: 4096,
+  callsMax,
   requestBytesMax: 1024 * 1024,
   /** A caller's connections to the masters are closed after this long without a call. */
   idleMs: 60_000,
@@ -131,10 +133,10 @@ export class MasterRelay {
     const key = JSON.stringify([host, token]);
     const known = this.#callers.get(key);
     if (known !== undefined) return known;
-    if (this.#callers.size >= relayLimits.callersMax) {
+    if (this.#callers.size >= callersMax) {
       const idle = [...this.#callers.values()].find(({ callCount }) => callCount === 0);
       if (idle === undefined) {
-        const message = `this worker already relays for ${relayLimits.callersMax} callers`;
+        const message = `this worker already relays for ${callersMax} callers`;
         throw new HeadpondError("overloaded", message, { details: { retryAfterMs: 1000 } });
       }
       void this.#drop(idle);
