@@ -67,9 +67,11 @@ def main():
     print("ready", flush=True)
     while True:
         if select.select([0], [], [], 0.001)[0]:
-            if not os.read(0, 64):
+            requests = os.read(0, 64)
+            if not requests:
                 return
-            print(down.crossed, flush=True)
+            for _ in requests.splitlines():
+                print(down.crossed, flush=True)
         for direction in (down, up):
             direction.receive(time.monotonic())
             direction.deliver(time.monotonic())
