@@ -1,5 +1,5 @@
 /**
- * What a worker's data port offers to another cluster that can reach nothing else (docs/formats/relay.md). The port may
+ * The services of a worker's data port for a cluster that reaches nothing else (docs/formats/relay.md). The port may
  * face other networks, so it relays only these methods of the master. The master's rules still decide each call.
  */
 

@@ -42,6 +42,9 @@ export class WorkerMetrics {
   readonly readAhead: (bytes: number, result: "read" | "skipped") => void;
   readonly stale: () => void;
   readonly sentOn: () => void;
+  readonly relayedBytes: (bytes: number) => void;
+  /** `outcome` is `ok` or an error code. */
+  readonly relayedCall: (method: string, outcome: string) => void;
   readonly #originBytesOf = new Map<FileVersionId, number>();
 
   constructor(metrics: Metrics, clock: Clock) {
@@ -80,6 +83,17 @@ export class WorkerMetrics {
       this.origin.add(bytes);
       origin(bytes, { mount });
     };
+    const relayedBytes = metrics.counter(
+      name("relayed_bytes_total"),
+      "Bytes of blocks sent to other clusters that reach this one through one address.",
+    );
+    const relayedCalls = metrics.counter(
+      name("relayed_calls_total"),
+      "Calls of other clusters that this worker relayed to the masters or refused, by method and error code.",
+      ["method", "outcome"],
+    );
+    this.relayedBytes = (bytes) => relayedBytes(bytes);
+    this.relayedCall = (method, outcome) => relayedCalls(1, { method, outcome });
     this.originWaited = (ms, mount) => originWaits(ms / 1000, { mount });
     this.readRestarted = (mount) => readRestarted(1, { mount });
     this.peerBytesIn = (bytes) => {

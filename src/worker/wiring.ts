@@ -51,7 +51,7 @@ export function makeWorker(opened: OpenedWorker) {
   const writing = makeWrites(context, peering, origin);
   const waiting = makeWaits(context, peering, origin, fetching, verification, loading, failures);
   const parts = { masters, peering, origin, fetching, verification, loading, writing, waiting };
-  const serving = makeServing(context, parts, opened.metrics);
+  const serving = makeServing(context, parts);
   const { members, pace } = peering;
   const { fetcher } = fetching;
   const { guard, repairs } = verification;

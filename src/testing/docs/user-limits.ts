@@ -24,6 +24,12 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Clusters in a chain of `headpond://` mounts",
       "The read fails, and names the chain",
     ],
+    [
+      "worker/serve/master-relay.ts#callersMax",
+      "Pairs of token and host that one worker relays for at once",
+      "`overloaded`",
+    ],
+    ["worker/serve/master-relay.ts#callsMax", "Calls that one worker relays at once", "`overloaded`"],
     ["base/worker-storage.ts#copiesMax", "`copies` of a `workers://` mount", "`invalid`"],
     [
       "namespace/archive-backlog.ts#archiveEntriesMax",

@@ -47,7 +47,11 @@ function remoteWith(options: Partial<RemoteOptions>) {
 
 async function stat(options: Partial<RemoteOptions>): Promise<void> {
   const remote = remoteWith(options);
-  await remote.call(masterService.methods.stat, { path: "/models" }).finally(() => remote.close());
+  try {
+    await remote.call(masterService.methods.stat, { path: "/models" });
+  } finally {
+    await remote.close();
+  }
 }
 
 test("the site verifies home's CA and an optional name, and the worker's certificate gives it no access", async () => {

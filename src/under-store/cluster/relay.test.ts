@@ -21,6 +21,7 @@ import { openUnderStore } from "../open.ts";
 import { connectRemote } from "./remote.ts";
 
 const { methods } = masterService;
+const mountOptions = { token: "hp_site_site", requestTimeout: "2s", sync: "1s" };
 const random = new Random(45);
 let home: MemoryCluster;
 let site: MemoryCluster;
@@ -42,8 +43,7 @@ before(async () => {
   balancer = await Balancer.listen(home.workers.map(({ worker }) => worker.dataAddress));
   site = await MemoryCluster.start({ clusterId: "site", workers: [{}, {}], mounts: [] });
   client = connect({ masters: site.masters });
-  const options = { token: "hp_site_site", requestTimeout: "2s", sync: "1s" };
-  await client.mount("/models", `headpond://${balancer.address}/models`, { options });
+  await client.mount("/models", `headpond://${balancer.address}/models`, { options: mountOptions });
 });
 afterEach(() => {
   balancer.onSent = undefined;
@@ -73,18 +73,22 @@ async function readAll(path: string): Promise<Uint8Array> {
   return file.read({ position: 0, length: file.sizeBytes });
 }
 
-/** Publishes a file and loads it on all workers of the site. `fault` runs when a quarter of it has crossed the link. */
-async function load(name: string, fault?: () => void): Promise<{ sizeBytes: number; linkBytes: number }> {
-  const [path, bytes] = [`/models/${name}`, random.bytes(16 * MiB + 5)];
-  home.put(path, bytes, { sha256: true });
-  for await (const _ of client.sync("/models"));
+/** Publishes a file and loads it at the site. `fault` runs when over half of it has crossed the link. */
+async function load(
+  name: string,
+  fault?: () => void,
+  { mount = "/models", to = "all" } = {},
+): Promise<{ sizeBytes: number; linkBytes: number }> {
+  const [path, bytes] = [`${mount}/${name}`, random.bytes(16 * MiB + 5)];
+  home.put(`/models/${name}`, bytes, { sha256: true });
+  for await (const _ of client.sync(mount));
   const before = balancer.totalBytes;
   balancer.onSent = () => {
-    if (balancer.totalBytes - before < bytes.length / 4) return;
+    if (balancer.totalBytes - before < 0.6 * bytes.length) return;
     balancer.onSent = undefined;
     fault?.();
   };
-  const job = await (await client.load(path)).done();
+  const job = await (await client.load(path, { to })).done();
   assert.equal(job.state, "succeeded", JSON.stringify(job));
   assert.equal(balancer.onSent, undefined, "the bytes came through the balancer");
   assert.equal(Buffer.compare(await readAll(path), bytes), 0);
@@ -106,6 +110,9 @@ for (const fault of ["dead", "silent"] as const) {
 }
 
 test("while the link is cut for longer than the timeout, cached files are served, and the load then resumes", async () => {
+  // One worker and one block at a time, so that two are complete at the cut. Only the partial one may cross again.
+  const serial = { ...mountOptions, requestsMax: "1" };
+  await client.mount("/serial", `headpond://${balancer.address}/models`, { options: serial });
   const cached = await readAll("/models/plain");
   const outage = async (): Promise<void> => {
     for (const target of [0, 1, 2]) balancer.fail(target, "silent");
@@ -114,11 +121,16 @@ test("while the link is cut for longer than the timeout, cached files are served
     assert.equal(Buffer.compare(await readAll("/models/plain"), cached), 0);
   };
   let cut: Promise<void> | undefined;
-  const { sizeBytes, linkBytes } = await load("cut", () => {
-    cut = outage().finally(() => balancer.heal());
-  });
+  const { sizeBytes, linkBytes } = await load(
+    "cut",
+    () => {
+      cut = outage().finally(() => balancer.heal());
+    },
+    { mount: "/serial", to: "worker=w1" },
+  );
   await cut;
-  assert.ok(linkBytes <= 1.1 * sizeBytes, `${linkBytes}`);
+  await client.unmount("/serial");
+  assert.ok(linkBytes <= sizeBytes + 4 * MiB, `${linkBytes}`);
 });
 
 test("other paths, other methods and a node's token are refused", async () => {
@@ -178,5 +190,9 @@ test("a range that is not a whole block comes through the same address", async (
 
 test("an ordinary client that is given a data port as a master is told so", async () => {
   const mistaken = connect({ masters: [balancer.address] });
-  await assert.rejects(mistaken.stat("/"), /a worker's data port, not a master/).finally(() => mistaken.close());
+  try {
+    await assert.rejects(mistaken.stat("/"), /a worker's data port, not a master/);
+  } finally {
+    await mistaken.close();
+  }
 });

@@ -6,7 +6,7 @@
 
 import { backoffMs } from "../../base/backoff.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { type ErrorCode, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Random } from "../../base/random.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -40,6 +40,8 @@ export type RelayedReadsParts = {
 
 type Ticket = { readonly text: Promise<string | undefined>; readonly askedMs: number };
 
+/** Errors that another connection or worker may not have. */
+const retriedCodes: ReadonlySet<ErrorCode> = new Set(["unavailable", "timeout", "corrupt", "overloaded", "no-space"]);
 const ticketsMax = 4096;
 const connectTimeoutMs = 2500;
 const quietMs = 4000;
@@ -72,7 +74,7 @@ export class RelayedReads {
         if (thrown instanceof CallerError || signal?.aborted === true) throw thrown;
         const error = toHeadpondError(thrown);
         if (error.details?.["ticket"] === true) this.#forget(id, ticket);
-        else if (!isHeadpondError(error, "unavailable", "timeout", "corrupt", "overloaded", "no-space")) throw error;
+        else if (!retriedCodes.has(error.code)) throw error;
         else if (pool === this.#pool) this.#pool++;
         if (doneBytes() > before) [failures, progressMs] = [0, clock.monotonicMs()];
         if (clock.monotonicMs() - progressMs >= requestTimeoutMs) {

@@ -1,6 +1,5 @@
 /** Builds the data port, for readers, writers and peers. */
 
-import type { Metrics } from "../../io/metrics.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { partHeader } from "../../rpc/access-updates.ts";
 import { WorkerBench } from "../bench/worker-bench.ts";
@@ -38,7 +37,7 @@ type Parts = {
   readonly waiting: WaitParts;
 };
 
-export function makeServing(context: WorkerContext, parts: Parts, registry: Metrics) {
+export function makeServing(context: WorkerContext, parts: Parts) {
   const { id, software, cache, sender, threads, tracer, clock, logger, limits, metrics } = context;
   const { admission, descriptors, links, prices } = context;
   const { peering, origin } = parts;
@@ -80,12 +79,8 @@ export function makeServing(context: WorkerContext, parts: Parts, registry: Metr
   const objects = new ObjectRoutes({ stores, written, kept, egress, writesMax: limits.writesMax });
   const { relayTo, access } = context;
   const self = { software, name: id };
-  const countRelayed = registry.counter(
-    "headpond_worker_relayed_bytes_total",
-    "Bytes of blocks sent to other clusters that use this worker as their only address.",
-  );
   const server = new DataServer({
-    relay: relayTo && new MasterRelay({ ...relayTo, access, self, clock, logger, metrics: registry }),
+    relay: relayTo && new MasterRelay({ ...relayTo, access, self, clock, logger, onCall: metrics.relayedCall }),
     isAccessOn: () => access.isOn,
     bench,
     workerId: id,
@@ -119,7 +114,7 @@ export function makeServing(context: WorkerContext, parts: Parts, registry: Metr
       streamsMax: limits.peerStreamsMax,
       listWaitMs: limits.fetcher.listWaitMs,
       onSent: (bytes) => metrics.peerBytesOut(bytes),
-      onRelayed: (bytes) => countRelayed(bytes),
+      onRelayed: metrics.relayedBytes,
       onSentOn: () => metrics.sentOn(),
     }),
     claims,

@@ -8,7 +8,6 @@ import type { Address } from "../../base/address.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";
 import { ClusterClient } from "../../rpc/cluster-client.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
@@ -42,7 +41,7 @@ export type MasterRelayDependencies = RelayTarget & {
   readonly self: Pick<PeerInfo, "software" | "name">;
   readonly clock: Clock;
   readonly logger: Logger;
-  readonly metrics: Metrics;
+  readonly onCall: (method: string, outcome: string) => void;
 };
 
 type Caller = {
@@ -58,16 +57,9 @@ export class MasterRelay {
   readonly handlers: Handlers<MasterMethods>;
   readonly #deps: MasterRelayDependencies;
   readonly #callers = new Map<string, Caller>();
-  readonly #count: (method: string, outcome: string) => void;
 
   constructor(dependencies: MasterRelayDependencies) {
     this.#deps = dependencies;
-    const calls = dependencies.metrics.counter(
-      "headpond_worker_relayed_calls_total",
-      "Calls of other clusters that this worker relayed to the masters or refused, by method and error code.",
-      ["method", "outcome"],
-    );
-    this.#count = (method, outcome) => calls(1, { method, outcome });
     const handlerOf = (method: AnyMethod) => (request: unknown, context: RequestContext) =>
       method.kind === "unary" ? this.#call(method, request, context) : this.#stream(method, request, context);
     const entries = Object.entries(masterService.methods).map(([name, method]) => [name, handlerOf(method)]);
@@ -85,7 +77,7 @@ export class MasterRelay {
       await this.#verify(caller, method, context);
       const timeoutMs = Math.min(context.remainingMs(), relayLimits.callMsMax);
       const reply = await caller.masters.call(method, request, { signal: context.signal, timeoutMs, isLong: true });
-      this.#count(method.name, "ok");
+      this.#deps.onCall(method.name, "ok");
       return reply;
     } catch (error) {
       throw this.#failure(method, error);
@@ -100,7 +92,7 @@ export class MasterRelay {
       caller = this.#enter(method, context);
       await this.#verify(caller, method, context);
       yield* caller.masters.openStream(method, request, { signal: context.signal });
-      this.#count(method.name, "ok");
+      this.#deps.onCall(method.name, "ok");
     } catch (error) {
       throw this.#failure(method, error);
     } finally {
@@ -184,7 +176,7 @@ export class MasterRelay {
   /** The caller cannot follow a redirect, so it is told to retry here. */
   #failure(method: AnyMethod, thrown: unknown): HeadpondError {
     const error = toHeadpondError(thrown);
-    this.#count(method.name, error.code);
+    this.#deps.onCall(method.name, error.code);
     if (error.code !== "not-leader") return error;
     return new HeadpondError("unavailable", "the masters have no leader", { cause: error, outcome: error.outcome });
   }

@@ -2,7 +2,7 @@
  * Routes for other workers. `GET /v1/blocks/<id>/<block>` streams a block while it arrives, with its checksum in a
  * trailer, or in a header if the block is cached. `GET /v1/holdings/<id>` returns the bitmap of blocks that are cached
  * or arriving from the under store. `POST /v1/damaged/<id>/<block>` reports a block that did not match its checksum.
- * `HEAD /v1/alive` is the liveness probe. `GET /v1/relay/<id>/<block>` serves a block to another cluster, whoever owns it.
+ * `HEAD /v1/alive` is the liveness probe. `GET /v1/relay/<id>/<block>` serves any block to another cluster.
  */
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
