@@ -21,7 +21,7 @@ import { openUnderStore } from "../open.ts";
 import { connectRemote } from "./remote.ts";
 
 const { methods } = masterService;
-const mountOptions = { token: "hp_site_site", requestTimeout: "2s", sync: "1s" };
+const mountOptions = { token: "hp_site_site" };
 const random = new Random(45);
 let home: MemoryCluster;
 let site: MemoryCluster;
@@ -110,15 +110,16 @@ for (const fault of ["dead", "silent"] as const) {
 }
 
 test("while the link is cut for longer than the timeout, cached files are served, and the load then resumes", async () => {
+  home.put("/models/small", random.bytes(MiB));
   // One worker and one block at a time, so that two are complete at the cut. Only the partial one may cross again.
-  const serial = { ...mountOptions, requestsMax: "1" };
+  const serial = { ...mountOptions, requestsMax: "1", requestTimeout: "2s", sync: "1s" };
   await client.mount("/serial", `headpond://${balancer.address}/models`, { options: serial });
-  const cached = await readAll("/models/plain");
+  const cached = await readAll("/serial/small");
   const outage = async (): Promise<void> => {
     for (const target of [0, 1, 2]) balancer.fail(target, "silent");
     const options = { requestTimeout: "2s" };
     await assert.rejects(client.mount("/again", `headpond://${balancer.address}/models`, { options }));
-    assert.equal(Buffer.compare(await readAll("/models/plain"), cached), 0);
+    assert.equal(Buffer.compare(await readAll("/serial/small"), cached), 0);
   };
   let cut: Promise<void> | undefined;
   const { sizeBytes, linkBytes } = await load(
