@@ -253,7 +253,7 @@ export class FakeWorker {
   readonly orders: WorkerOrder[] = [];
   readonly held = new Map<FileVersionId, { readonly file: FileDescriptor; readonly originBytes: number }>();
   readonly pinned = new Set<FileVersionId>();
-  readonly #test: TestMaster;
+  readonly #test: Pick<TestMaster, "connect">;
   readonly #options: FakeWorkerOptions;
   incarnation: string;
   /** Sent when it attaches. */
@@ -263,7 +263,7 @@ export class FakeWorker {
   #client: RpcClient;
   #done: Promise<void> = Promise.resolve();
 
-  constructor(test: TestMaster, options: FakeWorkerOptions) {
+  constructor(test: Pick<TestMaster, "connect">, options: FakeWorkerOptions) {
     this.#test = test;
     this.#options = options;
     this.id = options.id as WorkerId;
@@ -272,7 +272,7 @@ export class FakeWorker {
     this.#client = test.connect(partToken);
   }
 
-  static async attach(test: TestMaster, options: FakeWorkerOptions): Promise<FakeWorker> {
+  static async attach(test: Pick<TestMaster, "connect">, options: FakeWorkerOptions): Promise<FakeWorker> {
     const worker = new FakeWorker(test, options);
     await worker.attach();
     return worker;

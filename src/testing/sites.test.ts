@@ -3,18 +3,13 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { WorkerId } from "../base/ids.ts";
-import type { Place } from "../base/place.ts";
-import { Random } from "../base/random.ts";
 import { checkSiteMembership } from "../base/status/site-membership.ts";
 import { newSecretKey, SecretKeys } from "../io/crypto/seal.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import { IoThreads } from "../io/io-threads.ts";
 import { silentLogger } from "../io/logger.ts";
 import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
-import { TcpNetwork } from "../io/tcp-network.ts";
 import { issue, makeAuthority } from "../io/tls/authority.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
 import { TestMaster } from "../master/master.test-support.ts";
@@ -24,8 +19,7 @@ import { MountSecrets } from "../master/state/mount-secrets.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { connectRemote } from "../under-store/cluster/remote.ts";
 import { normaliseUnderStoreUri, openUnderStore, redactUnderStoreOptions } from "../under-store/open.ts";
-import { RpcMaster } from "../worker/masters/rpc-master.ts";
-import { Worker } from "../worker/worker.ts";
+import { startRelayingWorker } from "./memory/relaying-worker.ts";
 
 const { methods } = masterService;
 const dayMs = 86_400_000;
@@ -41,31 +35,6 @@ async function until(what: string, check: () => Promise<boolean> | boolean): Pro
   for (const endMs = performance.now() + 30_000; !(await check()); await sleep(10)) {
     assert.ok(performance.now() < endMs, `timed out waiting until ${what}`);
   }
-}
-
-function startWorker({ master, clock, store }: TestMaster, tls: MutualTls | undefined): Promise<Worker> {
-  const [network, logger, any] = [new TcpNetwork({ tls }), silentLogger, { host: "127.0.0.1", port: 0 }];
-  const self = { software: "test", role: "worker", name: "w1" };
-  return Worker.start({
-    ...{
-      clock,
-      logger,
-      tls,
-      data: any,
-      http: any,
-      software: "test",
-      incarnation: "incarnation-1",
-      id: "w1" as WorkerId,
-    },
-    ...{ threads: IoThreads.none, disk: new MemoryDisk(), random: new Random(1), metrics: new Metrics() },
-    place: "test/region/zone/host" as Place,
-    directories: [{ path: "/cache", capacityBytes: 1 << 30 }],
-    gateways: () => ({}),
-    masters: [new RpcMaster({ address: master.rpcAddress, network, self, clock, logger })],
-    relayTo: { network, masters: [master.rpcAddress] },
-    openUnderStore: async () => store,
-    limits: { closeGraceMs: 10 },
-  });
 }
 
 async function startHome(t: TestContext, { hasTls = true, hasAccess = true } = {}) {
@@ -86,7 +55,7 @@ async function startHome(t: TestContext, { hasTls = true, hasAccess = true } = {
     ],
   });
   const { port } = home.master.rpcAddress;
-  const worker = await startWorker(home, hasTls ? tls : undefined);
+  const worker = await startRelayingWorker(home, hasTls ? tls : undefined);
   t.after(() => worker.close());
   await until("the worker has attached", async () => (await home.client.call(methods.workers, {})).workers.length > 0);
   const address = `127.0.0.1:${worker.dataAddress.port}`;

@@ -36,6 +36,8 @@ const HomeModel = Type.Object({
   aliases: Type.Array(Alias),
   /** The name of the version directory that `main` means. */
   main: Type.Optional(Type.String()),
+  /** The path is a mount of one Hub repository, whose commits only home knows. */
+  isFromHub: Type.Optional(Type.Boolean()),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

@@ -145,10 +145,11 @@ export class HubMount {
     }
   }
 
-  /** Throws if the path has a different mount. */
+  /** Throws if the path has a different mount. Another cluster's Hub mount, such as home's at a site, counts too. */
   async #isMounted(): Promise<boolean> {
     const mount = (await this.#client.mounts(this.#call)).find(({ path }) => path === this.path);
-    if (mount === undefined || mount.uri === wholeHubUri) return mount !== undefined;
+    if (mount === undefined) return false;
+    if (mount.uri === wholeHubUri || mount.uri.startsWith("headpond://")) return true;
     const message = `${this.path} is a mount of ${mount.uri}, not of the Hub: set hub.path to another path`;
     throw new HeadpondError("unavailable", message, { retryable: false, details: { hubStatus: 503 } });
   }

@@ -30,6 +30,7 @@ export type CachedModelSpec = {
   readonly priority?: number;
   readonly serviceAccountName?: string;
   readonly sites?: readonly string[];
+  readonly siteTo?: string;
   readonly waitForSitesSeconds?: number;
 };
 
@@ -105,7 +106,7 @@ export function callerOf({ metadata: { namespace }, spec }: CachedModel): Caller
 
 /** `path` is the resolved model. Throws `invalid`. */
 export function policyOf(resource: CachedModel, path: Path): Policy & { readonly to: string } {
-  const { keep, alias, priority, files, sites, waitForSitesSeconds } = resource.spec;
+  const { keep, alias, priority, files, sites, siteTo, waitForSitesSeconds } = resource.spec;
   const pattern = PathPattern.parse(path, rootPath);
   if (pattern.base !== path) throw new HeadpondError("invalid", `spec.model has a wildcard: name one model`);
   const selection = normalizeSelection(files);
@@ -118,6 +119,7 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     ...(alias === undefined ? {} : { alias }),
     ...(selection === undefined ? {} : { selection }),
     ...(sites === undefined ? {} : { sites: [...sites] }),
+    ...(siteTo === undefined ? {} : { siteTo }),
     ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),
   };
 }

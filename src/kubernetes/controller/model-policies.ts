@@ -97,6 +97,7 @@ function textOf(policy: Policy): string {
     "priority",
     "alias",
     "sites",
+    "siteTo",
     "waitForSitesMs",
   ] as const;
   return JSON.stringify([...fields.map((field) => policy[field]), describeSelection(policy.selection ?? {})]);

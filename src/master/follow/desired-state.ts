@@ -5,13 +5,15 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { type Alias, isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type HomeEntry, type HomeVersion, homeStateLimits } from "../../base/models/home-state.ts";
+import { parseHubUri } from "../../base/models/hub-uri.ts";
 import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { etagOf } from "../../under-store/cluster/contents.ts";
+import { isHubMount } from "../hub/records.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { digestOf } from "../models/commits.ts";
 import type { Models } from "../models/models.ts";
-import { commitOf } from "../models/revisions.ts";
 import { publishedVersion } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import type { Automation } from "../policies/automation.ts";
@@ -35,6 +37,7 @@ type Model = {
   readonly rollouts: { readonly policy: StoredPolicy; readonly path: Path; readonly commit: string }[];
   readonly aliases: Alias[];
   main?: string;
+  isFromHub?: true;
 };
 type Snapshot = {
   readonly rules: readonly Rule[];
@@ -111,6 +114,10 @@ export class DesiredState {
       modelAt(series).versions.set(`${commit} ${path}`, { path, commit, listing: this.#listingOf(version) });
     };
     for (const alias of aliases) modelAt(splitAlias(alias.path).series).aliases.push(alias);
+    for (const mount of namespace.mounts()) {
+      if (isHubMount(mount) && parseHubUri(mount.uri).repository?.kind === "model")
+        modelAt(mount.path).isFromHub = true;
+    }
     await slices.forEach(
       await automation.decide(rules, closing),
       ({ series, governing, versions, newest, held }) => {
@@ -134,6 +141,7 @@ export class DesiredState {
     await slices.forEach(
       await this.#deps.models.all(),
       (model) => {
+        if (models.get(model.path)?.isFromHub === true) add(model.path, model);
         const series = parentPath(model.path) ?? model.path;
         if (!mains.has(series)) mains.set(series, mainOf(namespace, series));
         if (mains.get(series) !== model.path) return;
@@ -163,15 +171,15 @@ export class DesiredState {
         }),
       );
     }
-    const visit = ([path, { versions, rollouts, aliases, main }]: readonly [Path, Model]): void => {
+    const visit = ([path, { versions, rollouts, aliases, ...rest }]: readonly [Path, Model]): void => {
       if (!isShared({ path })) return;
       const policies = rollouts.flatMap(({ policy: { name }, ...version }) =>
         names.has(name) ? { name, ...version } : [],
       );
       const shown = aliases.filter(({ target }) => isShared(target)).map((alias) => aliasForSite(alias, isShared));
-      if (policies.length + shown.length === 0 && main === undefined) return;
+      if (policies.length + shown.length === 0 && rest.main === undefined && rest.isFromHub !== true) return;
       const model = { path, versions: [...versions.values()].filter(isShared), policies, aliases: shown };
-      entries.push(tagged({ key: entryKeys.model(path), model: { ...model, ...(main && { main }) } }));
+      entries.push(tagged({ key: entryKeys.model(path), model: { ...model, ...rest } }));
     };
     await this.#deps.slices.forEach(models, visit, this.#deps.closing);
     return bucketsOf(entries);
@@ -183,7 +191,7 @@ export class DesiredState {
         path: relativePath(file.path, path),
         file: { ...file, etag: etagOf(file) },
       }));
-      return commitOf(named, () => undefined);
+      return digestOf(named);
     });
   }
 }

@@ -19,7 +19,7 @@ export type FollowServiceDependencies = {
   readonly siteOf: (context: RequestContext) => Site;
   readonly desired: DesiredState;
   readonly tracker: SiteTracker;
-  readonly follower: Pick<HomeFollower, "status">;
+  readonly follower: Pick<HomeFollower, "status" | "leave">;
   readonly leadership: Pick<Leadership, "barrier" | "requireLeader">;
   readonly clock: Clock;
   readonly limits: FollowLimits;
@@ -53,6 +53,11 @@ export class FollowService {
 
   report(request: Request<"reportSite">, context: RequestContext): Reply<"reportSite"> {
     return { versionsTag: this.#deps.tracker.receive(this.#deps.siteOf(context), request) };
+  }
+
+  /** At a site that no longer has a home: returns whether there was anything to release. */
+  leave(): Promise<boolean> {
+    return this.#deps.follower.leave();
   }
 
   reports({ path }: Request<"siteReports">): Reply<"siteReports"> {

@@ -62,6 +62,7 @@ export class HomeFollower {
   #term = new AbortController();
   #loops: Promise<unknown> = Promise.resolve();
   readonly #pending = new Map<string, Pending>();
+  #leads = false;
   #heardMs = 0;
   #error: string | undefined;
 
@@ -79,6 +80,7 @@ export class HomeFollower {
 
   start(): void {
     const { mirror, clock } = this.#deps;
+    this.#leads = true;
     this.#term = new AbortController();
     this.#heardMs = clock.monotonicMs();
     this.#error = undefined;
@@ -91,8 +93,21 @@ export class HomeFollower {
   }
 
   async stop(): Promise<void> {
+    this.#leads = false;
     this.#term.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     await this.#loops;
+  }
+
+  /** Releases what home manages, after the loops have ended, so that no reply in flight restores any of it. */
+  async leave(): Promise<boolean> {
+    const term = this.#term;
+    term.abort(new HeadpondError("cancelled", "this cluster is leaving its home"));
+    try {
+      await this.#loops;
+      return await this.#deps.applier.release();
+    } finally {
+      if (this.#leads && this.#term === term) this.start();
+    }
   }
 
   async #poll(signal: AbortSignal): Promise<void> {

@@ -83,6 +83,17 @@ export function addFollowMetrics(metrics: Metrics, reports: FollowService["repor
     ["site"],
     () => perSite({}, ({ health }) => health?.egress?.bytes),
   );
+  metrics.gaugeVector(
+    "headpond_master_site_changes_pending",
+    "Changes of models and policies that each site has received but not applied, in its last report (leader only)",
+    ["site"],
+    () => perSite({}, ({ health }) => health?.pendingModels),
+  );
+  metrics.gauge(
+    "headpond_master_home_changes_failing",
+    "At a site: changes from home that it failed to apply and retries, at most 10 (leader only)",
+    () => reports({}).home?.problems.length ?? 0,
+  );
   metrics.gauge(
     "headpond_master_home_silence_seconds",
     "At a site: time since home last replied (leader only)",

@@ -5,17 +5,24 @@
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { type Alias, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type Alias, splitAlias } from "../../base/models/aliases.ts";
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
+import { refPath, snapshotOf } from "../../base/models/hub-layout.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { mainAttribute } from "../../base/models/version-names.ts";
 import { type Path, parentPath } from "../../base/path.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { MasterMethods } from "../../rpc/master-service.ts";
+import type { Handlers } from "../../rpc/server.ts";
 import type { StoreRefresh } from "../hooks/store-refresh.ts";
+import { isHubVerdict } from "../hub/remote-access.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { homeCommitsAttribute, withHomeCommits } from "../models/commits.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import type { Automation } from "../policies/automation.ts";
-import { type HomeMirror, mirroredName } from "../policies/home-mirror.ts";
+import { entryKeys, type HomeMirror, mirroredName } from "../policies/home-mirror.ts";
+import { ownContext } from "./own-context.ts";
 
 export type MirrorApplierDependencies = {
   readonly mirror: HomeMirror;
@@ -23,7 +30,9 @@ export type MirrorApplierDependencies = {
   readonly aliases: AliasStore;
   readonly refresh: Pick<StoreRefresh, "look">;
   readonly revisions: Pick<Revisions, "find">;
-  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "mountOf">;
+  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "mountOf" | "statFresh">;
+  readonly handlers: () => Handlers<MasterMethods>;
+  readonly clock: Clock;
 };
 
 export class MirrorApplier {
@@ -62,8 +71,9 @@ export class MirrorApplier {
     const { aliases } = this.#deps;
     let failure: HeadpondError | undefined;
     const unreachable = new Set<Path>();
+    if (model.isFromHub === true && model.versions.length === 0) await this.#nameCommits(model.path, model);
     for (const version of model.versions) {
-      await this.#publish(model.path, version, signal).catch((thrown: unknown) => {
+      await this.#publish(model, version, signal).catch((thrown: unknown) => {
         const error = toHeadpondError(thrown);
         failure ??= error;
         // A version that is gone or has changed at home is the same there, so its aliases still follow.
@@ -72,11 +82,33 @@ export class MirrorApplier {
     }
     signal.throwIfAborted();
     for (const alias of model.aliases) {
-      if (!unreachable.has(alias.target.path)) await aliases.mirror(alias.path, this.#local(alias, model));
+      if (!unreachable.has(alias.target.path)) await aliases.mirror(alias.path, alias);
     }
     await this.removeAliases(model.path, model.aliases);
-    if (model.main !== undefined && unreachable.size === 0) await this.#setMain(model.path, model.main);
+    if (model.main !== undefined && unreachable.size === 0)
+      await this.#setAttribute(model.path, mainAttribute, model.main);
     if (failure !== undefined) throw failure;
+    if (model.versions.some(({ commit, listing }) => commit !== listing)) await this.#learnAccess(model.path, signal);
+  }
+
+  /** Records whether a Hub repository is public, so that its first pod can start while home is unreachable. */
+  async #learnAccess(path: Path, signal: AbortSignal): Promise<void> {
+    try {
+      await this.#deps.handlers().authorize({ path, to: "names" }, ownContext(this.#deps.clock, signal));
+    } catch (error) {
+      if (!isHubVerdict(error)) throw error;
+    }
+  }
+
+  /** Removes home's policies and the copy of its state. The aliases stay, as this cluster's own. */
+  async release(): Promise<boolean> {
+    const { entries, paths } = this.#deps.mirror;
+    const { formerPaths: key } = entryKeys;
+    if (paths.length > 0) await entries.change(key, () => ({ key, tag: "left", paths: [...paths] }));
+    const copied = entries.all().filter((entry) => entry.key !== key);
+    for (const entry of copied) await entries.change(entry.key, () => undefined);
+    await this.applyPolicies();
+    return copied.length > 0;
   }
 
   async removeAliases(series: Path, except: readonly Alias[] = []): Promise<void> {
@@ -88,38 +120,47 @@ export class MirrorApplier {
   }
 
   /** Lists the version at home now, unless the site knows its commit, and records it as published. */
-  async #publish(series: Path, { path, listing }: HomeVersion, signal: AbortSignal): Promise<void> {
+  async #publish(model: HomeModel, { path, commit }: HomeVersion, signal: AbortSignal): Promise<void> {
     const { automation, refresh, revisions, leadership } = this.#deps;
     const { namespace } = leadership;
+    await this.#nameCommits(path, model);
     const directory = namespace.find(path);
     const known = directory === undefined ? [] : namespace.revisions(directory.inodeId);
-    const recent = path === series ? known : known.slice(-1);
-    if (!recent.some(({ commit }) => commit === listing)) {
-      if (leadership.mountOf(path) === undefined && leadership.mountOf(parentPath(path) ?? path) === undefined) {
-        throw new HeadpondError("unavailable", `${path} is not mounted at this site yet`);
-      }
-      await refresh.look([{ path, isTree: true }]);
-      const { commit } = await revisions.find(path, "main", signal);
-      if (commit !== listing) {
+    const recent = path === model.path ? known : known.slice(-1);
+    if (!recent.some((revision) => revision.commit === commit)) {
+      // In the Hub's layout, a file beside the commits says what `main` means.
+      const refs = snapshotOf(path) ? [{ path: refPath(model.path, "main") as Path, isTree: false }] : [];
+      await refresh.look([{ path: this.#mounted(path), isTree: true }, ...refs]);
+      if ((await revisions.find(path, "main", signal)).commit !== commit) {
         const why = "it was overwritten at home before this site could list it";
-        throw new HeadpondError("version-mismatch", `commit ${listing} of ${path} is unavailable: ${why}`);
+        throw new HeadpondError("version-mismatch", `commit ${commit} of ${path} is unavailable: ${why}`);
       }
     }
-    await automation.versions.published(series, path, listing);
+    await automation.versions.published(model.path, path, commit);
   }
 
-  #local(alias: Alias, { versions }: HomeModel): Alias {
-    const local = (version: ModelVersion): ModelVersion => {
-      const listed = versions.find(({ path, commit }) => path === version.path && commit === version.commit);
-      return listed === undefined ? version : { path: version.path, commit: listed.listing };
-    };
-    return { ...alias, target: local(alias.target) };
+  /** Gives a directory the commits that it has at home, where they are not the digests of its files. */
+  async #nameCommits(path: Path, { versions, isFromHub }: HomeModel): Promise<void> {
+    const { leadership } = this.#deps;
+    const own = versions.filter((version) => version.path === path);
+    const isDigest = isFromHub !== true && !snapshotOf(path) && own.every(({ commit, listing }) => commit === listing);
+    const known = leadership.namespace.find(path);
+    if (isDigest && known?.attributes[homeCommitsAttribute] === undefined) return;
+    const { attributes } = known ?? (await leadership.statFresh(this.#mounted(path)));
+    const value = isDigest ? undefined : withHomeCommits(attributes[homeCommitsAttribute], own);
+    await this.#setAttribute(path, homeCommitsAttribute, value);
   }
 
-  async #setMain(series: Path, main: string): Promise<void> {
+  #mounted(path: Path): Path {
+    const { leadership } = this.#deps;
+    if ((leadership.mountOf(path) ?? leadership.mountOf(parentPath(path) ?? path)) !== undefined) return path;
+    throw new HeadpondError("unavailable", `${path} is not mounted at this site yet`);
+  }
+
+  async #setAttribute(path: Path, name: string, value: string | undefined): Promise<void> {
     const { namespace, proposer } = this.#deps.leadership;
-    if (namespace.find(series)?.attributes[mainAttribute] === main) return;
-    const set = { [mainAttribute]: main };
-    await proposer.propose({ kind: "set-attributes", path: series, set, remove: [], timeMs: proposer.nowMs() });
+    if (namespace.find(path)?.attributes[name] === value) return;
+    const change = value === undefined ? { set: {}, remove: [name] } : { set: { [name]: value }, remove: [] };
+    await proposer.propose({ kind: "set-attributes", path, ...change, timeMs: proposer.nowMs() });
   }
 }

@@ -13,14 +13,14 @@ import {
 import type { Clock } from "../../io/clock.ts";
 import { collectFacts } from "../../rpc/cluster-facts.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
-import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { Handlers } from "../../rpc/server.ts";
 import type { Models } from "../models/models.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import type { Automation } from "../policies/automation.ts";
 import type { Decision } from "../policies/decisions.ts";
 import { type HomeMirror, mirroredName } from "../policies/home-mirror.ts";
+import { ownContext } from "./own-context.ts";
 
-const checksTimeoutMs = 10_000;
 /** Smaller loads say more about latency than about the link's rate. */
 const measuredBytesMin = 16 * 1024 * 1024;
 const { listedMax, versionsMax } = siteReportLimits;
@@ -68,11 +68,7 @@ export class SiteReporter {
   async health(signal: AbortSignal): Promise<CheckedHealth> {
     const { clock, mirror } = this.#deps;
     const handlers = this.#deps.handlers();
-    const deadlineMs = clock.monotonicMs() + checksTimeoutMs;
-    const context: RequestContext = {
-      ...{ signal, deadlineMs, remainingMs: () => deadlineMs - clock.monotonicMs() },
-      ...{ remote: "", peer: { software: "headpond", role: "master", name: "site report" }, certificate: undefined },
-    };
+    const context = ownContext(clock, signal);
     const cluster = await handlers.clusterStatus({}, context);
     const facts = await collectFacts(
       cluster,
@@ -118,9 +114,7 @@ export class SiteReporter {
     const wantedWorkers = areas.reduce((sum, { copies }) => sum + copies, 0);
     const obstacles = automation.reports.obstaclesOf(decision);
     return [...new Set([newest, ...held])].map((version) => {
-      const { path } = version;
-      const { commit } =
-        model.versions.find((each) => each.path === path && each.listing === version.commit) ?? version;
+      const { path, commit } = version;
       const ready = automation.readiness.readyOn(version);
       const readyWorkers = areas.reduce(
         (sum, { workers, copies }) => sum + Math.min(copies, ready.filter((id) => workers.has(id)).length),

@@ -16,7 +16,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { RegisteredWorker, WorkerRegistry } from "../workers/worker-registry.ts";
-import { commitOf } from "./revisions.ts";
+import { commitOf } from "./commits.ts";
 import { type Subset, sizeOf, subsetOf } from "./subsets.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
@@ -209,7 +209,7 @@ export class Models {
     const models = groupByModel(files, {
       max: this.#limits.modelsMax,
       roots: this.rootsOf(files),
-      mountOf: (id) => leadership.mountById(id),
+      leadership,
     }).map((model) => withSubsets(model, selectionsOf(model.path)));
     return {
       version,
@@ -330,10 +330,13 @@ function shownAt(shown: Shown | undefined, path: Path): Shown {
 type Grouping = {
   readonly max: number;
   readonly roots: ReadonlySet<Path>;
-  readonly mountOf: Parameters<typeof commitOf>[1];
+  readonly leadership: Leadership;
 };
 
-function groupByModel(files: readonly FileDescriptor[], { max, roots, mountOf }: Grouping): Omit<Model, "subsets">[] {
+function groupByModel(
+  files: readonly FileDescriptor[],
+  { max, roots, leadership }: Grouping,
+): Omit<Model, "subsets">[] {
   const groups = new Map<Path, FileDescriptor[]>();
   for (const file of files) {
     const root = modelOf(file.path, roots);
@@ -346,9 +349,10 @@ function groupByModel(files: readonly FileDescriptor[], { max, roots, mountOf }:
     .map(([path, group]) => ({
       path,
       commit: commitOf(
+        path,
         group.map((file) => ({ path: relativePath(file.path, path), file })),
-        mountOf,
-      ),
+        leadership,
+      ).commit,
       files: group,
     }));
 }

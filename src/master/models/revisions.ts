@@ -1,25 +1,23 @@
 /**
- * Hub-style commits of directory trees. A commit is all files of a tree at one moment, named by a digest of their
- * relative paths, sizes and etags, so equal content always has the same name. Requested commits are retained in the
- * state for a while, so a reader can still open their files after the directory changes.
+ * Hub-style commits of directory trees. A commit is all files of a tree at one moment, named as commits.ts says.
+ * Requested commits are retained in the state for a while, so a reader can still open their files after the directory changes.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
-import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import { Digest } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { revisionFilesMax, revisionsKeptMax } from "../../namespace/command.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { EventLog } from "../state/events.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { CachedContents } from "./cached-contents.ts";
+import { commitOf } from "./commits.ts";
 import type { TreeFiles } from "./tree-files.ts";
 
 type RetainedRevision = ReturnType<Leadership["namespace"]["revisions"]>[number];
@@ -31,6 +29,8 @@ type Snapshot = {
   readonly files: Revision["files"];
   /** The longest time that listing and reading the tree has taken. */
   readonly costMs: number;
+  /** Monotonic time until which readers wait for home to name the commit. 0 if it is final. */
+  readonly provisionalUntilMs: number;
   /** Cluster time of the oldest directory listing. */
   listedMs: number;
   isRecorded: boolean;
@@ -44,6 +44,9 @@ export const commitFilesMax = 150_000;
  */
 const coldAgeMs = 30_000;
 const coldAgePerCost = 2;
+/** A site can list a new Hub commit just before home's state names it. Home never names a repository without weights. */
+const homeCommitWaitMs = 5000;
+const homeCommitPollMs = 50;
 
 type RevisionsDependencies = {
   readonly leadership: Leadership;
@@ -88,6 +91,10 @@ export class Revisions {
         now = await this.#snapshot(path, signal);
         if (listedMs !== undefined) now.listedMs = Math.max(now.listedMs, listedMs);
       }
+    }
+    while (leadership.clock.monotonicMs() < now.provisionalUntilMs) {
+      await leadership.clock.sleep(homeCommitPollMs, signal);
+      now = await this.#snapshot(path, signal);
     }
     if (asksForNewest || revision === now.commit) {
       await this.#record(status.inodeId, now);
@@ -184,10 +191,11 @@ export class Revisions {
     const beganMs = clock.monotonicMs();
     const { files, index, listedMs } = await this.#deps.files.collectListed(path, commitFilesMax, closing);
     const relative = files.map((file) => ({ path: relativePath(file.path, path), file }));
-    const commit = commitOf(relative, (id) => leadership.mountById(id));
+    const { commit, isProvisional } = commitOf(path, relative, leadership);
+    const provisionalUntilMs = isProvisional === true ? clock.monotonicMs() + homeCommitWaitMs : 0;
     const isRecorded = last?.isRecorded === true && last.commit === commit;
     const costMs = Math.max(last?.costMs ?? 0, clock.monotonicMs() - beganMs);
-    const snapshot = { index, commit, files: relative, costMs, listedMs, isRecorded };
+    const snapshot = { index, commit, files: relative, costMs, provisionalUntilMs, listedMs, isRecorded };
     this.#cache.set(path, snapshot);
     return snapshot;
   }
@@ -228,26 +236,4 @@ export class Revisions {
     }
     snapshot.isRecorded = true;
   }
-}
-
-/** For Hub files, the Hub's commit from their keys. Otherwise SHA-1 of the sorted lines `path NUL size NUL etag LF`. */
-export function commitOf(
-  files: readonly { readonly path: string; readonly file: FileDescriptor }[],
-  mountOf: (id: MountId) => { readonly uri: string } | undefined,
-): string {
-  const named = hubCommitOf(files);
-  if (named !== undefined && mountOf(files[0]?.file.mountId as MountId)?.uri.startsWith("hf://") === true) return named;
-  const digest = new Digest("sha1");
-  const lines = files.map(({ path, file }) => `${path}\0${file.sizeBytes}\0${file.etag}\n`).sort();
-  for (const line of lines) digest.update(line);
-  return digest.hex();
-}
-
-/** Undefined unless all files are at their own paths in one Hub snapshot. */
-function hubCommitOf(files: readonly { readonly path: string; readonly file: FileDescriptor }[]): string | undefined {
-  const key = files[0]?.file.key ?? "";
-  const commit = snapshotOf(`./${key}`)?.commit;
-  if (commit === undefined) return undefined;
-  const ending = `snapshots/${commit}/`;
-  return files.every(({ path, file }) => file.key.endsWith(ending + path)) ? commit : undefined;
 }

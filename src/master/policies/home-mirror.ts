@@ -23,6 +23,8 @@ export function mirroredName(name: string): string {
 
 export const entryKeys = {
   paths: "paths",
+  /** The paths of a cluster that has left its home. Only that cluster writes it. */
+  formerPaths: "former paths",
   policy: (name: string): string => `policy ${name}`,
   model: (series: Path): string => `model ${series}`,
 } as const;
@@ -44,6 +46,12 @@ export class HomeMirror {
     return this.paths.some((root) => isWithin(path, root));
   }
 
+  /** Like `covers`, but also after the site has left. */
+  isFromHome(path: Path): boolean {
+    const former = this.entries.get(entryKeys.formerPaths)?.paths ?? [];
+    return this.covers(path) || former.some((root) => isWithin(path, root));
+  }
+
   model(series: Path): HomeModel | undefined {
     return this.entries.get(entryKeys.model(series))?.model;
   }
@@ -55,10 +63,8 @@ export class HomeMirror {
     const model = this.model(line.series);
     const wanted = model?.policies.find(({ name }) => mirroredName(name) === policy.name);
     if (wanted === undefined) return undefined;
-    const { listing } =
-      model?.versions.find(({ path, commit }) => path === wanted.path && commit === wanted.commit) ?? {};
     const published = line.versions.filter(({ publishedMs }) => publishedMs !== undefined);
-    const newest = published.find(({ path, commit }) => path === wanted.path && commit === listing);
+    const newest = published.find(({ path, commit }) => path === wanted.path && commit === wanted.commit);
     const versions = newest === undefined ? published : [...published.filter((each) => each !== newest), newest];
     return { ...line, versions };
   }

@@ -8,7 +8,6 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { type Alias, isSameVersion, type ModelVersion, versionBefore } from "../../base/models/aliases.ts";
 import { refPath } from "../../base/models/hub-layout.ts";
-import { wholeHubUri } from "../../base/models/hub-settings.ts";
 import { belongsToModel, isModelWeights, unfinishedFile, uploadMarker } from "../../base/models/model-files.ts";
 import {
   hubRootDefault,
@@ -19,12 +18,13 @@ import {
   seriesOf,
   versionAbove,
 } from "../../base/models/model-roots.ts";
+import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import { commitOf } from "../models/revisions.ts";
+import { commitOf, isInWholeHub } from "../models/commits.ts";
 import { subsetOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { EventLog } from "../state/events.ts";
@@ -75,7 +75,7 @@ const pageRows = 1000;
 
 export type ModelLinesDependencies = {
   readonly files: Pick<TreeFiles, "forEach" | "describe">;
-  readonly leadership: Pick<Leadership, "mountById" | "mounts">;
+  readonly leadership: Pick<Leadership, "mountById" | "mounts" | "namespace">;
   readonly namespace: Pick<Namespace, "applied" | "find" | "children">;
   readonly events: Pick<EventLog, "isUnchanged">;
   readonly trees: RevisionTrees;
@@ -167,8 +167,10 @@ export class ModelLines {
    */
   #followingMain({ series, versions }: Line, { rule }: Governing): readonly Version[] {
     const { leadership, namespace } = this.#deps;
-    const mountId = versions[0]?.files[0]?.mountId;
-    if (mountId === undefined || leadership.mountById(mountId as MountId)?.uri !== wholeHubUri) return versions;
+    const file = versions[0]?.files[0];
+    const uri = file && leadership.mountById(file.mountId as MountId)?.uri;
+    // Home has already chosen for its policies.
+    if (rule.policy.owner === homeOwner || !isInWholeHub(uri ?? "", file)) return versions;
     const main = namespace.find(refPath(series, "main") as Path)?.etag;
     return versions.map((version): Version => {
       if (version.commit === main) return { ...version, isMain: true };
@@ -388,7 +390,7 @@ export class ModelLines {
     return [...groups].flatMap(([path, group]) => {
       if (path === undefined) return [];
       const named = group.map((file) => ({ path: relativePath(file.path, path), file }));
-      const commit = commitOf(named, (id) => leadership.mountById(id));
+      const { commit } = commitOf(path, named, leadership);
       return [{ path, commit, files: group, unfinished: unfinished.get(path) }];
     });
   }

@@ -18,6 +18,7 @@ import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
 import { checkArchiveOptions } from "../archive/archive-target.ts";
 import type { HubAccess } from "../hub/access.ts";
 import { isHubMount } from "../hub/records.ts";
+import { RemoteAccess } from "../hub/remote-access.ts";
 import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
 import { originBudget, storeOptions, syncPolicy, verifiesBeforeRead } from "../state/mount-options.ts";
@@ -68,10 +69,12 @@ export class MountService {
   readonly #hubAccess: MountServiceDependencies["hubAccess"];
   readonly #hubSettings: HubSettings | undefined;
   readonly #vacantNames: MountServiceDependencies["vacantNames"];
+  readonly #remoteAccess: RemoteAccess;
   #relayedBytes = 0;
 
   constructor(dependencies: MountServiceDependencies) {
     this.#leadership = dependencies.leadership;
+    this.#remoteAccess = new RemoteAccess(dependencies.leadership);
     this.#stores = dependencies.stores;
     this.#names = dependencies.names;
     this.#vacantNames = dependencies.vacantNames;
@@ -161,8 +164,10 @@ export class MountService {
     const { token, to, orMount = false } = request;
     const access = { to, ...(token === undefined ? {} : { token }) };
     if (!isHubMount(mount)) {
-      const store = await this.#stores.of(mount);
-      return { notes: { ...(await store.authorize?.(keyOf(mount, path), access, { signal })) } };
+      const ask = async () =>
+        (await (await this.#stores.of(mount)).authorize?.(keyOf(mount, path), access, { signal })) ?? {};
+      const isRemote = mount.uri.startsWith("headpond://");
+      return { notes: { ...(await (isRemote ? this.#remoteAccess.authorize(mount, path, ask) : ask())) } };
     }
     const notes = { ...(await this.#hubAccess.authorize(mount, path, { ...access, orMount }, signal)) };
     // Lookups that failed without this caller's token may succeed now.

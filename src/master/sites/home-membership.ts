@@ -111,6 +111,21 @@ export class HomeMembership {
     });
   }
 
+  /** Forgets the key and any pending invitation. Returns whether there was one. The mounts stay, and so their caches. */
+  leave(): Promise<boolean> {
+    const { store, connection, logger } = this.#deps;
+    return this.#rounds.run(async () => {
+      const { joined, pending, takenIds } = store.get();
+      if (joined === undefined && pending === undefined) return false;
+      await store.set({ takenIds });
+      this.#problems.clear();
+      this.#refusals.clear();
+      await connection.close();
+      logger.info("left a home cluster", { home: (joined ?? pending)?.address });
+      return true;
+    });
+  }
+
   /** Never rejects. */
   async #round(signal: AbortSignal): Promise<void> {
     await this.#step("settings", signal, () => this.#takeConfigured());

@@ -575,3 +575,85 @@ tests:
     input_series:
       - { series: 'headpond_master_findings{code="hub",state="warning"}', values: "1x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondControllerMissing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_site_report_age_seconds{site="eu"}', values: "0+60x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondSiteSilent
+        exp_alerts:
+          - exp_labels: { severity: critical, site: eu }
+            exp_annotations:
+              summary: A site does not report to its home, so rollouts and rollbacks may not reach it.
+              runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_site_report_age_seconds{site="eu"}', values: "5x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondSiteSilent }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_site_changes_pending{site="eu"}', values: "1x70" }
+      - { series: 'headpond_master_site_changes_pending{site="us"}', values: "0x70" }
+      - { series: 'headpond_master_site_versions_not_ready{site="us"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondSiteBehind
+        exp_alerts:
+          - exp_labels: { severity: warning, site: eu }
+            exp_annotations:
+              summary: A site has not applied home's changes, or lacks a version that a policy wants there.
+              runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+          - exp_labels: { severity: warning, site: us }
+            exp_annotations:
+              summary: A site has not applied home's changes, or lacks a version that a policy wants there.
+              runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_site_changes_pending{site="eu"}', values: "0x70" }
+      - { series: 'headpond_master_site_versions_not_ready{site="eu"}', values: "0x45 1x25" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondSiteBehind }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_home_silence_seconds', values: "0+60x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondHomeUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: This site gets no replies from its home, so only cached models start.
+              runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_home_silence_seconds', values: "10x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeUnreachable }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_home_state{state="refused"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondHomeRefused
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: This site has not joined its home, or home refuses it.
+              runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_home_state{state="joined"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeRefused }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_home_changes_failing', values: "2x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondHomeChangesFailing
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: This site cannot apply its home's changes. headpond doctor says why.
+              runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_home_changes_failing', values: "2x50 0x20" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeChangesFailing }]

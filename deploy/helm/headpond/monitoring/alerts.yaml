@@ -251,3 +251,38 @@ groups:
         annotations:
           summary: The controller does not report, or reports a problem, so stuck pods go unnoticed.
           runbook: docs/operations/troubleshooting.md#a-cachedmodel-does-not-become-ready
+      - alert: HeadpondSiteSilent
+        expr: max by (site) (headpond_master_site_report_age_seconds) > 60
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A site does not report to its home, so rollouts and rollbacks may not reach it.
+          runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+      - alert: HeadpondSiteBehind
+        expr: max by (site) (headpond_master_site_changes_pending) > 0 or max by (site) (headpond_master_site_versions_not_ready) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: A site has not applied home's changes, or lacks a version that a policy wants there.
+          runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+      - alert: HeadpondHomeUnreachable
+        expr: max(headpond_master_home_silence_seconds) > 60
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: This site gets no replies from its home, so only cached models start.
+          runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+      - alert: HeadpondHomeRefused
+        expr: max(headpond_master_home_state{state!="joined"}) > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: This site has not joined its home, or home refuses it.
+          runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+      - alert: HeadpondHomeChangesFailing
+        expr: max(headpond_master_home_changes_failing) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: This site cannot apply its home's changes. headpond doctor says why.
+          runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind

@@ -97,6 +97,11 @@ spec:
                   maxItems: 100
                   items: { type: string, minLength: 1, maxLength: 63 }
                   description: The sites that load the model too. By default, all; an empty list means none.
+                siteTo:
+                  type: string
+                  minLength: 1
+                  maxLength: 1024
+                  description: "The workers of each site that get the model, as in --site-to: all, 2 or gpu=h100,all. By default, as at home."
                 waitForSitesSeconds:
                   type: integer
                   minimum: 15

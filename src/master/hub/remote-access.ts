@@ -1,0 +1,75 @@
+/**
+ * Authorizes reads below a `headpond://` mount. The other cluster decides, because it may have the files from a gated
+ * Hub repository. While it gives no verdict, a public repository stays readable, and at a site so does every model that
+ * home does not read from the Hub. Pods of cached models therefore start while the link is down.
+ */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
+import { baseName, isWithin, type Path, parentPath } from "../../base/path.ts";
+import type { MountRow } from "../../namespace/registry.ts";
+import type { AccessNotes } from "../../under-store/under-store.ts";
+import type { Leadership } from "../leader/leadership.ts";
+import { homeCommitsAttribute } from "../models/commits.ts";
+import { HomeMirror } from "../policies/home-mirror.ts";
+import { HubRecords, type MountedRepository } from "./records.ts";
+
+/** Time that a request waits for the other cluster before it uses what is known. */
+const knownAfterMs = 2500;
+
+type Parts = Pick<Leadership, "namespace" | "proposer" | "clock">;
+
+export class RemoteAccess {
+  readonly #parts: Parts;
+  readonly #records: HubRecords;
+  readonly #mirror: HomeMirror;
+
+  constructor(parts: Parts) {
+    this.#parts = parts;
+    this.#records = new HubRecords(parts);
+    this.#mirror = new HomeMirror({ documents: () => parts.namespace.documents, proposer: parts.proposer });
+  }
+
+  /** `ask` asks the other cluster. */
+  async authorize(mount: MountRow, path: Path, ask: () => Promise<AccessNotes>): Promise<AccessNotes> {
+    const repository = this.#repositoryOf(mount, path);
+    const asked = repository === undefined ? ask() : this.#recorded(repository, ask());
+    const known = repository ? this.#records.get(repository)?.notes : this.#mirror.isFromHome(path) ? {} : undefined;
+    if (known === undefined) return asked;
+    const late = Promise.withResolvers<AccessNotes>();
+    const timer = this.#parts.clock.timer(knownAfterMs, () => late.resolve(known));
+    try {
+      return await Promise.race([asked, late.promise]);
+    } catch (error) {
+      if (isHubVerdict(error)) throw error;
+      return known;
+    } finally {
+      timer.clear();
+    }
+  }
+
+  async #recorded(repository: MountedRepository, asked: Promise<AccessNotes>): Promise<AccessNotes> {
+    const notes = await asked.catch(async (error: unknown) => {
+      if (isHubVerdict(error)) await this.#records.change(repository, () => undefined);
+      throw error;
+    });
+    const isPublic = notes["gated"] === undefined && notes["private"] === undefined;
+    const isKnown = this.#parts.namespace.find(repository.path) !== undefined;
+    await this.#records.change(repository, () => (isPublic && isKnown ? { ...repository, notes } : undefined));
+    return notes;
+  }
+
+  /** The Hub repository at or above a path, as far as this cluster can tell. */
+  #repositoryOf(mount: MountRow, path: Path): MountedRepository | undefined {
+    for (let at: Path | undefined = path; at !== undefined && isWithin(at, mount.path); at = parentPath(at)) {
+      const hasHubCommits = this.#parts.namespace.find(at)?.attributes[homeCommitsAttribute] !== undefined;
+      const isSnapshot = baseName(parentPath(at) ?? at) === "snapshots";
+      if (repositoryOfDirectory(baseName(at)) || (hasHubCommits && !isSnapshot)) return { mountId: mount.id, path: at };
+    }
+    return undefined;
+  }
+}
+
+export function isHubVerdict(error: unknown): boolean {
+  return isHeadpondError(error, "unauthenticated", "denied", "not-found") && error.details?.["hubStatus"] !== undefined;
+}
