@@ -6,10 +6,11 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { randomBytes } from "node:crypto";
+import { randomFillSync } from "node:crypto";
 import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { safetensors } from "../../base/models/weights.test-support.ts";
 import { checkCluster } from "../../base/status/checks.ts";
 import { MiB } from "../../base/units.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -76,8 +77,9 @@ async function ok({ run }: HostedCluster, ...args: readonly string[]): Promise<s
 
 /** Returns the digest of the new version's weights. */
 async function publish(home: HostedCluster, ...flags: readonly string[]): Promise<string> {
-  const weights = randomBytes(modelBytes);
-  await writeModel(join(directory, "upload"), { "config.json": "{}", "weights.dat": weights });
+  const weights = safetensors([modelBytes]);
+  randomFillSync(weights, weights.length - modelBytes);
+  await writeModel(join(directory, "upload"), { "config.json": "{}", "model.safetensors": weights });
   await ok(home, "publish", join(directory, "upload"), "acme/chat", ...flags);
   return sha256(weights);
 }
@@ -85,7 +87,7 @@ async function publish(home: HostedCluster, ...flags: readonly string[]): Promis
 /** Returns a function that hashes the pod's weights. */
 async function startPod({ client }: HostedCluster): Promise<() => Promise<string>> {
   const model = await client.acquireModel("acme/chat@prod", { holder: "pod" });
-  return async () => sha256(await readFile(join(model.directory, "weights.dat")));
+  return async () => sha256(await readFile(join(model.directory, "model.safetensors")));
 }
 
 async function isReady({ client }: HostedCluster, version: string): Promise<boolean> {
@@ -125,7 +127,20 @@ async function main(): Promise<void> {
   await ok(us, "sites", "join", await ok(home, "sites", "invite", "us", "--path", "/models"));
   await until("both sites have joined", async () => (await home.client.policies.sites()).sites.length === 2);
 
-  await ok(home, "policy", "set", "chat", "--match", "acme/chat", "--to", "all", "--keep", "2", "--alias", "prod");
+  await ok(
+    home,
+    "policy",
+    "set",
+    "chat",
+    "--match",
+    "/models/acme/chat",
+    "--to",
+    "all",
+    "--keep",
+    "2",
+    "--alias",
+    "prod",
+  );
   const first = await publish(home, "--wait");
   for (const site of [eu, us]) await until("v1 is ready at a site", () => isReady(site, "v1"));
   const [euPod, usPod] = [await startPod(eu), await startPod(us)];

@@ -1,0 +1,76 @@
+/** The chart as a site. Home runs as processes on this machine, behind one address that pods can reach. */
+
+import assert from "node:assert/strict";
+import { randomFillSync } from "node:crypto";
+import { mkdir, mkdtemp, rm } from "node:fs/promises";
+import net from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { safetensors } from "../base/models/weights.test-support.ts";
+import { MiB } from "../base/units.ts";
+import { eventually, gpuNodes, openCluster } from "../testing/kubernetes/cluster.ts";
+import { createNamespace, describePods, podWithModel, Release } from "../testing/kubernetes/release.ts";
+import { whyNoCluster } from "../testing/kubernetes/scripts.ts";
+import { sha256, writeModel } from "../testing/processes/cluster.ts";
+import { startSecureHome } from "../testing/processes/secure-home.ts";
+
+test("a site joins by helm install, and its pod mounts a version that was published at home", {
+  skip: whyNoCluster(),
+}, async (t) => {
+  const cluster = await openCluster();
+  const startMs = performance.now();
+  const directory = await mkdtemp(join(tmpdir(), "headpond-test-"));
+  t.after(() => rm(directory, { recursive: true, force: true }));
+  await mkdir(join(directory, "store"));
+  await using home = await startSecureHome(join(directory, "home"), join(directory, "store"), 1);
+  const { server, address } = await cluster.listen();
+  t.after(() => void server.close());
+  server.on("connection", (near) => {
+    const far = net.connect(home.dataAddresses[0] ?? assert.fail());
+    for (const [from, to] of [
+      [near, far],
+      [far, near],
+    ] as const)
+      from.on("error", () => to.destroy()).pipe(to);
+  });
+
+  const { invitation } = await home.admin.sites.invite("tokyo", ["/models"], { address });
+  await Release.install(cluster, {
+    site: { invitation },
+    grants: [{ namespace: "team", right: "load", path: "/models" }],
+  });
+  await createNamespace(cluster, "team");
+
+  const weights = safetensors([16 * MiB]);
+  randomFillSync(weights, weights.length - 16 * MiB);
+  await writeModel(join(directory, "store/acme/chat/v1"), {
+    "config.json": "{}",
+    "model.safetensors": weights,
+    DONE: "",
+  });
+  await Array.fromAsync(home.admin.sync("/models", { recursive: true }));
+  await home.admin.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod", marker: "DONE" });
+  await eventually("home sees the version on all of the site's nodes", async () => {
+    const [site] = (await home.admin.policies.sites({ path: "/models" })).sites;
+    return site?.versions.some(
+      ({ readyWorkers, aliases }) => readyWorkers === gpuNodes.length && aliases.includes("prod"),
+    );
+  });
+
+  await cluster.apply([podWithModel(cluster, "engine", 2, { model: "acme/chat@prod" })], "-n", "team");
+  await cluster
+    .kubectl("wait", "pod/engine", "-n", "team", "--for=condition=Ready", "--timeout=2m")
+    .catch(async (cause) => {
+      throw new Error((await describePods(cluster, "team")) + (await describePods(cluster, "headpond")), { cause });
+    });
+  const digest = () => cluster.exec("team", "engine", "sha256sum", "/model/model.safetensors");
+  assert.equal(await digest(), `${sha256(weights)}  /model/model.safetensors\n`);
+
+  await home.admin.sites.revoke("tokyo");
+  await eventually("the site knows that it is revoked", async () =>
+    (await cluster.exec("headpond", "statefulset/headpond-master", "headpond", "sites")).includes("was revoked"),
+  );
+  assert.equal(await digest(), `${sha256(weights)}  /model/model.safetensors\n`);
+  t.diagnostic(`${Math.round((performance.now() - startMs) / 1000)} s after the cluster was up`);
+});
