@@ -27,6 +27,7 @@ const { methods } = masterService;
 const modelBytes = 48 * MiB;
 const cutMs = 60_000;
 const waitMs = 90_000;
+const allMs = 360_000;
 const [directory = ""] = process.argv.slice(2);
 const network = HostNetwork.create(["home", "eu", "us"]);
 const address = `${network.address("home")}:7080`;
@@ -86,7 +87,7 @@ async function publish(home: HostedCluster, ...flags: readonly string[]): Promis
 
 /** Returns a function that hashes the pod's weights. */
 async function startPod({ client }: HostedCluster): Promise<() => Promise<string>> {
-  const model = await client.acquireModel("acme/chat@prod", { holder: "pod" });
+  const model = await client.acquireModel("acme/chat@prod", { holder: "pod", signal: AbortSignal.timeout(waitMs) });
   return async () => sha256(await readFile(join(model.directory, "model.safetensors")));
 }
 
@@ -127,20 +128,8 @@ async function main(): Promise<void> {
   await ok(us, "sites", "join", await ok(home, "sites", "invite", "us", "--path", "/models"));
   await until("both sites have joined", async () => (await home.client.policies.sites()).sites.length === 2);
 
-  await ok(
-    home,
-    "policy",
-    "set",
-    "chat",
-    "--match",
-    "/models/acme/chat",
-    "--to",
-    "all",
-    "--keep",
-    "2",
-    "--alias",
-    "prod",
-  );
+  const policy = "policy set chat --match /models/acme/chat --to all --keep 2 --alias prod --wait-for-sites";
+  await ok(home, ...policy.split(" "));
   const first = await publish(home, "--wait");
   for (const site of [eu, us]) await until("v1 is ready at a site", () => isReady(site, "v1"));
   const [euPod, usPod] = [await startPod(eu), await startPod(us)];
@@ -188,7 +177,7 @@ async function main(): Promise<void> {
 }
 
 try {
-  await main();
+  await Promise.race([main(), sleep(allMs).then(() => assert.fail(`not done after ${allMs} ms`))]);
   say("done");
   process.exit(0);
 } catch (error) {
