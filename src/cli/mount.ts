@@ -9,6 +9,7 @@ import { describeUnpricedMount } from "../base/egress/unpriced.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
+import { describeOption } from "../base/status/mount-options.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
 import type { Context } from "./core/context.ts";
@@ -161,10 +162,7 @@ export function addMount({ program, signal }: Commands): void {
       { title: "MODE", value: (row) => (row.readOnly ? "read-only" : "read-write") },
       {
         title: "OPTIONS",
-        value: (row) =>
-          Object.entries(row.options)
-            .map((pair) => pair.join("="))
-            .join(" "),
+        value: (row) => Object.entries(row.options).map(describeOption).join(" "),
       },
     ]);
   });

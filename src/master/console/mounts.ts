@@ -3,6 +3,7 @@
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import { baseName, type Path, parentPath, parsePath } from "../../base/path.ts";
 import { type ArchiveStatus, checkArchive } from "../../base/status/archives.ts";
+import { describeOption } from "../../base/status/mount-options.ts";
 import { type MountHealth, noRequests, type StoreRequests, sumRequests } from "../../base/status/store-requests.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import { rate } from "./chart.ts";
@@ -126,7 +127,7 @@ function describeMount({ path, uri, spot, readOnly, options }: MountInfo, health
     readOnly && "read-only",
     ...Object.entries(options)
       .filter(([name]) => name !== "place")
-      .map((pair) => pair.join("=")),
+      .map(describeOption),
   ];
   const error = health && requestsOf(health).lastError;
   return [
