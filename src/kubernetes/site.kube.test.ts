@@ -49,7 +49,7 @@ test("a site joins by helm install, and its pod mounts a version that was publis
     "model.safetensors": weights,
     DONE: "",
   });
-  await Array.fromAsync(home.admin.sync("/models", { recursive: true }));
+  for await (const _ of home.admin.sync("/models", { recursive: true }));
   await home.admin.policies.set("chat", { match: ["/models/acme/chat"], to: "all", alias: "prod", marker: "DONE" });
   await eventually("home sees the version on all of the site's nodes", async () => {
     const [site] = (await home.admin.policies.sites({ path: "/models" })).sites;
