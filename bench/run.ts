@@ -10,6 +10,7 @@ import { adapters } from "./adapters.ts";
 import { chain } from "./chain.ts";
 import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
+import { encoding } from "./encoding.ts";
 import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
 import { filesOpen } from "./files-open.ts";
@@ -64,6 +65,7 @@ const benchmarks: readonly Benchmark[] = [
   siteLink,
   webConsole,
   estimate,
+  encoding,
   loadSmall,
   adapters,
   fullCache,

@@ -293,7 +293,6 @@ export const JobFailure = Type.Object({
 });
 export type JobFailure = Static<typeof JobFailure>;
 
-/** The plan of a load, computed before it starts. */
 const wireTraffic = {
   /** The size of the data that crosses links between regions or clusters. */
   plainBytes: Count,
@@ -304,6 +303,7 @@ const wireTraffic = {
 export const WireTraffic = Type.Object(wireTraffic);
 export type WireTraffic = Static<typeof WireTraffic>;
 
+/** The plan of a load, computed before it starts. */
 export const LoadPlan = Type.Object({
   path: PathSchema,
   files: Count,

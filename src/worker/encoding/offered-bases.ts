@@ -30,6 +30,12 @@ export class OfferedBases {
 
   begin({ jobId, bases = [] }: LoadOrder): void {
     for (const each of bases) getOrCreate(this.#byJob, jobId, () => new Map()).set(each.file, each.bases);
+    // This counts as a read, so the load evicts other files first.
+    for (const base of bases.flatMap((each) => each.bases).flatMap((id) => this.#cache.get(id) ?? [])) {
+      if (!isIntact(base)) continue;
+      base.acquire();
+      base.release();
+    }
   }
 
   end(jobId: JobId): void {

@@ -1,0 +1,98 @@
+/**
+ * Benchmark of compression and deltas: the bytes that cross the link between two regions, and the time of the load,
+ * beside release 0.4.0 in the same run. `--only` takes `regions`, `site` or `old-peers`.
+ */
+
+import { copyFile, readFile } from "node:fs/promises";
+import { join } from "node:path";
+import { unpackRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
+import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
+import { type Benchmark, type BenchmarkContext, bySize, emitBeside } from "./lib/benchmark.ts";
+import { downloadWeights, randomized, readTensors, stepped, syntheticTensors, writeModel } from "./lib/checkpoints.ts";
+import type { EncodingCase, EncodingResult, EncodingRun } from "./lib/encoding-in-namespaces.ts";
+import { withDirectory } from "./lib/processes.ts";
+
+export const encoding: Benchmark = {
+  name: "encoding",
+  description: "compression and deltas: bytes on a link between regions, and load time, vs. release 0.4.0",
+  run: (context) => withDirectory((directory) => run(context, directory)),
+};
+
+const reference = { release: "0.4.0", commit: "6f08fd8b" };
+const changedShare = 0.02;
+const cold = "cold, no target beside the store";
+const checkpoints: readonly EncodingCase[] = [cold, "next checkpoint", "next checkpoint, resharded"];
+
+async function run({ size, only, emit, note }: BenchmarkContext, directory: string): Promise<void> {
+  const isSmoke = size === "smoke";
+  const reason = whyNoNamespaces() || (!isSmoke && whyNoRelease(reference.commit));
+  if (reason !== false) return note(`skipped: ${reason}`);
+  const models = join(directory, "models");
+  await (size === "full" ? writeRealModels(models) : writeSyntheticModels(models, isSmoke ? 1 : 12));
+  const workersPerRegion = isSmoke ? 1 : 3;
+  const linkBytesPerSecond = bySize(size, { full: 10e6, quick: 10e6, smoke: 100e6 });
+  const shared = { directory: join(directory, "run"), models, workersPerRegion, linkBytesPerSecond };
+  const old = isSmoke ? [] : ((await unpackRelease(reference.commit, directory)).prefix ?? []);
+
+  const plainSeconds = new Map<EncodingCase, number>();
+  const measure = (system: string, given: Pick<EncodingRun, "cases"> & Partial<EncodingRun>): Promise<void> =>
+    runCases({ ...shared, isSite: false, releases: [[], []], ...given }, (result) => {
+      const { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds } = result;
+      const conditions = `${name}; ${Math.round(modelBytes / 1e6)} MB, link of ${linkBytesPerSecond / 1e6} MB/s`;
+      const about = { system, runs: 1, conditions };
+      const beside = (metric: string, value: number, unit: string, against: string, other: number | undefined): void =>
+        emitBeside(emit, { ...about, metric, value, unit }, new Map(other === undefined ? [] : [[against, other]]));
+      // The reference moves every byte of any model, so its cold load stands for the cases that it does not run.
+      const plain = plainSeconds.get(name) ?? plainSeconds.get(cold);
+      if (system === reference.release) plainSeconds.set(name, seconds);
+      beside("paid", paidBytes, "B", "model size", modelBytes);
+      beside("ledger", ledgerBytes, "B", "link counters", dataBytes);
+      beside("seconds", seconds, "s", reference.release, system === reference.release ? undefined : plain);
+    });
+
+  if (isSmoke) return measure("headpond", { cases: [cold, "next checkpoint"] });
+  const wants = (part: string): boolean => only === undefined || only === part;
+  await measure(reference.release, {
+    releases: [old, old],
+    cases: wants("regions") ? [cold, "cold"] : [cold],
+  });
+  if (wants("regions")) {
+    await measure("headpond", { cases: [...checkpoints, "cold", "fine-tune", "random bytes", "bad base"] });
+  }
+  if (wants("site")) await measure("headpond, to a site", { isSite: true, cases: checkpoints });
+  if (wants("old-peers")) await measure("headpond, to workers of 0.4.0", { releases: [[], old], cases: ["cold"] });
+}
+
+async function runCases(given: EncodingRun, onResult: (result: EncodingResult) => void): Promise<void> {
+  const script = new URL("lib/encoding-in-namespaces.ts", import.meta.url);
+  const onLine = (line: string): void => onResult(JSON.parse(line) as EncodingResult);
+  const { code, log } = await runInNamespaces(script, [JSON.stringify(given)], { onLine });
+  if (code !== 0) throw new Error(`the cluster ended with ${code}: ${log}`);
+}
+
+/** The published files stay as they are. */
+async function writeRealModels(models: string): Promise<void> {
+  for (const [name, suffix] of Object.entries({ base: "", instruct: "-Instruct" })) {
+    await writeModel(join(models, name), []);
+    await copyFile(
+      await downloadWeights(`HuggingFaceTB/SmolLM2-135M${suffix}`),
+      join(models, name, "model.safetensors"),
+    );
+  }
+  await writeDerivedModels(models);
+}
+
+async function writeSyntheticModels(models: string, tensorMib: number): Promise<void> {
+  const tensors = syntheticTensors(6, tensorMib * 2 ** 19);
+  await writeModel(join(models, "base"), tensors);
+  await writeModel(join(models, "instruct"), stepped(tensors, 0.5));
+  await writeDerivedModels(models);
+}
+
+async function writeDerivedModels(models: string): Promise<void> {
+  const base = readTensors(await readFile(join(models, "base", "model.safetensors")));
+  const step = stepped(base, changedShare);
+  await writeModel(join(models, "step1"), step);
+  await writeModel(join(models, "step2"), stepped(step, changedShare), 3);
+  await writeModel(join(models, "random"), randomized(base));
+}
