@@ -65,7 +65,11 @@ function siteOf(t: TestContext, name: string, leader: () => number | undefined):
 
 async function ask<T>(cluster: Cluster, request: (client: RpcClient) => Promise<T>): Promise<T> {
   const client = cluster.connect();
-  return request(client).finally(() => client.close());
+  try {
+    return await request(client);
+  } finally {
+    await client.close();
+  }
 }
 
 function put(store: MemoryUnderStore, version: string): void {
