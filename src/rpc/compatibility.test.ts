@@ -25,7 +25,7 @@ type Released =
 
 const services: readonly Service[] = [masterService, workerService];
 
-for (const release of ["4815cb3", "354ec92"]) {
+for (const release of ["4815cb3", "354ec92", "942d1c7"]) {
   test(`messages of ${release} are understood, and it understands ours`, () => {
     const file = new URL(`testdata/messages-${release}.json.gz`, import.meta.url);
     const released = JSON.parse(gunzipSync(readFileSync(file)).toString()) as Record<string, Record<string, Released>>;
