@@ -6,7 +6,6 @@
  * With access control off, one cached result covers all callers.
  */
 
-import { SingleFlight } from "../base/single-flight.ts";
 import {
   anonymousCaller,
   type Credential,
@@ -21,6 +20,7 @@ import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.
 import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, rootPath } from "../base/path.ts";
+import { SingleFlight } from "../base/single-flight.ts";
 import type { HeadpondClient } from "../client/connect.ts";
 import { MetadataCache } from "../client/metadata-cache.ts";
 import type { Clock } from "../io/clock.ts";

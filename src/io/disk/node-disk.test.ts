@@ -13,7 +13,7 @@ test("a write that is still queued when its file is closed reaches that file, an
   const { descriptor } = first;
   const { write } = fs;
   let run = (): void => {};
-  t.mock.method(fs, "write", (...args: unknown[]) => (run = () => Reflect.apply(write, fs, args)), { times: 1 });
+  t.mock.method(fs, "write", (...args: unknown[]) => (run = () => void Reflect.apply(write, fs, args)), { times: 1 });
   const closing = t.mock.method(fs, "close");
 
   const writing = first.write(Buffer.from("weights"), 0);

@@ -7,13 +7,13 @@
  * Opaque and encrypted tokens are not supported.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import { readFile } from "node:fs/promises";
 import type { JSONWebKeySet, JWTPayload } from "jose";
 import type { TokenIssuer } from "../../base/auth/access.ts";
 import { isTrustedKeysUrl, ownerOf, type TokenOwner } from "../../base/auth/issuers.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import type { Clock } from "../clock.ts";
 import { digestHex } from "../hash/hash.ts";

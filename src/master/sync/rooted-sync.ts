@@ -4,11 +4,11 @@
  * atomically, previously known directories are listed again, and lookups in progress restart.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";

@@ -6,12 +6,12 @@
  * If the under store is unreachable or slow, known metadata is still served. Only unknown paths fail, with its error.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { baseName, joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { Slots } from "../../base/slots.ts";
 import { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";

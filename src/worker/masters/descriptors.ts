@@ -3,12 +3,12 @@
  * reachable, a peer's descriptor is trusted for versions that are otherwise unknown.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import { Compile } from "typebox/schema";
 import { blockCount, blockCountMax } from "../../base/blocks.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 
 const knownMax = 20_000;

@@ -4,8 +4,8 @@
  * still accepts connections, since its process then exists and is starved or stopped.
  */
 
-import { SingleFlight } from "../../base/single-flight.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import type { Clock } from "../../io/clock.ts";
 
 /** The result of one probe: a response, a connection without a response, a refused connection, or nothing. */

@@ -614,7 +614,7 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondSiteBehind }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_home_silence_seconds', values: "0+60x70" }
+      - { series: "headpond_master_home_silence_seconds", values: "0+60x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondHomeUnreachable
@@ -625,7 +625,7 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_home_silence_seconds', values: "10x70" }
+      - { series: "headpond_master_home_silence_seconds", values: "10x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeUnreachable }]
   - interval: 1m
     input_series:
@@ -644,7 +644,7 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeRefused }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_home_changes_failing', values: "2x70" }
+      - { series: "headpond_master_home_changes_failing", values: "2x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondHomeChangesFailing
@@ -655,5 +655,5 @@ tests:
               runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_home_changes_failing', values: "2x50 0x20" }
+      - { series: "headpond_master_home_changes_failing", values: "2x50 0x20" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeChangesFailing }]

@@ -6,8 +6,8 @@
  * so a forged offer can neither plant nor read an upload. Requests for the upload wait while it moves.
  */
 
-import { SingleFlight } from "../../../base/single-flight.ts";
 import { HeadpondError } from "../../../base/errors.ts";
+import { SingleFlight } from "../../../base/single-flight.ts";
 import type { Clock } from "../../../io/clock.ts";
 import { equalSecrets } from "../../../io/hash/hash.ts";
 import type { HttpClientResponse } from "../../../io/http/client-response.ts";
