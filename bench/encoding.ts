@@ -40,8 +40,10 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       const { name, modelBytes, paidBytes, dataBytes, ledgerBytes, seconds } = result;
       const conditions = `${name}; ${Math.round(modelBytes / 1e6)} MB, link of ${linkBytesPerSecond / 1e6} MB/s`;
       const about = { system, runs: 1, conditions };
-      const beside = (metric: string, value: number, unit: string, against: string, other: number | undefined): void =>
+      const beside = (what: string, value: number, unit: string, against: string, other: number | undefined): void => {
+        const metric = `${what}_${name === cold ? "entry_worker" : name.replaceAll(/\W+/g, "_")}`;
         emitBeside(emit, { ...about, metric, value, unit }, new Map(other === undefined ? [] : [[against, other]]));
+      };
       // The reference moves every byte of any model, so its cold load stands for the cases that it does not run.
       const plain = plainSeconds.get(name) ?? plainSeconds.get(cold);
       if (system === reference.release) plainSeconds.set(name, seconds);

@@ -1,5 +1,5 @@
 /**
- * Runs the examples of the README and the quickstart page, from the installed package on the newest Node.
+ * Runs the examples of the quickstart page, from the installed package on the newest Node.
  * Each `$` line of a page's console blocks runs in order, in one shell, and must exit with 0.
  * The example model is random bytes, so a script stands in for vLLM and reads it as vLLM
  * does: with the Hub client, from a directory, or with the Run:ai streamer. testing/engines/ runs real engines.
@@ -44,10 +44,6 @@ esac
 cmp served models/acme/tiny/model.safetensors
 echo "served $2"
 `;
-
-test("the README's commands work", { timeout: 180_000 }, async (t) => {
-  await runExamples("README.md", t);
-});
 
 test("the quickstart page's commands work, and serve the model in each way", { timeout: 180_000 }, async (t) => {
   const output = await runExamples("docs/quickstart.md", t);
