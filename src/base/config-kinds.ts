@@ -9,6 +9,7 @@ import {
 } from "./address.ts";
 import { anonymousCaller, type Grant, isPrintableName, rights, type TokenIssuer } from "./auth/access.ts";
 import { checkIssuers } from "./auth/issuers.ts";
+import { checkTeam, quotaBytes } from "./auth/quotas.ts";
 import { HeadpondError } from "./errors.ts";
 import { parseMasterId } from "./ids.ts";
 import { checkLabels, type Labels } from "./labels.ts";
@@ -186,6 +187,19 @@ export function storeOptions(help: string): Setting<Readonly<Record<string, stri
 export function labels(help: string): Setting<Labels> {
   const { parse } = texts(help);
   return { kind: "map of labels", initial: {}, help, parse: (raw) => checkLabels(raw === "" ? {} : parse(raw)) };
+}
+
+/** Limits by team; in string form `*=50%,chat=2TiB`. */
+export function quotas(help: string): Setting<Readonly<Record<string, string>>> {
+  const parse = (raw: unknown): Readonly<Record<string, string>> => {
+    const all = raw === "" ? {} : texts(help).parse(raw);
+    for (const [team, limit] of Object.entries(all)) {
+      checkTeam(team);
+      quotaBytes(limit, 0);
+    }
+    return all;
+  };
+  return { kind: "map of quotas", initial: {}, help, parse };
 }
 
 /** A part of a file system: a size, or a share of its total size. */

@@ -86,8 +86,8 @@ function addIncoming(add: Command, signal: AbortSignal): void {
         });
       }
       if (isHashOnly) await add({ hash: digestHex("sha256", secret) });
-      const { http } = await context.client().serverInfo({ signal });
-      const scheme = context.tls() === undefined ? "http" : "https";
+      const { http, usesTls } = await context.client().serverInfo({ signal });
+      const scheme = (usesTls ?? context.tls() !== undefined) ? "https" : "http";
       const url = `${scheme}://${http}/hooks/${name}`;
       const whole = `${url}?secret=${encodeURIComponent(secret)}`;
       context.output.result({ name, kind, url, secret, urlWithSecret: whole }, () => {

@@ -33,6 +33,7 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["why"], load: async () => (await import("./models/why.ts")).addWhy },
   { names: ["models"], load: async () => (await import("./models/models.ts")).addModels },
   { names: ["leases"], load: async () => (await import("./models/leases.ts")).addLeases },
+  { names: ["quota"], load: async () => (await import("./models/quota.ts")).addQuota },
   { names: ["publish"], load: async () => (await import("./models/publish.ts")).addPublish },
   { names: ["policy"], load: async () => (await import("./models/policy.ts")).addPolicy },
   { names: ["alias", "rollback"], load: async () => (await import("./models/alias.ts")).addAlias },

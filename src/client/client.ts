@@ -30,6 +30,7 @@ import { type ResolvedModel, type ResolveModelOptions, resolveModel } from "./mo
 import { Permissions } from "./permissions.ts";
 import { PriceList } from "./prices.ts";
 import { openProbe, type Probe, type ProbedWorker } from "./probes.ts";
+import { Quotas } from "./quotas.ts";
 import type { ReadOptions } from "./read-options.ts";
 import { Sites } from "./sites.ts";
 
@@ -131,6 +132,16 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
    */
   get sites(): Sites {
     return new Sites(this.#core.masters);
+  }
+
+  /**
+   * The teams' quotas on the cache space that they protect.
+   *
+   * @example
+   * await client.quotas.set("chat", "40%");
+   */
+  get quotas(): Quotas {
+    return new Quotas(this.#core.masters);
   }
 
   /**

@@ -9,6 +9,7 @@ import { HeadpondError } from "../base/errors.ts";
 import { parsePlace } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
 import { HttpClient } from "../io/http/client.ts";
+import { TunnelNetwork } from "../io/http/tunnel.ts";
 import { type Logger, silentLogger } from "../io/logger.ts";
 import type { Network } from "../io/network.ts";
 import { NodeClock } from "../io/node-clock.ts";
@@ -26,6 +27,7 @@ import type { OutageMode } from "./outage-cache.ts";
 import { WorkerDataPort } from "./worker-data-port.ts";
 
 export type { Caller, Credential, Grant, Identification, Limit, Right } from "../base/auth/access.ts";
+export type { QuotaStatus } from "../base/auth/quotas.ts";
 export type {
   ClusterStatus,
   DrainStatus,
@@ -127,6 +129,7 @@ export type { Permissions } from "./permissions.ts";
 export type { PersistOptions } from "./persist.ts";
 export type { Policies } from "./policies.ts";
 export type { PriceList } from "./prices.ts";
+export type { Quotas } from "./quotas.ts";
 export type { ReadOptions } from "./read-options.ts";
 export type { InviteSiteOptions, Sites } from "./sites.ts";
 export type { WatchOptions } from "./watch.ts";
@@ -144,6 +147,11 @@ export type ConnectOptions = {
   readonly token?: string | (() => string | Promise<string>);
   /** For a cluster with TLS: a certificate from the cluster's CA, and the CA to verify servers with. */
   readonly tls?: TlsOptions;
+  /**
+   * Reach all masters and workers through this HTTP port of a master, e.g. `http://localhost:7071` with `kubectl
+   * port-forward`. Give its `host:port` as `masters` too. The client learns the cluster's CA there, and needs no `tls`.
+   */
+  readonly via?: string;
   /** This program's location, `cloud/region/zone/host`. Reads prefer a worker on the same host, then nearby ones. */
   readonly place?: string;
   /** Set to false to use only the first master and follow no redirects. Default true. */
@@ -220,6 +228,9 @@ export function connectThrough(masters: MasterCalls, options: Omit<ConnectOption
   return new HeadpondClient(clientParts(options, () => masters));
 }
 
+/** A port-forward adds round trips to each connection, often over a long distance. */
+const tunnelLimits = { connectTimeoutMs: 10_000, busyPingIntervalMs: 1000, quietMs: 3000 };
+
 function connectParts(options: ConnectOptions): ClientParts {
   const { masters } = options;
   const token = typeof options.token === "string" ? checkedToken(options.token) : undefined;
@@ -235,7 +246,10 @@ function connectParts(options: ConnectOptions): ClientParts {
         follow: options.follow ?? true,
         onClusterReplaced: options.onClusterReplaced,
         ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
-        ...(options.timeoutMs === undefined ? {} : { limits: { timeoutMs: options.timeoutMs } }),
+        limits: {
+          ...(options.via === undefined ? {} : tunnelLimits),
+          ...(options.timeoutMs === undefined ? {} : { timeoutMs: options.timeoutMs }),
+        },
         service: masterService,
         mastersMethod: masterService.methods.masters,
         self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
@@ -261,7 +275,8 @@ function clientParts(
   const clock = options.clock ?? new NodeClock();
   const logger = options.logger ?? silentLogger;
   const tls = options.tls === undefined ? undefined : new MutualTls({ ...options.tls, clock, logger });
-  const network = options.network ?? new TcpNetwork({ tls });
+  const tunnel = tunnelOf(options, { clock, logger });
+  const network: Network = options.network ?? tunnel ?? new TcpNetwork({ tls });
   const { localReader, preferredWorker } = options;
   if (localReader !== undefined && preferredWorker === undefined) {
     throw new HeadpondError("invalid", "localReader requires preferredWorker, the worker that it reads from");
@@ -269,7 +284,7 @@ function clientParts(
   // `guard` is not in `Network`, because that type is public.
   const guard = network instanceof TcpNetwork ? network.guard : undefined;
   const others = new WorkerDataPort({
-    http: new HttpClient({ clock, parts: network.tls, guard }),
+    http: new HttpClient({ clock, parts: network.tls, guard, dial: tunnel?.open.bind(tunnel) }),
     network,
     clock,
     logger,
@@ -292,6 +307,14 @@ function clientParts(
     outageMode: outageModeOf(options),
     readLeases: options.readLeases,
   };
+}
+
+function tunnelOf(
+  { via: url, token }: Pick<ConnectOptions, "via" | "token">,
+  surroundings: Pick<Surroundings, "clock" | "logger">,
+): TunnelNetwork | undefined {
+  const current = async () => (typeof token === "function" ? checkedToken((await token()).trim()) : token);
+  return url === undefined ? undefined : new TunnelNetwork({ url, token: current, ...surroundings });
 }
 
 function warnOfRaise(change: FeatureLevelChange): void {

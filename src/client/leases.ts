@@ -48,6 +48,11 @@ export type AcquireLeaseOptions = CallOptions & {
    * @internal
    */
   readonly address?: string;
+  /**
+   * The team for which a cluster node acquires the lease. Ignored for a caller that has a team of its own.
+   * @internal
+   */
+  readonly team?: string;
 };
 
 /** Identifies a lease to its worker. */
@@ -99,11 +104,11 @@ export class Leases {
     const holder = options.holder.slice(0, holderLengthMax).toWellFormed();
     const contact: Contact = { worker, key };
     const status = await this.#retrying(options, async (call) => {
-      const { path, address, ticket } = await this.#prepare(options, kind, call);
+      const { path, address, ticket, owner, team } = await this.#prepare(options, kind, call);
       contact.address = address;
       const request = { worker, key, path, directory, kind, durationMs: Math.ceil(durationMs), holder };
-      const ticketed = ticket === undefined ? request : { ...request, ticket };
-      return this.#parts.dataPort.call(address, acquireLease, ticketed, call);
+      const caller = { ...(ticket && { ticket }), ...(owner && { owner }), ...(team && { team }) };
+      return this.#parts.dataPort.call(address, acquireLease, { ...request, ...caller }, call);
     });
     this.#stopRenewing(key);
     if (kind === "renewed") this.#renewEvery(durationMs / renewalsPerDuration, contact, options.onLost);
@@ -147,9 +152,10 @@ export class Leases {
     for (const key of this.#renewals.keys()) this.#stopRenewing(key);
   }
 
-  async #prepare({ worker, path, address }: AcquireLeaseOptions, kind: LeaseKind, call: CallOptions) {
-    if (address !== undefined) return { path: path as LeaseStatus["path"], address, ticket: undefined };
-    const request = { path, worker, isPermanent: kind === "permanent" };
+  async #prepare({ worker, path, address, team }: AcquireLeaseOptions, kind: LeaseKind, call: CallOptions) {
+    if (address !== undefined)
+      return { path: path as LeaseStatus["path"], address, ticket: undefined, owner: undefined, team };
+    const request = { path, worker, isPermanent: kind === "permanent", ...(team && { team }) };
     return this.#parts.masters.call(methods.prepareLease, request, { ...call, readOnly: true });
   }
 

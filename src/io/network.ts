@@ -43,6 +43,10 @@ export interface Network {
   readonly tls?: MutualTls | undefined;
   /** Rejects with Node's `code` (`ECONNREFUSED`, ...), or when the signal fires. */
   connect(address: Address, signal?: AbortSignal): Promise<Connection>;
-  /** Port 0: any free one. */
-  listen(address: Address, onConnection: (connection: Connection) => void): Promise<Listener>;
+  /** Port 0: any free one. With TLS, clients need a certificate unless `knowsCallers`: the service checks tokens. */
+  listen(
+    address: Address,
+    onConnection: (connection: Connection) => void,
+    knowsCallers?: () => boolean,
+  ): Promise<Listener>;
 }

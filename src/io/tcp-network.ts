@@ -67,10 +67,14 @@ export class TcpNetwork implements Network {
     return this.tls === undefined ? dial(undefined) : this.tls.reach(address, dial);
   }
 
-  async listen(address: Address, onConnection: (connection: Connection) => void): Promise<Listener> {
+  async listen(
+    address: Address,
+    onConnection: (connection: Connection) => void,
+    knowsCallers?: () => boolean,
+  ): Promise<Listener> {
     const onSocket = (socket: net.Socket): void => onConnection(new TcpConnection(socket));
     const tlsListener =
-      this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "parts", onSocket });
+      this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "parts", onSocket, knowsCallers });
     const server = net.createServer({ highWaterMark: this.#limits.writeBufferBytes }, (socket) => {
       if (tlsListener === undefined) onSocket(socket);
       else tlsListener.receive(socket);

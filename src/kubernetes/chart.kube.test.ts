@@ -263,7 +263,7 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
   test("the API server accepts the chart with many combinations of values", async () => {
     const marked = { podLabels: { a: "b" }, podAnnotations: { c: "d" }, podSecurityContext: { fsGroup: 7 } };
     const choices = [
-      { openShift: true },
+      { openShift: true, quotas: { "*": "40%" }, sites: { address: "home.example:7080", service: { enabled: true } } },
       { csi: { mirrorPort: 7088, lazy: { enabled: true, ...marked } } },
       { workers: { hostNetwork: false, image: { tag: "arm64" }, nodeSelector: { a: "b" }, ...marked } },
       { masters: { replicas: 7, antiAffinity: "preferred", avoidGpuNodes: false, ...marked } },

@@ -152,6 +152,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       hub: { tokenSecret: "hub" },
       masters: { replicas: 5, imageTag: "old" },
       grants: [{ to: "group:sso:ML Team", right: "admin", path: "/" }],
+      quotas: { "*": "40%", chat: "2Ti", "123": "unlimited" },
       config: { log: { level: "debug" }, worker: { files: "off" } },
       csi: { enabled: false },
     });
@@ -163,6 +164,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.deepEqual([ofWorker["worker.reserve"], ofWorker["worker.files"]], [{ share: 0.2 }, "off"]);
     assert.equal(ofWorker["worker.masters"][4], "cache-headpond-master-4.ml.svc:7070");
     assert.deepEqual(ofMaster["access.grants"], [{ to: "group:sso:ML Team", right: "admin", path: "/" }]);
+    assert.deepEqual(ofMaster["access.quotas"], { "*": "40%", chat: "2TiB", "123": "unlimited" });
     assert.deepEqual([ofMaster["log.level"], ofMaster["hub.tokenFile"]], ["debug", "/run/headpond/hub/token"]);
     assert.deepEqual(
       [master, worker].map((pod) => pod?.containers[0]?.image),

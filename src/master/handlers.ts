@@ -20,6 +20,7 @@ import type { Models } from "./models/models.ts";
 import type { MasterOptions } from "./options.ts";
 import type { AliasService } from "./policies/alias-service.ts";
 import type { PolicyService } from "./policies/policy-service.ts";
+import type { QuotaService } from "./quotas/quota-service.ts";
 import type { ReplicationManager } from "./replication/replication-manager.ts";
 import type { Activity } from "./services/activity.ts";
 import type { BackupService } from "./services/backup.ts";
@@ -60,6 +61,7 @@ export type Services = {
   readonly forgotten: ForgottenWorkers;
   readonly models: Models;
   readonly leases: LeaseService;
+  readonly quotas: QuotaService;
   readonly aliases: AliasService;
   readonly policies: PolicyService;
   readonly follow: FollowService;
@@ -95,7 +97,7 @@ const watchIntervalMsDefault = 500;
 export function masterHandlers(services: Services): Handlers<MasterMethods> {
   const { leadership, namespace, data, mounts, sessions, jobs, replication, models, events, orders, workers } =
     services;
-  const { status, backups, members, lists, access, secrets, hooks } = services;
+  const { status, backups, members, lists, access, secrets, hooks, quotas } = services;
   /** Leader only. Other masters throw `not-leader`, or `overloaded` while they are taking over. */
   const leader =
     <Request, Answer>(handler: (request: Request, context: RequestContext) => Answer) =>
@@ -115,6 +117,10 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       await orders.requireSettled();
       return await current(handler)(request, context);
     });
+  const charged = <Request>(request: Request, context: RequestContext) => ({
+    ...request,
+    team: quotas.teamOf(context),
+  });
   const whyOnLeader: Handlers<MasterMethods>["why"] = settled(async (request) => ({
     waits: await services.waits.why(request),
   }));
@@ -139,7 +145,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     remove: leader((request, context) => namespace.remove(request, context)),
     rename: leader((request, context) => namespace.rename(request, context)),
     setAttributes: leader((request) => namespace.setAttributes(request)),
-    pin: leader((request) => namespace.pin(request)),
+    pin: leader((request, context) => quotas.pin(request, context, () => namespace.pin(request))),
     ttl: leader((request) => namespace.ttl(request)),
     replicas: leader((request) => namespace.replicas(request)),
     mount: leader((request, context) => mounts.mount(request, context)),
@@ -170,9 +176,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     // Scans under stores and journals the result.
     revision: leader((request, context) => data.revision(request, context)),
 
-    estimate: leader((request, context) => jobs.estimate(request, context.signal)),
-    planLoad: leader((request, context) => jobs.plan(request, context.signal)),
-    load: leader((request, context) => jobs.load(request, context.signal)),
+    estimate: leader((request, context) => jobs.estimate(charged(request, context), context.signal)),
+    planLoad: leader((request, context) => jobs.plan(charged(request, context), context.signal)),
+    load: leader((request, context) => jobs.load(charged(request, context), context.signal)),
     free: settled((request, context) => data.free(request, context.signal)),
     jobs: current((request) => ({ jobs: jobs.list(request.limit ?? jobsListedDefault) })),
     job: current((request) => jobs.status(request.id)),
@@ -180,7 +186,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       jobs.watch(request.id, request.intervalMs ?? watchIntervalMsDefault, context.signal),
     ),
     cancelJob: current((request) => jobs.cancel(request.id)),
-    retryJob: leader((request, context) => jobs.retry(request.id, context.signal)),
+    retryJob: leader((request, context) => jobs.retry(request.id, context.signal, quotas.teamOf(context))),
     drain: settled((request) =>
       request.cancel === true ? replication.undrain(request.worker) : replication.drain(request.worker),
     ),
@@ -210,8 +216,12 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     },
 
     leases: settled((request) => services.leases.list(request)),
-    prepareLease: leader((request) => services.leases.prepare(request)),
+    prepareLease: leader((request, context) => services.leases.prepare(request, context)),
     revokeLease: settled((request, context) => services.leases.revoke(request, context)),
+
+    quotas: settled((request, context) => quotas.list(request, context)),
+    setQuota: leader((request, context) => quotas.set(request, context)),
+    admitLease: leader((request, context) => quotas.admitLease(request, context)),
 
     // The access rules add the ticket.
     prepareBench: leader(() => ({})),

@@ -115,7 +115,7 @@ export class Master {
     this.#httpAddress = await http.listen(httpAddress);
     await journal.start();
     await this.#roleChange;
-    this.#rpcAddress = await rpc.listen(network, rpcAddress);
+    this.#rpcAddress = await rpc.listen(network, rpcAddress, () => this.#parts.access.policy.isOn);
     this.#listensSinceMs = this.#clock.monotonicMs();
     this.#ticking = this.#tick();
     this.#state = "open";

@@ -73,6 +73,8 @@ export type MasterOptions = {
   readonly accessMemory?: AccessMemory;
   /** Access control that the settings declare. */
   readonly configuredAccess?: ConfiguredAccess;
+  /** The quotas that the settings declare, by team. */
+  readonly quotas?: Readonly<Record<string, string>> | undefined;
   /** External token issuers. The caller closes their client. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   /** Renews a node's certificate (DER in base64), and returns PEM. Absent without TLS. */

@@ -10,6 +10,7 @@ import { masterService } from "../rpc/master-service.ts";
 import type { Handlers } from "../rpc/server.ts";
 import { RpcServer } from "../rpc/server.ts";
 import type { Access } from "./auth/access.ts";
+import { limitWithoutCertificate } from "./auth/certificate-middleware.ts";
 import { makeEgress } from "./egress/make-egress.ts";
 import { makeFollow } from "./follow/make-follow.ts";
 import { makeHooks } from "./hooks/make-hooks.ts";
@@ -29,6 +30,7 @@ import { makeAutomation } from "./policies/make-automation.ts";
 import type { Problem } from "./policies/obstacles.ts";
 import { governing, ownedRules } from "./policies/policy-store.ts";
 import { SelectionStore } from "./policies/selection-store.ts";
+import { Quotas } from "./quotas/quotas.ts";
 import { makeReplication } from "./replication/make-replication.ts";
 import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
@@ -81,7 +83,16 @@ export function makeMaster(context: MasterContext) {
   });
   const pauses = new Pauses({ namespace, proposer, leaderClock, clocks, workers: known, clock, logger, workersWaitMs });
   const originLimits = new OriginRateLimits({ leadership, registry, clock });
-  const jobs = makeJobs(context, state, leader, workers, models, egress, orders, selections);
+  const quotas: Quotas = new Quotas({
+    ...{ namespace, proposer, registry, blockMap, files, clock },
+    documents: () => namespace.documents,
+    models: models.models,
+    configured: context.quotas ?? {},
+    loads: () => jobs.claims(),
+    automation: () => automation,
+    term: () => leadership.journal.status().term,
+  });
+  const jobs = makeJobs(context, state, leader, workers, models, egress, orders, { selections, quotas });
   const mirror = new HomeMirror({ documents: () => namespace.documents, proposer });
   const aliases = new AliasStore({ documents: () => namespace.documents, proposer }, mirror);
   const automation = makeAutomation({
@@ -112,6 +123,7 @@ export function makeMaster(context: MasterContext) {
     isSubscribed: (): boolean => hooks.isSubscribed("ready"),
     publishingLimits: limits.publishing,
     mirror,
+    withinQuotas: (decisions, isBinding) => quotas.restrict(decisions, isBinding),
     siteWait: (version, policy): Problem | undefined => follow.tracker.waitOf(version, policy),
   });
   const replication = makeReplication(context, state, leader, workers, models, {
@@ -192,13 +204,22 @@ export function makeMaster(context: MasterContext) {
     aliases,
     selections,
     forgotten,
+    quotas,
     automation,
     hooks,
   };
   const services = makeServices(context, parts);
   const { handlers, activity, waits, housekeeping, archiver, access, accessService } = services;
   addMasterMetrics(context, parts);
-  const rpc = new RpcServer({ service: masterService, handlers, self, clock, logger, metrics, tracer: context.tracer });
+  const rpc = new RpcServer({
+    service: masterService,
+    handlers: limitWithoutCertificate(handlers, access, network.tls),
+    self,
+    clock,
+    logger,
+    metrics,
+    tracer: context.tracer,
+  });
   const forwarding = new Forwarding({
     ...{ id, version, network, clock, logger },
     leaderAddress: () => (leadership.journal.status().role === "leader" ? undefined : leadership.journal.leaderAddress),
@@ -215,6 +236,8 @@ export function makeMaster(context: MasterContext) {
     clock,
     version,
     notReady: life.notReady,
+    rpcAddress: () => life.addresses().rpc,
+    tls: network.tls,
     stateAgeMs: () => leadership.readInfo({ consistency: "local" })?.staleMs,
   });
   const http =

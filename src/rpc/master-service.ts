@@ -16,6 +16,7 @@ import { jobMethods } from "./master/jobs.ts";
 import { locationMethods } from "./master/locations.ts";
 import { namespaceChangeMethods } from "./master/namespace-changes.ts";
 import { namespaceReadMethods } from "./master/namespace-reads.ts";
+import { quotaMethods } from "./master/quotas.ts";
 import { siteMethods } from "./master/sites.ts";
 import { versionMethods } from "./master/versions.ts";
 import { workerMethods } from "./master/workers.ts";
@@ -32,6 +33,7 @@ export const masterService = service("headpond.master", 1, {
   ...hookMethods,
   ...accessMethods,
   ...egressMethods,
+  ...quotaMethods,
   ...workerMethods,
   ...followMethods,
   ...siteMethods,

@@ -135,8 +135,8 @@ export class RpcServer<M extends Methods = Methods> {
   }
 
   /** Listens until `close`. Returns the address, with the actual port if 0 was requested. */
-  async listen(network: Network, address: Address): Promise<Address> {
-    const listener = await network.listen(address, (connection) => this.accept(connection));
+  async listen(network: Network, address: Address, knowsCallers?: () => boolean): Promise<Address> {
+    const listener = await network.listen(address, (connection) => this.accept(connection), knowsCallers);
     this.#listeners.push(listener);
     return listener.address;
   }

@@ -39,11 +39,17 @@ export function newTicketKey(): TicketKey {
 }
 
 /** The holder of a ticket, and the credential and grant (`bases`) that entitled it under policy `version`. */
-export type TicketHolder = { readonly name: string; readonly version: number; readonly bases: readonly string[] };
+export type TicketHolder = {
+  readonly name: string;
+  readonly version: number;
+  readonly bases: readonly string[];
+  /** In a ticket for a lease: the team whose quota applies. */
+  readonly team?: string | undefined;
+};
 
 /** Encodes a holder as the `caller` of a ticket, which workers of earlier releases verify but do not interpret. */
-export function encodeHolder({ name, version, bases }: TicketHolder): string {
-  return JSON.stringify([name, version, ...bases]);
+export function encodeHolder({ name, version, bases, team }: TicketHolder): string {
+  return JSON.stringify([name, version, ...bases, ...(team === undefined ? [] : [{ team }])]);
 }
 
 /** Masters of earlier releases sign only a name. Their tickets cannot be revoked. */
@@ -51,8 +57,9 @@ export function decodeHolder(caller: string): TicketHolder {
   const nameOnly = { name: caller, version: Number.POSITIVE_INFINITY, bases: [] };
   if (!caller.startsWith('["')) return nameOnly;
   try {
-    const [name, version, ...bases] = JSON.parse(caller) as [string, number, ...string[]];
-    return { name, version, bases };
+    const [name, version, ...rest] = JSON.parse(caller) as [string, number, ...(string | { team: string })[]];
+    const bases = rest.filter((item) => typeof item === "string");
+    return { name, version, bases, ...rest.find((item) => typeof item !== "string") };
   } catch {
     return nameOnly;
   }
@@ -79,6 +86,11 @@ export function checkTicket(
     throw refusal("is for something else, or was altered");
   if (Number(expires) <= nowMs) throw refusal("has expired");
   return Buffer.from(caller, "base64url").toString("utf8");
+}
+
+/** Only for a ticket that `checkTicket` has accepted. */
+export function teamOfTicket(ticket: string): string | undefined {
+  return decodeHolder(Buffer.from(ticket.split(".")[2] ?? "", "base64url").toString("utf8")).team;
 }
 
 export function refusal(what: string): HeadpondError {

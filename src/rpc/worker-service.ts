@@ -139,6 +139,9 @@ export const workerService = service("headpond.worker", 1, {
       durationMs: Type.Integer({ minimum: 1, maximum: leaseDurationMaxMs }),
       holder: Type.String({ maxLength: holderLengthMax }),
       ticket: Type.Optional(Type.String({ maxLength: 4096 })),
+      /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
+      owner: Type.Optional(Type.String({ maxLength: 1024 })),
+      team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
     }),
     LeaseStatus,
   ),

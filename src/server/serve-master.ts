@@ -150,6 +150,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
         save: (policy) => writeAccessRecord(disk, directory, { clusterId, ...policy }),
       },
       configuredAccess: { initialToken, grants: config["access.grants"] },
+      quotas: config["access.quotas"],
       issuers,
       signCertificate,
       hub: hubSettingsOf(config),

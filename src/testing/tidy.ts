@@ -62,7 +62,20 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "cluster"],
   master: [
     ...["state", "workers", "sync", "egress", "leader", "origin", "models", "auth"],
-    ...["jobs", "replication", "policies", "hub", "hooks", "follow", "sites", "archive", "services", "console", "http"],
+    ...[
+      "jobs",
+      "replication",
+      "policies",
+      "quotas",
+      "hub",
+      "hooks",
+      "follow",
+      "sites",
+      "archive",
+      "services",
+      "console",
+      "http",
+    ],
   ],
   worker: [
     ...["egress", "cache", "files", "peers", "claims", "fill", "encoding", "origin", "fetch"],

@@ -170,7 +170,9 @@ export class WorkerStatus implements WorkerView {
       peerRate: metrics.peerIn.rate(),
       ...(readRate === 0 ? {} : { readRate, hitRate: metrics.hits.rate() }),
       problems: this.#problems().slice(0, problemsReportedMax),
-      ...(files === undefined ? {} : { shown: files.shown(), leases: files.leases.statuses(this.id) }),
+      ...(files === undefined
+        ? {}
+        : { shown: files.shown(), leases: files.leases.statuses(this.id), teamLeases: files.leases.ofTeams() }),
       ...(limit === undefined ? {} : { limit }),
       ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingReportedMax) }),
       pricesVersion: prices.current.version,

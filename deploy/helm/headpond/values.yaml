@@ -46,6 +46,10 @@ hub:
 #   { to: "group:sso:research" }                any user or group
 grants: []
 
+# The cache space that each namespace may protect on a node with its pods and CachedModels: a size, a percentage of the
+# node's cache, or unlimited. "*" is the default, e.g. { "*": 40%, chat: 2Ti }. `headpond quota set` needs no restart.
+quotas: {}
+
 # Under stores to mount: { path: /models, uri: "s3://bucket/models", options: { region: eu-west-1 }, readOnly: true }.
 # Write a secret option as "env:NAME" or "file:/path". An upgrade applies changed options in place. To remove a mount or
 # change its URI, run `headpond unmount`.

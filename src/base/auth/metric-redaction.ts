@@ -3,7 +3,7 @@
  * such names are merged, so every metric and every alert on it keeps working. Pure.
  */
 
-const namingLabels = /([{,](?:mount|store|budget|hook|path|model|policy|alias))="(?:[^"\\]|\\.)*"/g;
+const namingLabels = /([{,](?:mount|store|budget|hook|path|model|policy|team|alias))="(?:[^"\\]|\\.)*"/g;
 
 /** Merged counters and histograms are summed. Merged gauges take the maximum, which is the value that alerts need. */
 export function redactMetrics(text: string): string {

@@ -42,5 +42,7 @@ export const LeaseStatus = Type.Object({
   expiresMs: Type.Optional(TimeMs),
   /** The authenticated caller that acquired it. Absent without access control, and for cluster nodes. */
   owner: Type.Optional(Type.String()),
+  /** The team whose quota it counts against. Since 0.8.0. */
+  team: Type.Optional(Type.String()),
 });
 export type LeaseStatus = Static<typeof LeaseStatus>;

@@ -78,6 +78,9 @@ const firstStoredFields = {
   changedBy: Type.String(),
 };
 
+/** The team of the caller that set the policy, whose quota applies. Stored, but not sent. Since 0.8.0. */
+export type PolicyTeam = { readonly team?: string };
+
 export const StoredPolicy = Type.Object({ ...firstStoredFields, ...laterPolicyFields });
 export type StoredPolicy = Static<typeof StoredPolicy>;
 

@@ -1,6 +1,7 @@
 /** Pods that wait for a model volume, as the Kubernetes controller reports them to the leader. */
 
 import { Count, type Static, TimeMs, Type } from "../schema.ts";
+import { overQuota, quotaRemedy } from "./space-remedies.ts";
 
 export const PendingPod = Type.Object({
   /** `namespace/name` */
@@ -61,6 +62,7 @@ export function isBlocked({ cause }: Pick<PendingPod, "cause">): boolean {
 
 export function describePod(pod: PendingPod): { readonly message: string; readonly remedy: string | undefined } {
   const verb = isBlocked(pod) ? "cannot mount" : "waits for";
-  const remedy = Object.hasOwn(podCauses, pod.cause) ? podCauses[pod.cause] : podCauses["error"];
+  const usual = Object.hasOwn(podCauses, pod.cause) ? podCauses[pod.cause] : podCauses["error"];
+  const remedy = pod.detail?.includes(overQuota) === true ? quotaRemedy : usual;
   return { message: `pod ${pod.pod} on ${pod.node} ${verb} ${pod.model}`, remedy };
 }

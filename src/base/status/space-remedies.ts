@@ -8,6 +8,11 @@ export const tooLarge = {
   model: "more than the whole cache",
 } as const;
 
+/** Part of every refusal by a team's quota. */
+export const overQuota = "would exceed its quota";
+export const quotaRemedy =
+  "Release what the team protects (`headpond quota ls`), or raise its quota with `headpond quota set`.";
+
 /** Undefined if freeing other models may help. */
 export function tooLargeRemedy(error: string | undefined): string | undefined {
   if (error?.includes(tooLarge.file) === true) {

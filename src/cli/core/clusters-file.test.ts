@@ -50,7 +50,7 @@ test("what is wrong with a file of clusters is told with the right key, all at o
     ["clusters: { a: { tokenFile: t } }", /a: masters is missing/],
     ["clusters: { a: { masters: h1, timeout: 5 } }", /a: 5 has no unit of time: write e\.g\. 5s/],
     ["clusters: { a: { masters: h1, timeout: 0s } }", /a: timeout: write how long/],
-    ["clusters: { a: { masters: 'http://h1:7071/' } }", /a: .*write h1:7071, without http/],
+    ["clusters: { a: { masters: 'http://h1:7071/' } }", /a: http:..h1:7071 is neither encrypted nor on this machine/],
     ["clusters: { a: { masters: h1, tls: { cert: x } } }", /a: unknown key tls\.cert/],
     ["clusters: { a: { masters: h1, tls: { ca: x } } }", /a: tls\.certificate, tls\.key: TLS needs all of/],
     ["clusters: { a b: h1 }", /a b: a name is up to 64/],

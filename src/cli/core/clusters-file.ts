@@ -13,10 +13,13 @@ import { parseDurationMs } from "../../base/units.ts";
 import type { TlsOptions } from "../../client/connect.ts";
 import { tlsOf } from "../../server/tls-settings.ts";
 import { readConfigFile } from "./config-file.ts";
+import { tunnelEntryOf } from "./tunnel-entry.ts";
 
 export type NamedCluster = {
   readonly name: string;
   readonly masters: readonly string[];
+  /** The URL of a master's HTTP port, through which all nodes are reached. */
+  readonly via?: string;
   readonly tokenFile: string | undefined;
   /** Undefined if the cluster does not use TLS. */
   readonly tls: TlsOptions | undefined;
@@ -114,7 +117,7 @@ function parseCluster(directory: string, name: string, entry: unknown): NamedClu
   if (timeoutMs <= 0) throw new HeadpondError("invalid", "timeout: write how long to wait for it, e.g. 5s");
   return {
     name,
-    masters: settings["worker.masters"].parse(masters),
+    ...(tunnelEntryOf(String(masters)) ?? { masters: settings["worker.masters"].parse(masters) }),
     tokenFile: tokenFile === undefined || tokenFile === null ? undefined : found(tokenFile),
     tls: parseTls(tls, found),
     timeoutMs,

@@ -19,6 +19,7 @@ import { readConfigFile } from "./config-file.ts";
 import { commonOption } from "./help.ts";
 import { Output } from "./output.ts";
 import { savedToken } from "./saved-tokens.ts";
+import { tunnelEntryOf } from "./tunnel-entry.ts";
 
 export type CommonFlags = {
   readonly json?: boolean;
@@ -36,6 +37,8 @@ export type CommonFlags = {
 /** Delay before telling the user what the command is waiting for. */
 const silenceMsMax = 1000;
 const timeoutMsDefault = 60_000;
+/** For a request to one master through a tunnel, whose set-up takes several round trips. */
+const tunnelTimeoutMsMin = 5000;
 /** For work that scales with the data: checkpoints, verification, a master catching up. */
 const longTimeoutMsDefault = 30 * 60_000;
 
@@ -126,13 +129,22 @@ export class Context {
     const cluster = this.#chosen();
     if (cluster !== undefined) return cluster.masters;
     if (this.flags.clusters !== undefined) throw whichCluster();
-    const text = this.flags.masters ?? process.env["HEADPOND_MASTERS"];
-    if (text !== undefined) return parseMasterAddresses(text).map(formatAddress);
+    const text = this.#mastersText();
+    if (text !== undefined) return tunnelEntryOf(text)?.masters ?? parseMasterAddresses(text).map(formatAddress);
     const { config, sources } = this.loadConfig();
     // With a clusters file, do not fall back to a master on this machine.
     const isConfigured = sources["worker.masters"] !== "default" && sources["worker.masters"] !== "stored";
     if (!isConfigured && this.#clustersFile() !== undefined) throw whichCluster();
     return config["worker.masters"];
+  }
+
+  /** The URL through which all nodes are reached, if one was given in place of the masters. */
+  via(): string | undefined {
+    return (this.#chosen() ?? tunnelEntryOf(this.#mastersText() ?? ""))?.via;
+  }
+
+  #mastersText(): string | undefined {
+    return this.flags.masters ?? process.env["HEADPOND_MASTERS"];
   }
 
   client(): HeadpondClient {
@@ -154,10 +166,14 @@ export class Context {
   connect(options: ConnectOptions): HeadpondClient {
     const tls = this.tls();
     const token = options.token ?? this.token();
+    const via = this.via();
+    const { follow, timeoutMs } = options;
     return connect({
       clientName: localUser(),
       onFeatureLevelRaised: (change) => this.output.note(`this command ${describeRaise(change)}`),
       ...options,
+      ...(via === undefined ? {} : { via }),
+      ...(via !== undefined && follow === false && timeoutMs && { timeoutMs: Math.max(timeoutMs, tunnelTimeoutMsMin) }),
       ...(tls === undefined ? {} : { tls }),
       ...(token === undefined ? {} : { token }),
     });
@@ -172,6 +188,7 @@ export class Context {
 
   /** Returns the TLS options, if any. With explicit masters, a broken configuration file is ignored unless it was named. */
   tls(): TlsOptions | undefined {
+    if (this.via() !== undefined) return undefined;
     const cluster = this.#chosen();
     if (cluster !== undefined) return cluster.tls;
     const isNeeded = this.flags.masters === undefined && process.env["HEADPOND_MASTERS"] === undefined;
@@ -224,7 +241,10 @@ export function withCommonFlags(command: Command, options: { readonly asksMaster
   const add = (flags: string, description: string): Command => command.addOption(commonOption(flags, description));
   add("--json", "Print only JSON on stdout");
   if (options.asksMasters) {
-    add("--masters <addresses>", "Comma-separated host:port of the masters (env: HEADPOND_MASTERS)");
+    add(
+      "--masters <addresses>",
+      "Comma-separated host:port of the masters, or the console's URL (env: HEADPOND_MASTERS)",
+    );
     add("--clusters <file>", "File that lists several clusters (env: HEADPOND_CLUSTERS)");
     add("--cluster <name>", "Use this cluster from the clusters file");
   }

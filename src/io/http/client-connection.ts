@@ -35,12 +35,16 @@ export type ConnectionUser = {
   readonly onClose: (error: Error | undefined) => void;
 };
 
+export type Dial = (origin: Origin, signal: AbortSignal | undefined) => Promise<net.Socket>;
+
 export type ConnectOptions = RouteOptions & {
   readonly readBufferBytes: number;
   /** For https. */
   readonly tls: tls.ConnectionOptions;
   /** For http URLs: the cluster's TLS settings, if TLS is on. */
   readonly parts?: MutualTls | undefined;
+  /** Opens the connections instead, with their encryption. */
+  readonly dial?: Dial | undefined;
   /** Absent if the system calls are unavailable. */
   readonly lowWater?: LowWater | undefined;
   readonly calls?: SystemCalls | undefined;
@@ -95,10 +99,19 @@ export class HttpClientConnection {
 
   /** Rejects with `unavailable`, or with the signal's reason. */
   static async open(origin: Origin, options: ConnectOptions): Promise<HttpClientConnection> {
+    if (options.dial !== undefined) return this.#adopt(origin, await options.dial(origin, options.signal));
     const route = await openRoute(origin, options);
     if (origin.secure) return this.#dial(origin, options, route, { ...route.tls, ...options.tls });
     const dial = (secure = route.tls): Promise<HttpClientConnection> => this.#dial(origin, options, route, secure);
     return options.parts === undefined ? dial() : options.parts.reach(origin, dial).catch(asUnavailable);
+  }
+
+  /** The socket counts as encrypted, so that its descriptor is never read directly. */
+  static #adopt(origin: Origin, socket: net.Socket): HttpClientConnection {
+    const opened = new HttpClientConnection(origin, socket, true, {});
+    socket.on("data", (bytes: Buffer) => opened.receive(bytes) || socket.pause());
+    opened.#watch();
+    return opened;
   }
 
   /** Uses plain text if `secure` is undefined. */
@@ -158,14 +171,19 @@ export class HttpClientConnection {
         opened.free();
         resolve(opened);
       });
-      socket.setNoDelay(true);
-      socket.setKeepAlive(true, 15_000);
-      socket.on("error", (error) => {
-        opened.#error ??= error;
-      });
-      socket.on("end", () => socket.destroy());
-      socket.on("close", () => opened.#close());
+      opened.#watch();
     });
+  }
+
+  #watch(): void {
+    const socket = this.#socket;
+    socket.setNoDelay(true);
+    socket.setKeepAlive(true, 15_000);
+    socket.on("error", (error) => {
+      this.#error ??= error;
+    });
+    socket.on("end", () => socket.destroy());
+    socket.on("close", () => this.#close());
   }
 
   get closed(): boolean {

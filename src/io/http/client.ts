@@ -19,7 +19,7 @@ import type { OutboundSettings } from "../outbound/settings.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import { MutualTls } from "../tls/mutual-tls.ts";
 import type { TlsOptions } from "../tls/options.ts";
-import { HttpClientConnection } from "./client-connection.ts";
+import { type Dial, HttpClientConnection } from "./client-connection.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { type ExchangeRequest, HttpExchange } from "./exchange.ts";
 import { type ExchangeResult, type ExchangeUpdate, serveExchange, ThreadExchange } from "./thread-exchange.ts";
@@ -54,6 +54,8 @@ export type HttpClientOptions = {
   readonly outbound?: OutboundSettings | undefined;
   /** Restricts the addresses that may be dialled. */
   readonly guard?: AddressGuard | undefined;
+  /** Opens the connections instead, e.g. through a tunnel. Not for a client with `threads`. */
+  readonly dial?: Dial | undefined;
   /** Sent with every request. */
   readonly headers?: Readonly<Record<string, string>>;
   /** Run the bulk requests. The client does not close them. */
@@ -114,6 +116,7 @@ export class HttpClient {
   readonly #parts: MutualTls | undefined;
   readonly #outbound: OutboundSettings | undefined;
   readonly #guard: AddressGuard | undefined;
+  readonly #dial: Dial | undefined;
   readonly #headers: Readonly<Record<string, string>> | undefined;
   readonly #pools = new Map<string, Pool>();
   readonly #exchanges = new Set<HttpExchange | ThreadExchange>();
@@ -133,6 +136,7 @@ export class HttpClient {
     this.#parts = options.parts;
     this.#outbound = options.outbound;
     this.#guard = options.guard;
+    this.#dial = options.dial;
     this.#headers = options.headers;
     this.#system = systemCalls().then((calls) =>
       calls === undefined ? undefined : { calls, lowWater: new LowWater(calls) },
@@ -297,6 +301,7 @@ export class HttpClient {
         parts: this.#parts,
         outbound: this.#outbound,
         guard: this.#guard,
+        dial: this.#dial,
         signal: stopped,
         ...system,
       });

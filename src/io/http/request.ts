@@ -26,6 +26,8 @@ export type ExchangeConnection = {
   awaitFlush(): void;
   /** The kernel has the last byte of the response. */
   finish(keepsAlive: boolean): void;
+  /** Ends HTTP on this connection, and leaves its socket to another protocol. */
+  detach(): void;
 };
 
 export class HttpRequest {

@@ -236,6 +236,19 @@ export class HttpResponse {
     else socket.destroy();
   }
 
+  /** Switches to another protocol, and returns the socket for it. Undefined if the client has disconnected. */
+  upgrade(protocol: string, headers: Readonly<Record<string, string>>): net.Socket | undefined {
+    if (this.#state === "closed") return undefined;
+    this.#state = "closed";
+    const fields = Object.entries({ connection: "upgrade", upgrade: protocol, ...headers });
+    const { socket } = this.#connection;
+    socket.write(
+      `HTTP/1.1 101 Switching Protocols\r\n${fields.map((field) => `${field.join(": ")}\r\n`).join("")}\r\n`,
+    );
+    this.#connection.detach();
+    return socket;
+  }
+
   /** Called by the connection when the client has disconnected. */
   abort(error: HeadpondError): void {
     this.#state = "closed";

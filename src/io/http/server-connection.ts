@@ -119,6 +119,14 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
     this.#host.onResponseClosed();
   }
 
+  detach(): void {
+    this.#request = undefined;
+    this.#response = undefined;
+    this.#enter("closing", Number.POSITIVE_INFINITY);
+    this.#setPaused(false);
+    this.#host.onResponseClosed();
+  }
+
   /** Called at intervals. A phase lasts at least as long as its timeout. */
   sweep(elapsedMs: number): void {
     if (this.#leftMs > 0) this.#leftMs -= elapsedMs;

@@ -289,13 +289,14 @@ export class Volume {
       ...exported,
       key,
       holder,
+      ...(pod && { team: pod.namespace }),
       kind: "permanent",
       timeoutMs: volumeLimits.workerTimeoutMs,
       signal,
     } as const;
     try {
       return await leases.acquire({ ...request, address }).catch((error: unknown) => {
-        if (isHeadpondError(error, "not-found")) throw error;
+        if (isHeadpondError(error, "not-found", "no-space")) throw error;
         return leases.acquire(request);
       });
     } catch (error) {

@@ -18,6 +18,7 @@ import {
 } from "../../base/auth/access.ts";
 import { hasOwnNames, type TokenOwner } from "../../base/auth/issuers.ts";
 import { expiryOf, lineageOf } from "../../base/auth/lineage.ts";
+import { teamOf } from "../../base/auth/quotas.ts";
 import type { Visibility } from "../../base/auth/redaction.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
@@ -249,6 +250,13 @@ export class Access {
     }
   }
 
+  /** The team whose quota applies to a request. Without access control there is none. */
+  teamOf(context: RequestContext): string | undefined {
+    if (!this.policy.isOn) return undefined;
+    const { caller, grants } = this.requesterOf(context);
+    return teamOf(caller, grants);
+  }
+
   /** Sent to workers with each heartbeat reply. */
   news(): AccessUpdates {
     const { isOn, version } = this.storedPolicy;
@@ -260,7 +268,7 @@ export class Access {
   }
 
   /** The ticket that the caller presents to workers for the bytes of `path`. It ends with its credential and grant. */
-  ticket(requester: Requester, subject: TicketSubject, path: string): string {
+  ticket(requester: Requester, subject: TicketSubject, path: string, team?: string): string {
     const { caller, grants, policy, source } = requester;
     // The policy that the ticket rests on must be known in order to detect its revocations.
     this.#noteRevocations();
@@ -270,7 +278,7 @@ export class Access {
       ...(source.credentialId === undefined ? [] : [credentialBasis(source.credentialId)]),
       ...(grant === undefined ? [] : [grantBasis(grant)]),
     ];
-    const holder = encodeHolder({ name: caller.name, version: policy.version, bases });
+    const holder = encodeHolder({ name: caller.name, version: policy.version, bases, team });
     const expiresMs = Math.min(requester.expiresMs, this.#deps.clock.wallMs() + ticketMs);
     return signTicket(this.#ticketKey, subject, holder, expiresMs);
   }

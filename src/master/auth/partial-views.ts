@@ -82,7 +82,7 @@ export function controlsLease(requester: Requester, { owner, path }: LeaseStatus
 /** Readers of a shared model see that it is leased, but not by whom. */
 export function shownLease(lease: LeaseStatus, requester: Requester): LeaseStatus {
   if (controlsLease(requester, lease)) return lease;
-  const { owner: _hidden, ...rest } = lease;
+  const { owner: _hidden, team: _team, ...rest } = lease;
   return { ...rest, holder: "(another caller)" };
 }
 

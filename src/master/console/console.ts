@@ -31,6 +31,7 @@ import { pods } from "./pods.ts";
 import { contextOf, type PageSessions, randomId } from "./sessions.ts";
 import { sites } from "./sites.ts";
 import { style } from "./style.ts";
+import { teams } from "./teams.ts";
 import { type Page, parameter, type View, type Visit } from "./view.ts";
 import { waiting } from "./waits.ts";
 import { worker, workers } from "./workers.ts";
@@ -46,6 +47,7 @@ const views: ReadonlyMap<string, View> = new Map(
     model,
     pods,
     sites,
+    teams,
     loads,
     load,
     workers,

@@ -103,6 +103,7 @@ describe("a master over HTTP", () => {
         "leaseOrigins",
         "copiers",
         "keepers",
+        "admitLease",
         "renewCertificate",
         "reportEgress",
         "signpost",

@@ -34,6 +34,7 @@ import { modelRoutes } from "./model-routes.ts";
 import { openApiDocument } from "./openapi.ts";
 import type { Route, RouteDescription } from "./route.ts";
 import { rpcPath, rpcRoutes } from "./rpc-routes.ts";
+import { type TunnelDependencies, tunnelRoute } from "./tunnels.ts";
 
 const requestBytesMax = 4 * 1024 * 1024;
 
@@ -46,7 +47,7 @@ const hookRoute: RouteDescription = {
   reply: Type.Object({}, { description: "What was refreshed." }),
 };
 
-export type AdminDependencies = {
+export type AdminDependencies = TunnelDependencies & {
   readonly handlers: Handlers<MasterMethods>;
   /** Default: `handlers`. */
   readonly consoleHandlers?: Handlers<MasterMethods>;
@@ -72,7 +73,13 @@ export class Admin {
 
   constructor(dependencies: AdminDependencies) {
     this.#deps = dependencies;
-    const routes = [...this.#ownRoutes(), ...getRoutes(dependencies.clock), ...modelRoutes, ...rpcRoutes];
+    const routes = [
+      ...this.#ownRoutes(),
+      ...getRoutes(dependencies.clock),
+      ...modelRoutes,
+      ...rpcRoutes,
+      tunnelRoute(dependencies),
+    ];
     this.#routes = new Map(routes.map((route) => [route.path, route]));
     this.#sessions = new PageSessions({ clock: dependencies.clock, master: dependencies.id });
     const { consoleHandlers: handlers = dependencies.handlers } = dependencies;

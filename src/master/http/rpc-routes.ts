@@ -73,6 +73,8 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   leases: "The leases on model directories.",
   prepareLease: "What a client needs to ask a worker for a lease. Without the SDK, use /api/v1/leases/acquire.",
   revokeLease: "Ends a lease by its id, although its holder may still read the files.",
+  quotas: "The teams, their quotas, and the cache space that they protect.",
+  setQuota: "Sets or removes a team's quota.",
   // Versions.
   aliases: "Aliases and their history.",
   setAlias: "Atomically points an alias at a version.",
@@ -138,6 +140,7 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   leaseOrigins: notOverHttp,
   copiers: notOverHttp,
   keepers: notOverHttp,
+  admitLease: notOverHttp,
   signpost: notOverHttp,
   workerChanges: notOverHttp,
 };

@@ -40,6 +40,7 @@ import {
   unplanned,
   writeJobDocument,
 } from "../state/job-document.ts";
+import type { Claim } from "../state/team-space.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
 import { LoadSpans } from "./load-spans.ts";
 import { MeasuredRates, measuredRatesLimits, type OutsideSource } from "./measured-rates.ts";
@@ -82,6 +83,9 @@ export const jobLimits: JobLimits = {
 };
 
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
+
+/** The team whose quota applies to a request. */
+type Charged = { readonly team?: string | undefined };
 
 type Planning = {
   readonly wish: string | undefined;
@@ -157,6 +161,14 @@ export class Jobs {
     let bytes = 0;
     for (const { run } of this.#running.values()) bytes += run.promisedBytes(worker, except);
     return bytes;
+  }
+
+  /** The space that running jobs reserve for teams. */
+  *claims(): Generator<Claim> {
+    for (const { run } of this.#running.values()) {
+      const { team, path } = run.document;
+      if (team !== undefined) yield { team, kind: "load", path, filesOn: (id) => (run.has(id) ? run.files : []) };
+    }
   }
 
   /** Whether all of the job's files have been replaced or removed. */
@@ -287,15 +299,15 @@ export class Jobs {
     }
   }
 
-  async plan(request: LoadRequest, signal?: AbortSignal): Promise<LoadPlan> {
+  async plan(request: LoadRequest & Charged, signal?: AbortSignal): Promise<LoadPlan> {
     const selection = normalizeSelection(request.selection);
     return this.#planner.preview(
-      { path: parsePath(request.path), to: request.to, selection, ...baseOf(request) },
+      { path: parsePath(request.path), to: request.to, selection, ...baseOf(request), team: request.team },
       signal,
     );
   }
 
-  async estimate(request: RequestOf<MasterMethods["estimate"]>, signal?: AbortSignal): Promise<LoadEstimate> {
+  async estimate(request: RequestOf<MasterMethods["estimate"]> & Charged, signal?: AbortSignal): Promise<LoadEstimate> {
     const { to = "all", replicas } = request;
     const path = parsePath(request.path);
     if (replicas === 0) throw new HeadpondError("invalid", "replicas must be at least 1");
@@ -307,7 +319,7 @@ export class Jobs {
       );
     const given = { measured: this.#measuredRates(), origin: this.#originOf(path), queuedBytes, replicas };
     return this.#planner.estimate(
-      { path, to, selection: normalizeSelection(request.selection), ...baseOf(request) },
+      { path, to, selection: normalizeSelection(request.selection), ...baseOf(request), team: request.team },
       given,
       signal,
     );
@@ -338,7 +350,7 @@ export class Jobs {
    * load is impossible, stores it as a failed job and throws the reason. `wish` names a policy's demand.
    */
   async load(
-    request: LoadRequest & Mutation & { readonly wish?: string | undefined },
+    request: LoadRequest & Mutation & Charged & { readonly wish?: string | undefined },
     signal?: AbortSignal,
   ): Promise<{ readonly job: JobStatus; readonly plan: LoadPlan }> {
     const path = parsePath(request.path);
@@ -358,6 +370,7 @@ export class Jobs {
       ...(request.wish === undefined ? {} : { wish: request.wish }),
       ...(selection === undefined ? {} : { selection }),
       ...baseOf(request),
+      ...(request.team === undefined ? {} : { team: request.team }),
       state: "planning",
     };
     const { jobId } = await proposer.propose({
@@ -429,11 +442,12 @@ export class Jobs {
     return this.status(id);
   }
 
-  /** Restarts a job: syncs the path again and orders only the incomplete files. */
-  async retry(id: JobId, signal?: AbortSignal): Promise<JobStatus> {
+  /** Restarts a job: syncs the path again and orders only the incomplete files. It is charged to the team that retries. */
+  async retry(id: JobId, signal?: AbortSignal, team?: string): Promise<JobStatus> {
     const before = this.status(id);
     if (this.#running.has(id) || this.#planning.has(id) || before.state === "succeeded") return before;
-    const old = this.#document(id);
+    const { team: _earlier, ...stored } = this.#document(id);
+    const old = team === undefined ? stored : { ...stored, team };
     await this.#planner.plan(old, signal, async (planned, files) => {
       const { proposer } = this.#deps;
       const timeMs = proposer.nowMs();

@@ -21,7 +21,6 @@ import { tooLarge } from "../../base/status/space-remedies.ts";
 import { formatBytes } from "../../base/units.ts";
 import { type BlockMap, coverageBytes } from "../workers/block-map.ts";
 import type { Survey } from "./encoding-survey.ts";
-import { describeLeasedSpace, type LeasedModel } from "./leased-space.ts";
 import { exceededBudgets } from "./load-budgets.ts";
 import { type EncodedLoad, type EncodingWorker, planEncoding } from "./load-encoding.ts";
 import { LoadPrice, type LoadPrices, type PricedLoad } from "./load-price.ts";
@@ -35,7 +34,10 @@ export type PlannedWorker = {
   readonly encodes?: boolean;
   /** Cached bytes that cannot be evicted (pinned or being read). */
   readonly keptBytes?: number;
-  readonly leases?: readonly LeasedModel[] | undefined;
+  /** Why the load would exceed its team's quota there, if it would. */
+  readonly quotaProblem?: () => string | undefined;
+  /** Names the teams that protect its space. */
+  readonly owners?: () => string | undefined;
   /** The largest file that the worker can cache, if known. */
   readonly fileBytesMax?: number;
   /** Space reserved by running jobs, excluding the files in `except`. Called only for candidate workers. */
@@ -330,9 +332,11 @@ export class LoadPlanner {
     }
     const promisedBytes = worker.promisedBytes?.(this.#versions) ?? 0;
     const othersBytes = Math.max(0, keptBytes - this.#cachedOn(worker));
+    const quotaProblem = this.#bytes > capacityBytes ? undefined : worker.quotaProblem?.();
+    if (quotaProblem !== undefined) return quotaProblem;
     if (this.#bytes + othersBytes + promisedBytes <= capacityBytes) return undefined;
     const excess = this.#bytes > capacityBytes ? `, ${tooLarge.model}` : "";
-    const leased = othersBytes === 0 ? undefined : describeLeasedSpace(worker.leases ?? []);
+    const owners = othersBytes + promisedBytes === 0 ? undefined : worker.owners?.();
     const taken = [
       ...(othersBytes === 0 ? [] : [`${formatBytes(othersBytes)} are pinned or in use`]),
       ...(promisedBytes === 0 ? [] : [`${formatBytes(promisedBytes)} are reserved by running jobs`]),
@@ -341,7 +345,7 @@ export class LoadPlanner {
       `worker ${id} has a cache of ${formatBytes(capacityBytes)} (${capacityBytes} B), ` +
       `${taken.length === 0 ? "" : `of which ${taken.join(" and ")}, `}the load takes ` +
       `${formatBytes(this.#bytes)} (${this.#bytes} B)${excess}: enlarge the cache, or choose other workers` +
-      (leased === undefined ? "" : ` (${leased})`)
+      (owners === undefined ? "" : ` (${owners})`)
     );
   }
 

@@ -25,7 +25,7 @@ export function makeJobs(
   { files, models }: ModelParts,
   egress: EgressParts,
   orders: WorkerOrders,
-  selections: JobsDependencies["selections"],
+  { selections, quotas }: Required<Pick<JobsDependencies, "selections" | "quotas">>,
 ): Jobs {
   const reader = new FileReader({ stores, leadership, registry, blockMap, network, partToken, clock });
   const survey = new EncodingSurvey({
@@ -45,6 +45,7 @@ export function makeJobs(
     files,
     rootsOf: (descriptors) => models.rootsOf(descriptors),
     selections,
+    quotas,
     stored: () => storedJobs(namespace),
     orders,
     slices,

@@ -26,6 +26,7 @@ import {
   writeJobDocument,
 } from "../state/job-document.ts";
 import type { Proposer } from "../state/proposer.ts";
+import type { TeamSpace } from "../state/team-space.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
@@ -56,6 +57,8 @@ export type JobPlannerDependencies = {
   readonly prices?: () => LoadPrices;
   /** If absent, plans expect no saving from encoding, and loads have no base. */
   readonly survey?: Pick<EncodingSurvey, "of">;
+  /** If absent, no team has a quota. */
+  readonly quotas?: TeamSpace;
   /** Space that running jobs reserve on a worker. */
   readonly promisedBytes?: (worker: WorkerId, except: ReadonlySet<FileVersionId>) => number;
 };
@@ -69,7 +72,11 @@ type Wanted = {
   readonly to: string;
   readonly selection?: FileSelection | undefined;
   readonly base?: BaseModel | undefined;
+  readonly team?: string | undefined;
 };
+
+/** The team of a load, and why the load would exceed its quota on a worker. */
+type Charge = { readonly team: string | undefined; check: (worker: WorkerId) => string | undefined };
 
 /** The fields of a job's document that its plan determines. */
 type PlannedFields = Pick<JobDocument, "plan" | "versions" | "baseFiles">;
@@ -97,19 +104,20 @@ export class JobPlanner {
   }
 
   /** The candidate workers and their capacity. A leaving worker is one only if `to` names it, e.g. for a pod's volume. */
-  #plannedWorkers(to: string): PlannedWorker[] {
-    const { registry, promisedBytes } = this.#deps;
+  #plannedWorkers(to: string, charge: Charge): PlannedWorker[] {
+    const { registry, promisedBytes, quotas } = this.#deps;
     const selector = parsePlaceSelector(to);
     const named = selector.kind === "workers" ? registry.leaving().filter(({ id }) => selector.ids.includes(id)) : [];
     return [...registry.live(), ...named].map((worker) => {
-      const { id, address, labels, capacityBytes, keptBytes, fileBytesMax, leases, encodes } = worker;
+      const { id, address, labels, capacityBytes, keptBytes, fileBytesMax, encodes } = worker;
       return {
         id,
         place: address.place,
         labels,
         capacityBytes,
         keptBytes,
-        leases,
+        quotaProblem: () => charge.check(id),
+        owners: () => quotas?.owners(id, charge.team),
         encodes,
         ...(fileBytesMax === undefined ? {} : { fileBytesMax }),
         promisedBytes: (except) => (promisedBytes?.(id, except) ?? 0) + this.#acceptedBytes(id, except),
@@ -141,18 +149,25 @@ export class JobPlanner {
    * path only after it is known to exist and to fit.
    */
   async plan<T>(
-    { path, to, pin, selection, base }: Wanted & { readonly pin: boolean },
+    { path, to, pin, selection, base, team }: Wanted & { readonly pin: boolean },
     signal: AbortSignal | undefined,
     begin: (planned: PlannedFields, files: readonly FileDescriptor[]) => Promise<T>,
   ): Promise<T> {
-    const { proposer, selections } = this.#deps;
+    const { proposer, selections, quotas } = this.#deps;
+    using reserved = new DisposableStack();
     let accepted: Accepted | undefined;
     const accept = (plan: LoadPlan, files: readonly FileDescriptor[]): void => {
+      if (team !== undefined && quotas !== undefined) {
+        if (pin) reserved.use(quotas.reservePin(team, path, files));
+        const workers = new Set(plan.workers);
+        reserved.use(quotas.reserve({ team, kind: "load", path, filesOn: (id) => (workers.has(id) ? files : []) }));
+      }
       accepted = { workers: new Set(loadingWorkers(plan)), files };
       this.#accepted.add(accepted);
     };
     try {
-      const { plan, files, selected, survey } = await this.#plan({ path, to, selection, base }, signal, accept);
+      const { plan, files, selected, survey } = await this.#plan({ path, to, selection, base, team }, signal, accept);
+      if (pin && team !== undefined) await quotas?.recordPin(team, path, selection);
       const planned = { plan, versions: packVersions(files), ...baseFilesOf(survey) };
       if (selection !== undefined) await selections.add(path, selection, pin ? selected.map((file) => file.path) : []);
       else if (pin) await proposer.propose({ kind: "pin", path, pinned: true, timeMs: proposer.nowMs() });
@@ -212,7 +227,7 @@ export class JobPlanner {
   }
 
   async #plan(
-    { path, to, selection, base }: Wanted,
+    { path, to, selection, base, team }: Wanted,
     signal: AbortSignal | undefined,
     /** If absent, problems are only listed. Called in the same event-loop tick that finishes the plan. */
     accept?: (plan: LoadPlan, files: readonly FileDescriptor[]) => void,
@@ -227,12 +242,18 @@ export class JobPlanner {
         : { skipped: skippedOf(all, files), ...this.#unmatched(path, all, selection) };
     const budget = this.#deps.originBudgetOf?.(path);
     const rates = { ...this.#deps.rates, ...(budget === undefined ? {} : { originBudgetBytesPerSecond: budget }) };
-    const plain = await this.#plannerOf({ path, to, rates }, files, signal);
+    const { quotas } = this.#deps;
+    await quotas?.prepare(team, signal);
+    const charge: Charge = { team, check: () => undefined };
+    const plain = await this.#plannerOf({ path, to, rates, charge }, files, signal);
     // Prices do not foresee the traffic of `workers://` files, which a base shrinks as well.
     const mayEncode = plain.mayEncode() || (base !== undefined && this.#hasSeveralRegions());
     const survey = mayEncode ? await this.#deps.survey?.of({ path, files, base }, signal) : undefined;
     // Workers and their caches may have changed during the survey.
-    const planner = survey === undefined ? plain : await this.#plannerOf({ path, to, rates, survey }, files, signal);
+    const planner =
+      survey === undefined ? plain : await this.#plannerOf({ path, to, rates, charge, survey }, files, signal);
+    // In the tick that reserves the space, so that of two concurrent loads the second sees the first.
+    if (quotas !== undefined) charge.check = quotas.checker(team, files);
     const plan = {
       ...planner.finish(this.#deps.files.leftOutBelow(path)),
       ...savings,
@@ -246,7 +267,16 @@ export class JobPlanner {
   }
 
   async #plannerOf(
-    given: { readonly path: Path; readonly to: string; readonly rates: LoadRates; readonly survey?: Survey },
+    {
+      charge,
+      ...given
+    }: {
+      readonly path: Path;
+      readonly to: string;
+      readonly rates: LoadRates;
+      readonly charge: Charge;
+      readonly survey?: Survey;
+    },
     files: readonly FileDescriptor[],
     signal: AbortSignal | undefined,
   ): Promise<LoadPlanner> {
@@ -254,7 +284,7 @@ export class JobPlanner {
     const prices = this.#deps.prices?.();
     const planner = new LoadPlanner({
       ...given,
-      live: this.#plannedWorkers(given.to),
+      live: this.#plannedWorkers(given.to, charge),
       blockMap,
       domains: registry.domains,
       ...(prices === undefined ? {} : { prices }),

@@ -63,6 +63,8 @@ export type AutomationDependencies = RetentionDependencies & {
   readonly proposer: Pick<Proposer, "nowMs">;
   readonly notices: Notices;
   readonly mirror: HomeMirror;
+  /** Takes from the decisions what exceeds a team's quota. */
+  readonly withinQuotas: (decisions: Decision[], isBinding: boolean) => Promise<Decision[]>;
   /** Why a version's alias must wait for the sites, if it must. */
   readonly siteWait: (version: Version, policy: StoredPolicy) => Problem | undefined;
 };
@@ -221,8 +223,15 @@ export class Automation implements PolicyDemands {
     this.reports.onLoadEnded(name, job);
   }
 
-  /** Evaluates rules against the current state, without side effects. Previews assume that unread files are sound. */
-  async decide(rules: readonly Rule[], signal: AbortSignal, { assumeSound = false } = {}): Promise<Decision[]> {
+  /**
+   * Evaluates rules against the current state. Previews assume that unread files are sound. The only side effect is
+   * that of `isBinding`, which charges the result to the teams' quotas.
+   */
+  async decide(
+    rules: readonly Rule[],
+    signal: AbortSignal,
+    { assumeSound = false, isBinding = false } = {},
+  ): Promise<Decision[]> {
     const { aliases, lines, publishing, proposer, slices } = this.#deps;
     const waits: Parameters<ModelLines["lines"]>[2] = (model, series, rule) => publishing.waits(model, series, rule);
     const found = await lines.lines(rules, aliases.all(), waits, signal);
@@ -237,7 +246,7 @@ export class Automation implements PolicyDemands {
       if (own !== undefined) decisions.push(decide(own, circumstances));
     };
     await slices.forEach(found, visit, signal);
-    return decisions;
+    return this.#deps.withinQuotas(decisions, isBinding);
   }
 
   /** The copies that the decisions require, new versions first. */
@@ -364,7 +373,7 @@ export class Automation implements PolicyDemands {
   async #decideNow(signal: AbortSignal): Promise<Decision[]> {
     for (;;) {
       const tag = this.#tag();
-      const decisions = await this.decide(this.#deps.policies.rules(), signal);
+      const decisions = await this.decide(this.#deps.policies.rules(), signal, { isBinding: true });
       if (tag === this.#tag()) return decisions;
     }
   }
@@ -394,6 +403,8 @@ export class Automation implements PolicyDemands {
       if (i % decisionsPerSlice === decisionsPerSlice - 1) await slices.pause(signal);
       const { newest, candidate, governing, series, versions: all } = decision;
       if (all.some(({ isCurrent }) => !isCurrent)) await this.#renewCommits(decision);
+      // Space comes free without any event that starts a pass.
+      if (decision.overQuota !== undefined) this.#isWaiting = true;
       const last = all.at(-1);
       if (last?.waits !== undefined && last.ignored === undefined) {
         this.#isWaiting = true;
@@ -412,6 +423,7 @@ export class Automation implements PolicyDemands {
       }
       const { spread, policy } = governing.rule;
       if (readyMs === undefined) {
+        if (decision.overQuota?.has(newest) === true) continue;
         const areas = spread === undefined ? undefined : areasOf(spread, this.readiness.workers());
         if (areas !== undefined && !this.readiness.isAt(newest, areas)) continue;
         await this.#markReady(newest, governing.rule);

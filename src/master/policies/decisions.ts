@@ -49,6 +49,8 @@ export type Decision = Line & {
   readonly wanted: readonly Version[];
   /** Protected from eviction. */
   readonly held: readonly Version[];
+  /** Why each of these versions is not loaded, although its policy wants it. */
+  readonly overQuota?: ReadonlyMap<Version, string>;
   /** To be freed. */
   readonly leaving: readonly Version[];
   /** When the next version is due to be freed; undefined if none is scheduled. */

@@ -72,6 +72,7 @@ export function makeAutomation(parts: AutomationParts): Automation {
     selections: parts.selections,
     mirror: parts.mirror,
     siteWait: parts.siteWait,
+    withinQuotas: parts.withinQuotas,
     revisions,
     namespace,
     proposer,

@@ -3,7 +3,14 @@
 import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
-import type { PlannedStep, StoredPolicy, VersionState, VersionStatus } from "../../base/models/policies.ts";
+import type {
+  PlannedStep,
+  Policy,
+  PolicyTeam,
+  StoredPolicy,
+  VersionState,
+  VersionStatus,
+} from "../../base/models/policies.ts";
 import { homeOwner, type SiteRollout } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
@@ -44,7 +51,7 @@ export type PolicyServiceDependencies = {
   readonly jobs: Pick<Jobs, "plan">;
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs">;
   readonly leadership: Leadership;
-  readonly access: Pick<Access, "policy" | "requesterOf">;
+  readonly access: Pick<Access, "policy" | "requesterOf" | "teamOf">;
 };
 
 export class PolicyService {
@@ -79,7 +86,7 @@ export class PolicyService {
     if (policy.owner === homeOwner) {
       throw new HeadpondError("invalid", `the owner ${homeOwner} is reserved for policies from home: choose another`);
     }
-    return policies.set(name, policy, this.#nameOf(context), ifVersion);
+    return policies.set(name, this.#withTeam(policy, context), this.#nameOf(context), ifVersion);
   }
 
   async remove({ name }: Request<"removePolicy">, context: RequestContext): Promise<Reply<"removePolicy">> {
@@ -104,7 +111,7 @@ export class PolicyService {
     if (given !== undefined) {
       const { name, ...policy } = given;
       requireOwn(policies.get(name));
-      rules = [...rules, policies.ruleOf(policies.draft(name, policy, this.#nameOf(context)))];
+      rules = [...rules, policies.ruleOf(policies.draft(name, this.#withTeam(policy, context), this.#nameOf(context)))];
     }
     // Include versions that were published but not yet listed.
     for (const base of automation.rootsOf(rules)) {
@@ -305,6 +312,12 @@ export class PolicyService {
     if (!access.policy.isOn) return undefined;
     const requester = access.requesterOf(context);
     return automation.policies.ruleOf(policy).patterns.find(({ base }) => !requester.may("admin", base))?.base;
+  }
+
+  /** The JSON API passes unknown fields on, so a team in the request is dropped. */
+  #withTeam({ team: _given, ...policy }: Policy & PolicyTeam, context: RequestContext): Policy & PolicyTeam {
+    const team = this.#deps.access.teamOf(context);
+    return team === undefined ? policy : { ...policy, team };
   }
 
   #nameOf(context: RequestContext): string {

@@ -35,6 +35,11 @@ export type RolloutReportsDependencies = {
 /** The demands of a pass, and those of them that were unmet. */
 type Demands = { readonly all: readonly PolicyDemand[]; readonly open: readonly PolicyDemand[] };
 
+function quotaProblem({ overQuota }: Decision, version: Version): Problem | undefined {
+  const reason = overQuota?.get(version);
+  return reason === undefined ? undefined : { cause: "room", reason };
+}
+
 export class RolloutReports {
   readonly #deps: RolloutReportsDependencies;
   /** The reason why each demand is unmet, by its name. */
@@ -109,6 +114,7 @@ export class RolloutReports {
       areas: () => (spread === undefined ? undefined : areasOf(spread, this.#deps.readiness.workers())),
       readyOn: (version) => this.#deps.readiness.readyOn(version),
       problemOf: (version) =>
+        quotaProblem(decision, version) ??
         this.#problemOf(version, alias) ??
         (version === decision.newest && version.readyMs !== undefined ? this.#deps.siteWait(decision) : undefined),
     });

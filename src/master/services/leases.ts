@@ -23,7 +23,7 @@ const confirmPollMs = 20;
 
 type Dependencies = {
   readonly registry: WorkerRegistry;
-  readonly access: Pick<Access, "policy" | "requesterOf">;
+  readonly access: Pick<Access, "policy" | "requesterOf" | "teamOf">;
   readonly clock: Clock;
 };
 
@@ -43,10 +43,20 @@ export class LeaseService {
   }
 
   /** The access rules add the ticket. */
-  prepare({ path, worker, isPermanent }: Request<"prepareLease">): Reply<"prepareLease"> {
-    const found = this.#deps.registry.get(worker);
+  prepare(
+    { path, worker, isPermanent, team: named }: Request<"prepareLease">,
+    context: RequestContext,
+  ): Reply<"prepareLease"> {
+    const { registry, access } = this.#deps;
+    const found = registry.get(worker);
     if (found === undefined) throw new HeadpondError("unavailable", `worker ${worker} is not attached`);
-    return { path: parsePath(path), address: found.address.data, isPermanent };
+    const caller = access.policy.isOn ? access.requesterOf(context).caller : undefined;
+    const team = access.teamOf(context) ?? named;
+    return {
+      ...{ path: parsePath(path), address: found.address.data, isPermanent },
+      ...(caller?.isPart === false && { owner: caller.name }),
+      ...(team === undefined ? {} : { team }),
+    };
   }
 
   async revoke({ id }: Request<"revokeLease">, context: RequestContext): Promise<LeaseStatus> {

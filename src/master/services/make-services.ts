@@ -41,6 +41,8 @@ import { type Automation } from "../policies/automation.ts";
 import { PolicyService } from "../policies/policy-service.ts";
 import { RevisionTrees } from "../policies/revision-trees.ts";
 import type { SelectionStore } from "../policies/selection-store.ts";
+import { addQuotaMetrics, QuotaService } from "../quotas/quota-service.ts";
+import type { Quotas } from "../quotas/quotas.ts";
 import { type ReplicationParts } from "../replication/make-replication.ts";
 import type { Sites } from "../sites/make-sites.ts";
 import { type StateParts } from "../state/make-state.ts";
@@ -86,6 +88,7 @@ export type Components = {
   readonly aliases: AliasStore;
   readonly selections: SelectionStore;
   readonly forgotten: ForgottenWorkers;
+  readonly quotas: Quotas;
   readonly automation: Automation;
   readonly hooks: Hooks;
   readonly follow: Follow;
@@ -270,6 +273,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     logger,
   });
   addWaitMetrics(context.metrics, waits);
+  addQuotaMetrics(context.metrics, { quotas: parts.quotas, leads: () => leadership.leads, clock });
   const backups = new BackupService({
     id,
     clusterId,
@@ -299,6 +303,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     jobs,
     replication,
     forgotten: parts.forgotten,
+    quotas: new QuotaService({ quotas: parts.quotas, access, files, settled: () => orders.settled }),
     models,
     leases: new LeaseService({ registry, access, clock }),
     aliases: new AliasService({

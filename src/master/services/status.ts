@@ -101,7 +101,7 @@ export class StatusService {
   }
 
   async serverInfo(): Promise<Reply<"serverInfo">> {
-    const { version, nodeVersion, directory, disk, clock, life, hub } = this.#deps.master;
+    const { version, nodeVersion, directory, disk, clock, life, hub, network } = this.#deps.master;
     const { freeBytes } = await disk.space(directory);
     return {
       version,
@@ -113,6 +113,7 @@ export class StatusService {
       freeBytes,
       clusterMs: this.#deps.leadership.proposer.nowMs(),
       ...(hub === undefined ? {} : { hub }),
+      usesTls: network.tls !== undefined,
     };
   }
 }

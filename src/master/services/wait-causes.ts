@@ -6,7 +6,7 @@ import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { isErrorCode } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { tooLargeRemedy } from "../../base/status/space-remedies.ts";
+import { overQuota, quotaRemedy, tooLargeRemedy } from "../../base/status/space-remedies.ts";
 import {
   errorCauses,
   type LoadCause,
@@ -101,6 +101,9 @@ const explanations: Readonly<Record<Explained, readonly [why: string, remedy?: s
 
 /** The usual explanation of a cause, unless its `detail` calls for another remedy. */
 export function explain(cause: Explained, detail: string | undefined): (typeof explanations)[Explained] {
+  if (cause === "no-space" && detail?.includes(overQuota) === true) {
+    return [`its team ${overQuota}`, quotaRemedy];
+  }
   const remedy = cause === "no-space" ? tooLargeRemedy(detail) : undefined;
   return remedy === undefined ? explanations[cause] : ["it is too large for the cache", remedy];
 }

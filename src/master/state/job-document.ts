@@ -55,6 +55,8 @@ export const JobSeed = Type.Object({
   /** Normalized. */
   selection: Type.Optional(FileSelection),
   base: Type.Optional(BaseModel),
+  /** The team whose quota applies. A policy's loads have none, because the policy counts. */
+  team: Type.Optional(Type.String()),
   state: Type.Literal("planning"),
 });
 export type JobSeed = Static<typeof JobSeed>;
@@ -69,6 +71,7 @@ export const JobDocument = Type.Object({
   wish: Type.Optional(Type.String()),
   selection: Type.Optional(FileSelection),
   base: Type.Optional(BaseModel),
+  team: Type.Optional(Type.String()),
   /** Until the job ends: the ids of each file's base files, best first. */
   baseFiles: Type.Optional(Type.Record(Type.String(), Type.Array(FileVersionIdSchema))),
   /** Once the job has ended: its traffic between regions. */

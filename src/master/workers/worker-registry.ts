@@ -9,6 +9,7 @@
  */
 
 import { assert } from "../../base/assert.ts";
+import type { TeamLease } from "../../base/auth/quotas.ts";
 import type {
   Holding,
   ShownModel,
@@ -104,6 +105,7 @@ export type Heartbeat = {
   readonly problems: readonly string[];
   readonly shown?: readonly ShownModel[];
   readonly leases?: readonly LeaseStatus[];
+  readonly teamLeases?: readonly TeamLease[];
   readonly limit?: WorkerLimit;
   readonly uploads?: StagedUploads;
   readonly readers?: readonly WaitingReader[];
@@ -156,6 +158,7 @@ export type RegisteredWorker = {
   shown: readonly ShownModel[] | undefined;
   /** The leases on those. Absent until it has reported them. */
   leases?: readonly LeaseStatus[] | undefined;
+  teamLeases?: readonly TeamLease[] | undefined;
   /** Its current bottleneck. */
   limit: WorkerLimit | undefined;
   /** Absent if it has no S3 gateway, or is of an older release. */
@@ -350,6 +353,7 @@ export class WorkerRegistry {
       known.problems = [];
       known.shown = undefined;
       known.leases = undefined;
+      known.teamLeases = undefined;
       return known;
     }
     if (this.#workers.size >= this.#limits.workersMax) {
@@ -451,6 +455,7 @@ export class WorkerRegistry {
     worker.evictions = beat.evictions ?? [];
     if (beat.shown !== undefined) worker.shown = beat.shown;
     if (beat.leases !== undefined) worker.leases = beat.leases;
+    if (beat.teamLeases !== undefined) worker.teamLeases = beat.teamLeases;
   }
 
   /** Returns the worker and records the contact. Throws `not-found` unless it is attached with this incarnation. */

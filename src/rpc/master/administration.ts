@@ -53,6 +53,8 @@ export const ServerInfo = Type.Object({
   hub: Type.Optional(HubSettings),
   /** When this master last sent a complete backup, if it has since it started. Since 0.4.0. */
   lastBackupMs: Type.Optional(TimeMs),
+  /** Since 0.8.0. */
+  usesTls: Type.Optional(Type.Boolean()),
 });
 export type ServerInfo = Static<typeof ServerInfo>;
 

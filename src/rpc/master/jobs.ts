@@ -1,6 +1,7 @@
 /** Methods for load jobs, drains, the state of models, and leases on exported models. */
 
 import type { Static } from "typebox";
+import { TeamName } from "../../base/auth/quotas.ts";
 import { DrainStatus, JobStatus, LoadPlan, ModelStatus } from "../../base/cluster.ts";
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
@@ -144,8 +145,21 @@ export const jobMethods = {
   /** Returns what the worker's `acquireLease` needs: its data port, the path with aliases resolved, and a ticket. */
   prepareLease: unary(
     "prepareLease",
-    Type.Object({ path: PathText, worker: WorkerIdSchema, isPermanent: Type.Boolean() }),
-    Type.Object({ path: PathSchema, address: Type.String(), isPermanent: Type.Boolean(), ...ticket }),
+    Type.Object({
+      path: PathText,
+      worker: WorkerIdSchema,
+      isPermanent: Type.Boolean(),
+      /** Counts only if the caller has no team, like the CSI driver. Since 0.8.0, like the reply's last two fields. */
+      team: Type.Optional(TeamName),
+    }),
+    Type.Object({
+      path: PathSchema,
+      address: Type.String(),
+      isPermanent: Type.Boolean(),
+      ...ticket,
+      owner: Type.Optional(Type.String()),
+      team: Type.Optional(TeamName),
+    }),
   ),
   /** Replies when the worker has ended the lease. */
   revokeLease: unary("revokeLease", Type.Object({ id: LeaseIdSchema }), LeaseStatus),

@@ -1,5 +1,6 @@
 /** Methods that only workers call: registration, cache reports, heartbeats, quotas and replica placement. */
 
+import { TeamLease } from "../../base/auth/quotas.ts";
 import { Holding, ShownModel, WorkerAddress, WorkerLimit, WorkerOrder, WorkerStatus } from "../../base/cluster.ts";
 import { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
 import { EgressReport } from "../../base/egress/egress.ts";
@@ -107,6 +108,8 @@ export const workerMethods = {
       /** Its reads of under stores in the last minutes, and its latest evictions. */
       originRequests: Type.Optional(Type.Array(MountRequests, { maxItems: 1000 })),
       evictions: Type.Optional(Type.Array(Eviction, { maxItems: 1000 })),
+      /** Sent with `leases`: the files that each team leases. Since 0.8.0. */
+      teamLeases: Type.Optional(Type.Array(TeamLease, { maxItems: workerLeasesMax })),
     }),
     Type.Object({
       workersVersion: Count,

@@ -17,9 +17,11 @@ import { addBudgetMetrics } from "../../master/egress/make-egress.ts";
 import { addFollowMetrics } from "../../master/follow/make-follow.ts";
 import { IncomingHooks } from "../../master/hooks/incoming.ts";
 import { OutgoingHooks } from "../../master/hooks/outgoing.ts";
+import { tunnelRoute } from "../../master/http/tunnels.ts";
 import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
 import { addRolloutMetrics } from "../../master/policies/make-automation.ts";
+import { addQuotaMetrics } from "../../master/quotas/quota-service.ts";
 import { addFindingMetrics } from "../../master/services/finding-metrics.ts";
 import { addHealthMetrics } from "../../master/services/health-metrics.ts";
 import { addAccessMetrics } from "../../master/services/make-services.ts";
@@ -50,6 +52,8 @@ const sections: Readonly<Record<string, (metrics: Metrics) => unknown[]>> = {
     addAccessMetrics(metrics, inert()),
     addRolloutMetrics(metrics, inert()),
     addWaitMetrics(metrics, inert()),
+    addQuotaMetrics(metrics, inert()),
+    tunnelRoute(inert({ metrics })),
     addFollowMetrics(metrics, inert()),
     addSiteMetrics(metrics, inert()),
     addHealthMetrics(inert({ metrics }), inert()),

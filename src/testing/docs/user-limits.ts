@@ -50,6 +50,8 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
     ["base/models/selection-schema.ts#selectionPatternsMax", "Patterns in `include`, and in `exclude`", "`invalid`"],
     ["master/policies/selection-store.ts#selectionsPerPathMax", "Selections of one model", "The oldest is forgotten"],
     ["rpc/master/workers.ts#shownModelsMax", "Models that one worker reports as files", "The others are not reported"],
+    ["master/quotas/quota-store.ts#quotasMax", "Quotas set by command", "`overloaded`"],
+    ["master/quotas/team-pins.ts#pinsMax", "Pins of all teams", "`overloaded`"],
     ["base/models/leases.ts#workerLeasesMax", "Leases on one worker", "`overloaded`"],
     ["base/models/leases.ts#leaseDurationMaxMs", "A lease's duration without renewal", "`invalid`"],
     [

@@ -43,7 +43,7 @@ export type MemoryWorkerOptions = {
   readonly directories?: readonly string[];
   readonly capacityBytes?: number;
   readonly limits?: Partial<WorkerLimits>;
-} & Partial<Pick<WorkerOptions, "disk" | "machine" | "peerRate">>;
+} & Partial<Pick<WorkerOptions, "disk" | "links" | "showsModels" | "machine" | "peerRate">>;
 
 export type MemoryClusterOptions = {
   /** Default: one. */

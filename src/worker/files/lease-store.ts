@@ -6,6 +6,7 @@
  * model-files.ts decides what can be leased, and keeps the leased directories.
  */
 
+import type { SizedFile, TeamLease } from "../../base/auth/quotas.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { type LeaseKind, type LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
@@ -32,6 +33,7 @@ export type LeaseRequest = {
   readonly durationMs: number;
   readonly holder: string;
   readonly owner?: string | undefined;
+  readonly team?: string | undefined;
 };
 
 /** What a lease protects. */
@@ -40,6 +42,8 @@ export type LeasedTree = {
   readonly cacheDirectory: string;
   readonly tree: TreeRecord;
   readonly bytes: number;
+  /** For the lease of a team. */
+  readonly files?: SizedFile[];
   /** The cluster in which the file version ids of `tree` are valid. */
   readonly clusterId?: string | undefined;
 };
@@ -71,6 +75,7 @@ export class LeaseStore {
   readonly #files = new Map<FileVersionId, number>();
   readonly #writes = new Mutex();
   #statuses: LeaseStatus[] | undefined;
+  #ofTeams: TeamLease[] | undefined;
   #timer: Timer | undefined;
   #isClosed = false;
 
@@ -102,6 +107,14 @@ export class LeaseStore {
   statuses(worker: WorkerId): LeaseStatus[] {
     this.#statuses ??= this.all.map((lease) => leaseStatus(lease, worker));
     return this.#statuses;
+  }
+
+  /** Each directory once for each team that leases it. Returns the same array until something changes. */
+  ofTeams(): TeamLease[] {
+    this.#ofTeams ??= [
+      ...new Map(this.all.map((lease) => [`${lease.directory} ${lease.team}`, lease])).values(),
+    ].flatMap(({ team, path, files = [] }) => (team === undefined ? [] : { team, path, files }));
+    return this.#ofTeams;
   }
 
   /** Stores the leases of a cache directory again, after another program has emptied it. Throws disk errors. */
@@ -229,6 +242,7 @@ export class LeaseStore {
 
   #changed(): void {
     this.#statuses = undefined;
+    this.#ofTeams = undefined;
     this.#scheduleExpiry();
     this.onChange();
   }
@@ -279,11 +293,12 @@ export class LeaseStore {
 }
 
 export function leaseStatus(lease: Lease, worker: WorkerId): LeaseStatus {
-  const { id, path, tree, directory, bytes, kind, holder, createdMs, durationMs, owner } = lease;
+  const { id, path, tree, directory, bytes, kind, holder, createdMs, durationMs, owner, team } = lease;
   return {
     ...{ id, worker, path, commit: tree.commit, directory, bytes, kind, holder, createdMs },
     ...(kind === "timed" ? { expiresMs: createdMs + durationMs } : {}),
     ...(owner === undefined ? {} : { owner }),
+    ...(team === undefined ? {} : { team }),
   };
 }
 

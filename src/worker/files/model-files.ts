@@ -13,6 +13,7 @@
  * exported-trees.ts makes and removes the trees, and tree-use.ts finds their users.
  */
 
+import { distinctBytes } from "../../base/auth/quotas.ts";
 import type { ShownModel } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
@@ -31,6 +32,7 @@ import type { CacheExports } from "../cache/space.ts";
 import { CatalogueFollower } from "./catalogue-follower.ts";
 import { type ExportCheckLimits, ExportChecks, exportCheckLimits, type Tree } from "./export-checks.ts";
 import { ExportedTrees } from "./exported-trees.ts";
+import type { LeaseQuotas } from "./lease-quotas.ts";
 import { type Lease, type LeaseRequest, LeaseStore } from "./lease-store.ts";
 import { keyOf, ModelTrees } from "./model-tree.ts";
 import type { ExportGuard } from "./verification-passes.ts";
@@ -250,19 +252,19 @@ export class ModelFiles implements CacheExports {
    * Throws `not-found` unless the model is exported in the requested directory, and `unavailable` with the progress
    * while its files are being verified or repaired.
    */
-  async lease(request: LeaseRequest): Promise<Lease> {
+  async lease(request: LeaseRequest, quotas?: LeaseQuotas): Promise<Lease> {
     const { clock, limits } = this.#deps;
     const untilMs = clock.monotonicMs() + limits.leaseWaitMs;
     for (let pauseMs = 10; ; pauseMs *= 2) {
-      const outcome = await this.#work.run(() => this.#tryLease(request));
+      const outcome = await this.#work.run(() => this.#tryLease(request, quotas));
       if (!(outcome instanceof HeadpondError)) return outcome;
       if (this.#isClosed || clock.monotonicMs() >= untilMs) throw outcome;
       await clock.sleep(Math.min(pauseMs, untilMs - clock.monotonicMs()));
     }
   }
 
-  async #tryLease(request: LeaseRequest): Promise<Lease | HeadpondError> {
-    const { path, directory, key } = request;
+  async #tryLease(request: LeaseRequest, quotas: LeaseQuotas | undefined): Promise<Lease | HeadpondError> {
+    const { path, directory, key, team } = request;
     const tree = this.#exports.at(directory);
     const refusal =
       tree?.roots.has(path) === true && this.#exports.checks ? await this.#exports.checks.refusal(tree, key) : "lost";
@@ -270,9 +272,17 @@ export class ModelFiles implements CacheExports {
       throw new HeadpondError("not-found", `${path} is not exported in that directory (any more): load it again`);
     }
     if (refusal !== undefined) return refusal;
-    const bytes = [...tree.held.values()].reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
+    const files = Array.from(tree.held, ([id, { descriptor }]) => ({ id, sizeBytes: descriptor.sizeBytes }));
+    const bytes = distinctBytes(files);
+    if (team !== undefined) await quotas?.admit({ team, path, files }, this.leases.ofTeams());
     const { clusterId } = this.#deps.cache;
-    return this.leases.add(request, { cacheDirectory: tree.trees.cacheDirectory, tree: tree.record, bytes, clusterId });
+    return this.leases.add(request, {
+      cacheDirectory: tree.trees.cacheDirectory,
+      tree: tree.record,
+      bytes,
+      clusterId,
+      ...(team === undefined ? {} : { files }),
+    });
   }
 
   isExported(id: FileVersionId): boolean {

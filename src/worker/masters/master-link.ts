@@ -39,6 +39,8 @@ export interface MasterConnection {
   holders(request: RequestOf<Methods["holders"]>): Promise<ReplyOf<Methods["holders"]>>;
   /** Throws when it does not lead. */
   leaseOrigins(request: OriginLeaseRequest): Promise<ReplyOf<Methods["leaseOrigins"]>>;
+  /** Throws when it does not lead, or predates this call. */
+  admitLease?(request: RequestOf<Methods["admitLease"]>): Promise<ReplyOf<Methods["admitLease"]>>;
   /** Throws when it does not lead. */
   reportEgress(request: EgressRequest): Promise<ReplyOf<Methods["reportEgress"]>>;
   /** Throws when it does not lead, or predates this call. */
@@ -318,10 +320,10 @@ export class MasterLink {
     let sent: Pick<HeartbeatRequest, "shown" | "leases"> = {};
     while (!signal.aborted) {
       const { id: workerId, incarnation } = worker;
-      const { shown, leases, ...beat } = worker.heartbeat();
+      const { shown, leases, teamLeases = [], ...beat } = worker.heartbeat();
       const changed = {
         ...(shown === undefined || shown === sent.shown ? {} : { shown }),
-        ...(leases === undefined || leases === sent.leases ? {} : { leases }),
+        ...(leases === undefined || leases === sent.leases ? {} : { leases, teamLeases }),
       };
       const awaiting = this.#awaitingBeat.length;
       const {

@@ -5,6 +5,7 @@
  */
 
 import { present } from "../../base/assert.ts";
+import type { TeamLease } from "../../base/auth/quotas.ts";
 import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
@@ -149,6 +150,13 @@ export class MasterLinks {
     if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
     const { id: workerId, incarnation } = this.#served.worker;
     return (await master.leaseOrigins({ workerId, incarnation, demands })).leases;
+  }
+
+  /** Asks the leader, and returns the team's quota here. Throws `no-space`, or `unavailable` if there is no leader. */
+  async admitLease(lease: TeamLease, others: TeamLease[]): Promise<number | undefined> {
+    const master = this.inCharge()?.master;
+    if (master === undefined) throw new HeadpondError("unavailable", "no leading master can be reached");
+    return (await master.admitLease?.({ workerId: this.#served.worker.id, lease, others }))?.limitBytes;
   }
 
   /** Reports to the leader. Throws `unavailable` if there is none. */

@@ -4,7 +4,7 @@ import { formatAddress } from "../../base/address.ts";
 import type { WorkerOrder } from "../../base/cluster.ts";
 import { RpcClient, type RpcClientOptions } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import type { RequestOf } from "../../rpc/method.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type {
   DescribeReply,
   EgressRequest,
@@ -26,6 +26,8 @@ const timeouts = { connectTimeoutMs: 30_000, pingTimeoutMs: 9_000 };
 const reportTimeoutMs = 20_000;
 /** A later lease would be half expired. */
 const leaseTimeoutMs = 1000;
+/** The worker's other leases and exports wait meanwhile. */
+const admissionTimeoutMs = 3000;
 /** Thousands of workers may request a list of thousands at once. */
 const listTimeoutMs = 30_000;
 /** The master has to ask an under store first. */
@@ -69,6 +71,10 @@ export class RpcMaster implements MasterConnection {
 
   leaseOrigins(request: OriginLeaseRequest): ReturnType<MasterConnection["leaseOrigins"]> {
     return this.#client.call(masterService.methods.leaseOrigins, request, { timeoutMs: leaseTimeoutMs });
+  }
+
+  admitLease(request: RequestOf<Methods["admitLease"]>): Promise<ReplyOf<Methods["admitLease"]>> {
+    return this.#client.call(masterService.methods.admitLease, request, { timeoutMs: admissionTimeoutMs });
   }
 
   reportEgress(request: EgressRequest): ReturnType<MasterConnection["reportEgress"]> {

@@ -6,7 +6,9 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Handlers } from "../../rpc/server.ts";
+import { teamOfTicket } from "../../rpc/tickets.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
+import { type AskLeader, LeaseQuotas } from "../files/lease-quotas.ts";
 import { leaseStatus } from "../files/lease-store.ts";
 import type { ModelFiles } from "../files/model-files.ts";
 import type { Admission } from "./admission.ts";
@@ -19,9 +21,11 @@ type Dependencies = {
   readonly files: ModelFiles | undefined;
   /** Resolves when the leader knows the current leases, or cannot be waited for. */
   readonly report: () => Promise<void>;
+  readonly askLeader: AskLeader;
 };
 
-export function leaseHandlers({ id, admission, files, report }: Dependencies): LeaseHandlers {
+export function leaseHandlers({ id, admission, files, report, askLeader }: Dependencies): LeaseHandlers {
+  const quotas = new LeaseQuotas(askLeader);
   /** An address can pass to another worker, which must not claim that a lease has ended. */
   const filesOf = (worker: WorkerId): ModelFiles => {
     if (worker !== id) throw new HeadpondError("unavailable", `worker ${id} now has the address of worker ${worker}`);
@@ -34,7 +38,9 @@ export function leaseHandlers({ id, admission, files, report }: Dependencies): L
         shown: { certificate, part: peer.token, ticket },
         subject: { lease: request.path, isPermanent: request.kind === "permanent" },
         serve: async (_redact, owner) => {
-          const lease = await filesOf(worker).lease({ ...request, owner });
+          // Only a node, or any client while access control is off, is admitted without a ticket and believed.
+          const caller = owner === undefined ? {} : { owner, team: teamOfTicket(ticket ?? "") };
+          const lease = await filesOf(worker).lease({ ...request, ...caller }, quotas);
           await report();
           return leaseStatus(lease, id);
         },

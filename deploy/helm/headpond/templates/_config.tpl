@@ -53,6 +53,12 @@ journal:
 access:
   initialTokenFile: /run/headpond/keys/token
   serviceAccounts: "on"
+  {{- with .Values.quotas }}
+  quotas:
+    {{- range $team, $limit := . }}
+    {{ quote $team }}: {{ include "headpond.size" (toString $limit) }}
+    {{- end }}
+  {{- end }}
   {{- with .Values.grants }}
   grants:
     {{- range . }}

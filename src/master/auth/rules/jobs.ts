@@ -172,7 +172,10 @@ export const jobRules: RulesOf<typeof jobMethods> = {
     audit: "change",
     workerCertificate: "allow",
     aliases: "follow",
-    ticketed: (reply, ticket) => ({ ...reply, ticket: ticket({ lease: reply.path, isPermanent: reply.isPermanent }) }),
+    ticketed: (reply, ticket) => ({
+      ...reply,
+      ticket: ticket({ lease: reply.path, isPermanent: reply.isPermanent }, undefined, reply.team),
+    }),
   },
   // services/leases.ts checks the lease's owner and path.
   revokeLease: { ...member, audit: "change", workerCertificate: "deny", aliases: "ignore" },

@@ -34,7 +34,10 @@ export type Rule<Request, Answer> = {
   /** Widens the request of a caller with partial access, so that enough remains after filtering. */
   readonly asks?: (request: Request) => Request;
   /** Adds the ticket that workers require for the data in the reply. `path` defaults to that of the request. */
-  readonly ticketed?: (answer: Answer, ticket: (subject: TicketSubject, path?: string) => string) => Answer;
+  readonly ticketed?: (
+    answer: Answer,
+    ticket: (subject: TicketSubject, path?: string, team?: string) => string,
+  ) => Answer;
   readonly view?: (requester: Requester, request: Request) => View<Answer>;
 };
 

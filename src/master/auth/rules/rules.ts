@@ -13,6 +13,7 @@ import { jobRules } from "./jobs.ts";
 import { locationRules } from "./locations.ts";
 import { namespaceChangeRules } from "./namespace-changes.ts";
 import { namespaceReadRules } from "./namespace-reads.ts";
+import { quotaRules } from "./quotas.ts";
 import type { AnyHandler, AnyRule, RulesOf } from "./rule.ts";
 import { siteRules } from "./sites.ts";
 import { versionRules } from "./versions.ts";
@@ -30,6 +31,7 @@ export const rules: RulesOf<MasterMethods> = {
   ...namespaceChangeRules,
   ...namespaceReadRules,
   ...siteRules,
+  ...quotaRules,
   ...versionRules,
   ...workerRules,
 };

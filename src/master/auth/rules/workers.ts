@@ -8,7 +8,7 @@ import { node } from "./callers.ts";
 import type { Rule, RulesOf } from "./rule.ts";
 
 const attachingWorker = speaksFor<RequestOf<MasterMethods["attachWorker"]>>(({ address }) => address.id);
-const ownWorker = speaksFor<{ readonly workerId: WorkerId }>(({ workerId }) => workerId);
+export const ownWorker = speaksFor<{ readonly workerId: WorkerId }>(({ workerId }) => workerId);
 
 export const workerRules: RulesOf<typeof workerMethods> = {
   signpost: { ...node, audit: "quiet", workerCertificate: "allow", aliases: "ignore" },

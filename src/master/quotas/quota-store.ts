@@ -1,0 +1,53 @@
+/** The teams' quotas: those of the leader's settings, and those that a command has stored in the journal. */
+
+import { checkTeam, everyTeam, type QuotaStatus, quotaBytes } from "../../base/auth/quotas.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+
+const quotasMax = 10_000;
+
+type Quota = Pick<QuotaStatus, "limit" | "source">;
+
+export class QuotaStore {
+  readonly #stored: StoredDocuments<{ readonly team: string; readonly limit: string }>;
+  readonly #configured: ReadonlyMap<string, string>;
+
+  constructor(parts: StoredDocumentsParts, configured: Readonly<Record<string, string>>) {
+    this.#stored = new StoredDocuments(parts, "quota/", quotasMax);
+    this.#configured = new Map(Object.entries(configured));
+  }
+
+  /** The teams with a quota of their own, and `everyTeam` if there is a default. */
+  teams(): string[] {
+    return [...this.#configured.keys(), ...this.#stored.all().map(({ team }) => team)];
+  }
+
+  of(team: string): Quota {
+    return this.#own(team) ?? { limit: this.#own(everyTeam)?.limit ?? "unlimited", source: "default" };
+  }
+
+  isLimited(team: string): boolean {
+    return quotaBytes(this.of(team).limit, 0) !== undefined;
+  }
+
+  /** Removes the quota if `limit` is undefined. Idempotent. Throws `invalid`. */
+  async set(team: string, limit: string | undefined): Promise<void> {
+    checkTeam(team);
+    if (limit !== undefined) quotaBytes(limit, 0);
+    if (this.#configured.has(team)) {
+      const source = "the setting access.quotas (`quotas` in the Helm chart)";
+      throw new HeadpondError("invalid", `the quota of ${team} comes from ${source}: change it there`);
+    }
+    await this.#stored.change(team, (now) => {
+      if (limit === undefined) return undefined;
+      return now?.limit === limit ? now : { team, limit };
+    });
+  }
+
+  #own(team: string): Quota | undefined {
+    const configured = this.#configured.get(team);
+    if (configured !== undefined) return { limit: configured, source: "settings" };
+    const stored = this.#stored.get(team);
+    return stored && { limit: stored.limit, source: "command" };
+  }
+}

@@ -1,0 +1,208 @@
+/** Quotas, with a real master and real workers, and callers with the names of Kubernetes service accounts. */
+
+import assert from "node:assert/strict";
+import { mkdtempDisposable } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { parseAddress } from "../../base/address.ts";
+import { loadConfig } from "../../base/config.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import { parsePath } from "../../base/path.ts";
+import { KiB, MiB } from "../../base/units.ts";
+import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { NodeLinks } from "../../io/disk/links.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { digestHex } from "../../io/hash/hash.ts";
+import { silentLogger as logger } from "../../io/logger.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import { TcpNetwork } from "../../io/tcp-network.ts";
+import { RpcClient } from "../../rpc/client.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { workerService } from "../../rpc/worker-service.ts";
+import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { eventually, partToken } from "../master.test-support.ts";
+
+const clock = new NodeClock();
+const { prepareLease } = masterService.methods;
+const worker = "w1" as WorkerId;
+const modelBytes = MiB + 1;
+const [a, b, c] = ["/models/acme/a", "/models/acme/b", "/models/acme/c"] as const;
+const overQuota = (team: string) => ({ code: "no-space", message: new RegExp(`team ${team} would exceed its quota`) });
+const names = { root: "root", chat: "pod:system:serviceaccount:chat:x", search: "pod:system:serviceaccount:search:x" };
+
+/** The default quota has space for one model. */
+async function start(t: TestContext, workerCount = 1) {
+  const directory = await mkdtempDisposable(join(tmpdir(), "headpond-quotas-"));
+  const workers = Array.from({ length: workerCount }, (_, i) => ({
+    ...{ disk: new NodeDisk(), links: new NodeLinks(), showsModels: true },
+    directories: [join(directory.path, String(i))],
+    capacityBytes: 3 * MiB + 512 * KiB,
+  }));
+  const cluster = await MemoryCluster.start({ workers, limits: { replication: { intervalMs: 10 } } });
+  const clients: HeadpondClient[] = [];
+  t.after(async () => {
+    await Promise.all(clients.map((client) => client.close()));
+    await cluster.close();
+    await directory.remove();
+  });
+  for (const name of ["a", "b", "c", "d"]) {
+    cluster.put(`/models/acme/${name}/config.json`, name);
+    cluster.put(`/models/acme/${name}/model.bin`, Buffer.alloc(MiB, name));
+  }
+  const users = Object.entries({ ...names, alice: "alice" });
+  await cluster.master.client.call(masterService.methods.changeAccess, {
+    isOn: true,
+    addCredentials: users.map(([id, name]) => ({ id, name, hash: digestHex("sha256", "secret") })),
+    grant: users.map(([id, to]) => ({ to, right: "admin" as const, path: id === "root" ? "/" : "/models" })),
+  });
+  const as = (token: string): HeadpondClient => {
+    clients.push(connect({ masters: cluster.masters, token }));
+    return clients.at(-1) as HeadpondClient;
+  };
+  const user = (id: string): HeadpondClient => as(`hp_${id}_secret`);
+  const root = user("root");
+  await root.quotas.set("*", "50%");
+  const protectedBy = async (team: string): Promise<number> =>
+    (await root.quotas.list()).find((quota) => quota.team === team)?.protectedBytes ?? 0;
+  const preload = async (path: string): Promise<void> => void (await (await root.load(path, { to: "all" })).done());
+  const callers = { root, chat: user("chat"), search: user("search"), alice: user("alice"), node: as(partToken) };
+  return { cluster, ...callers, protectedBy, preload };
+}
+
+function acquire(client: HeadpondClient, path: string, holder = "an engine") {
+  return client.acquireModel(path, { worker, holder, kind: "permanent" });
+}
+
+/** Sends a request that the SDK would not. */
+function askWorker(
+  t: TestContext,
+  { workers }: MemoryCluster,
+  token: string | undefined,
+  request: { readonly path: string; readonly directory: string; readonly team: string; readonly ticket?: string },
+) {
+  const self = { software: "test", role: "client", name: "test", ...(token && { token }) };
+  const address = parseAddress(workers[0]?.wire.address ?? "");
+  const client = new RpcClient({ network: new TcpNetwork(), address, service: workerService, self, clock, logger });
+  t.after(() => client.close());
+  const terms = { worker, key: crypto.randomUUID(), kind: "permanent", durationMs: 1, holder: "test" } as const;
+  return client.call(workerService.methods.acquireLease, { ...terms, ...request, path: parsePath(request.path) });
+}
+
+test("a lease counts against the caller's team, whatever it claims, and a shared model against each team", async (t) => {
+  const { cluster, root, chat, search, node, protectedBy, preload } = await start(t);
+  const first = await acquire(chat, a, "pod search/innocent");
+  assert.deepEqual([await protectedBy("chat"), await protectedBy("search")], [modelBytes, 0]);
+  await acquire(search, a);
+  await assert.rejects(acquire(chat, b), {
+    code: "no-space",
+    message:
+      /team chat would exceed its quota of 1.8 MiB on worker w1: it protects 1.0 MiB .* lease of .models.acme.a.*quota set/,
+  });
+
+  const { directory, lease } = await acquire(root, b);
+  assert.equal(lease?.team, undefined);
+  const request = { worker, path: b, directory, holder: "pod other/x" };
+  await assert.rejects(chat.leases.acquire({ ...request, team: "other" }), overQuota("chat"));
+  // As the CSI driver does it.
+  await assert.rejects(node.leases.acquire({ ...request, team: "chat" }), overQuota("chat"));
+  const raw = cluster.master.connect("hp_chat_secret");
+  t.after(() => raw.close());
+  const { ticket } = await raw.call(prepareLease, { path: b, worker, isPermanent: true });
+  await assert.rejects(
+    askWorker(t, cluster, undefined, { ...request, ...(ticket && { ticket }), team: "other" }),
+    overQuota("chat"),
+  );
+
+  await root.quotas.set("chat", "0");
+  await (await acquire(chat, a)).release();
+  await chat.free(a);
+  assert.equal(await protectedBy("chat"), modelBytes);
+  assert.deepEqual(
+    (await chat.quotas.list()).map(({ team }) => team),
+    ["*", "chat"],
+  );
+  await assert.rejects(chat.quotas.set("chat", "unlimited"), { code: "denied" });
+
+  await root.quotas.remove("chat");
+  await first.release();
+  await preload(c);
+  const results = await Promise.allSettled([acquire(chat, b), acquire(chat, c)]);
+  assert.deepEqual(results.map(({ status }) => status).sort(), ["fulfilled", "rejected"]);
+  assert.match(await (await fetch(`${cluster.master.http}/metrics`)).text(), /quota_used_ratio\{team="hidden"\} 0\.57/);
+});
+
+test("a worker applies the last known quota to leases while it has no leader", async (t) => {
+  const { cluster, root, chat } = await start(t);
+  const [one, other] = [await acquire(chat, a), await acquire(root, b)];
+  await cluster.stopMaster();
+  const lease = ({ path, directory }: typeof one) =>
+    askWorker(t, cluster, partToken, { path, directory, team: "chat" });
+  assert.equal((await lease(one)).team, "chat");
+  await assert.rejects(lease(other), overQuota("chat"));
+});
+
+test("of two concurrent loads only one fits, and a running load counts until it ends", async (t) => {
+  const { cluster, root, chat, protectedBy } = await start(t);
+  const stall = Promise.withResolvers<void>();
+  cluster.store("/models").inject({ operation: "read", fault: { kind: "wait", until: stall.promise } });
+  const results = await Promise.allSettled([a, b].map((path) => chat.load(path, { to: "all" })));
+  assert.deepEqual(results.map(({ status }) => status).sort(), ["fulfilled", "rejected"]);
+  assert.equal(await protectedBy("chat"), modelBytes);
+  const refused = (await root.why()).find(({ cause }) => cause === "no-space");
+  assert.match(`${refused?.message} ${refused?.remedy}`, /its team would exceed its quota.*headpond quota/);
+  stall.resolve();
+  for (const result of results) if (result.status === "fulfilled") await result.value.done();
+  assert.equal(await protectedBy("chat"), 0);
+});
+
+test("a pin counts before its files are cached, also for a restarted leader, and until it is removed", async (t) => {
+  const { cluster, root, alice, protectedBy } = await start(t);
+  await alice.pin(a);
+  await assert.rejects(alice.pin(b), overQuota("user:alice"));
+  await cluster.master.restart({ samePort: true });
+  await eventually("the worker is back", async () => (await protectedBy("user:alice")) === modelBytes || undefined);
+  await assert.rejects(alice.load(b, { to: "all", pin: true }), overQuota("user:alice"));
+  await root.pin(a, false);
+  await root.pin(a);
+  await (await alice.load(b, { to: "all", pin: true, selection: { include: ["*.json"] } })).done();
+  await eventually("only the selected file counts", async () => (await protectedBy("user:alice")) === 1 || undefined);
+});
+
+test("a team's policies are loaded as far as its quota goes, and the others wait with the reason", async (t) => {
+  const { cluster, root, chat, search, protectedBy, preload } = await start(t, 2);
+  const stateOf = async (path: string) => (await root.policies.versions({ path })).at(-1);
+  const ready = (path: string) => eventually(path, async () => (await stateOf(path))?.state === "ready" || undefined);
+  await root.policies.set("z", { match: [a], to: "all", owner: "cachedmodel/chat/a" });
+  await ready(a);
+  await acquire(chat, a);
+  assert.equal(await protectedBy("chat"), modelBytes);
+
+  await preload(b);
+  await chat.policies.set("b", { match: [b], to: "all", owner: "cachedmodel/search/b" });
+  const reason = await eventually("b is refused", async () => /quota.*/.exec((await stateOf(b))?.reason ?? "")?.[0]);
+  assert.match(reason, /policy of .models.acme.a/);
+  assert.equal(await protectedBy("search"), 0);
+  assert.equal((await root.free(b)).skippedPinned, 0);
+  const headers = { authorization: "Bearer hp_root_secret", accept: "text/html" };
+  assert.match(await (await fetch(`${cluster.master.http}/teams`, { headers })).text(), /chat.*1.0 MiB of 1.8 MiB/s);
+
+  await root.quotas.set("chat", "unlimited");
+  await ready(b);
+  await root.quotas.set("chat", "1MiB");
+  await root.quotas.set("search", "100%");
+  await acquire(search, c);
+  await eventually("the worker has reported its leases and pins", async () => {
+    const { problems } = await root.planLoad("/models/acme/d", { to: `worker=${worker}` });
+    return problems.find((problem) => problem.includes("protected: 2.0 MiB by team chat, 1.0 MiB by team search"));
+  });
+  assert.ok((await root.free(b)).skippedPinned > 0);
+});
+
+test("the setting is checked", () => {
+  const parse = (quotas: unknown) => loadConfig({ file: { access: { quotas } } }).config["access.quotas"];
+  assert.deepEqual(parse({ "*": "50%", "user:a": "unlimited" }), { "*": "50%", "user:a": "unlimited" });
+  for (const bad of [{ Chat: "1GiB" }, { chat: "101%" }, { chat: "-1%" }, { chat: "lots" }, { "user:": "1GiB" }]) {
+    assert.throws(() => parse(bad), { code: "invalid" });
+  }
+});

@@ -1,0 +1,190 @@
+/**
+ * The leader's account of the space that each team protects. Loads, pins, policies and leases all ask it before they
+ * protect more. It derives everything from the journal and the workers' reports, so a new leader needs no handover, and
+ * it never ends a protection: a team above its quota keeps what it has.
+ */
+
+import {
+  everyTeam,
+  isNamespace,
+  type QuotaStatus,
+  quotaBytes,
+  type SizedFile,
+  type TeamLease,
+} from "../../base/auth/quotas.ts";
+import { compareText } from "../../base/compare.ts";
+import { HeadpondError } from "../../base/errors.ts";
+import type { WorkerId } from "../../base/ids.ts";
+import type { FileSelection } from "../../base/models/selection-schema.ts";
+import type { Path } from "../../base/path.ts";
+import { formatBytes } from "../../base/units.ts";
+import type { Automation } from "../policies/automation.ts";
+import type { Decision } from "../policies/decisions.ts";
+import type { Claim, TeamSpace } from "../state/team-space.ts";
+import type { BlockMap } from "../workers/block-map.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import { QuotaStore } from "./quota-store.ts";
+import { TeamPins, type TeamPinsDependencies } from "./team-pins.ts";
+import { type PolicyClaim, withinQuotas } from "./team-policies.ts";
+import { TeamUsage } from "./usage.ts";
+
+const ownersNamedMax = 3;
+const protectionsListedMax = 20;
+
+export type QuotasDependencies = TeamPinsDependencies & {
+  /** The setting `access.quotas`. */
+  readonly configured: Readonly<Record<string, string>>;
+  readonly registry: WorkerRegistry;
+  readonly blockMap: BlockMap;
+  /** The claims of the running loads. */
+  readonly loads: () => Iterable<Claim>;
+  readonly automation: () => Pick<Automation, "policies" | "decide">;
+  readonly term: () => number;
+};
+
+export class Quotas implements TeamSpace {
+  readonly store: QuotaStore;
+  readonly pins: TeamPins;
+  readonly #deps: QuotasDependencies;
+  readonly #reserved = new Set<Claim>();
+  /** From the last pass over the policies. */
+  #policies: { readonly term: number; readonly claims: readonly PolicyClaim[] } = { term: -1, claims: [] };
+
+  constructor(dependencies: QuotasDependencies) {
+    this.#deps = dependencies;
+    this.store = new QuotaStore(dependencies, dependencies.configured);
+    this.pins = new TeamPins(dependencies);
+  }
+
+  async prepare(team: string | undefined, signal: AbortSignal | undefined): Promise<void> {
+    if (team !== undefined && this.store.isLimited(team)) await this.refresh(signal);
+  }
+
+  async refresh(signal = new AbortController().signal): Promise<void> {
+    const { automation, term } = this.#deps;
+    const isNewTerm = this.#policies.term !== term();
+    await this.pins.refresh({ isChanged: isNewTerm });
+    if (isNewTerm) await automation().decide(automation().policies.rules(), signal, { isBinding: true });
+  }
+
+  checker(team: string | undefined, files: readonly SizedFile[]): (worker: WorkerId) => string | undefined {
+    if (team === undefined || !this.store.isLimited(team)) return () => undefined;
+    const usage = this.#usageOf(team, this.#claims());
+    return (worker) => usage.refusal(worker, files);
+  }
+
+  reserve(claim: Claim): Disposable {
+    this.#reserved.add(claim);
+    return { [Symbol.dispose]: () => void this.#reserved.delete(claim) };
+  }
+
+  reservePin(team: string, path: Path, files: readonly SizedFile[]): Disposable {
+    const workers = this.#deps.registry.live().map(({ id }) => id);
+    const refusal = this.#usageOf(team, this.#claims()).refusalOnAny(workers, () => files);
+    if (refusal !== undefined) throw new HeadpondError("no-space", `cannot pin ${path} on every worker: ${refusal}`);
+    const reservation = this.reserve({ team, kind: "pin", path, filesOn: () => files });
+    const release = (): void => reservation[Symbol.dispose]();
+    // The reservation lasts until the list of pins has this one.
+    return { [Symbol.dispose]: () => void this.pins.refresh({ isChanged: true }).then(release, release) };
+  }
+
+  recordPin(team: string, path: Path, selection?: FileSelection): Promise<void> {
+    return this.pins.record(team, path, selection);
+  }
+
+  async afterUnpin(): Promise<void> {
+    await this.pins.prune((team) => [...this.#reserved].some((claim) => claim.team === team && claim.kind === "pin"));
+    await this.pins.refresh({ isChanged: true });
+  }
+
+  /**
+   * A worker asks for one lease at a time, and sends the team's other leases along, so no reservation is needed. Returns
+   * the team's quota there. Throws `no-space`.
+   */
+  async admitLease(worker: WorkerId, lease: TeamLease, others: readonly TeamLease[], signal: AbortSignal) {
+    const { team, path, files } = lease;
+    await this.prepare(team, signal);
+    const limitBytes = this.#limitOf(team)(worker);
+    if (limitBytes === undefined) return undefined;
+    const claims = [...this.#claims({ leases: false }), ...others.map((other) => leaseClaim(worker, other))];
+    const refusal = this.#usageOf(team, claims).refusal(worker, files);
+    if (refusal !== undefined) throw new HeadpondError("no-space", `cannot lease ${path}: ${refusal}`);
+    return limitBytes;
+  }
+
+  /** Takes from the decisions what exceeds a quota. `isBinding`: they will be carried out, and are no preview. */
+  async restrict(decisions: readonly Decision[], isBinding: boolean): Promise<Decision[]> {
+    await this.pins.refresh();
+    let others: Claim[] | undefined;
+    const result = withinQuotas(decisions, {
+      ...this.#deps,
+      usageOf: (team) => this.#usageOf(team, (others ??= this.#claims({ policies: false }))),
+      before: this.#policies.claims,
+    });
+    if (isBinding) this.#policies = { term: this.#deps.term(), claims: result.claims };
+    return result.decisions;
+  }
+
+  /** Others can read a failed load's reason, so it names no other team's models, and no user. */
+  owners(worker: WorkerId, asking: string | undefined): string | undefined {
+    const maySeeNamespaces = asking === undefined || isNamespace(asking);
+    const labelOf = ({ team }: Claim): string =>
+      team === asking || (maySeeNamespaces && isNamespace(team)) ? `team ${team}` : "other teams";
+    const owners = Array.from(Map.groupBy(this.#claims(), labelOf), ([label, claims]) => {
+      return { label, bytes: new TeamUsage(label, claims, () => undefined).bytesOn(worker) };
+    })
+      .filter(({ bytes }) => bytes > 0)
+      .sort((a, b) => b.bytes - a.bytes || compareText(a.label, b.label));
+    if (owners.length === 0) return undefined;
+    const named = owners.slice(0, ownersNamedMax).map(({ label, bytes }) => `${formatBytes(bytes)} by ${label}`);
+    if (owners.length > named.length) named.push(`more by ${owners.length - named.length} others`);
+    return `protected: ${named.join(", ")}; see \`headpond quota ls\``;
+  }
+
+  /** The teams that have a quota or protect something, by name. Call `refresh` first. */
+  statuses(worker?: WorkerId): QuotaStatus[] {
+    const claimsOf = Map.groupBy(this.#claims(), ({ team }) => team);
+    const workers = this.#deps.registry.serving().filter(({ id }) => id === (worker ?? id));
+    return [...new Set([everyTeam, ...this.store.teams(), ...claimsOf.keys()])].sort(compareText).map((team) => {
+      const limitOn = this.#limitOf(team);
+      const usage = new TeamUsage(team, claimsOf.get(team) ?? [], limitOn);
+      const [fullest] = workers
+        .map(({ id, capacityBytes }) => ({ id, share: usage.bytesOn(id) / (limitOn(id) ?? capacityBytes) }))
+        .filter(({ share }) => share > 0)
+        .sort((a, b) => b.share - a.share || compareText(a.id, b.id));
+      const status = { team, ...this.store.of(team), protectedBytes: 0, protections: [] };
+      if (fullest === undefined) return status;
+      const limitBytes = limitOn(fullest.id);
+      return {
+        ...status,
+        worker: fullest.id,
+        protectedBytes: usage.bytesOn(fullest.id),
+        ...(limitBytes === undefined ? {} : { limitBytes }),
+        protections: usage.protectionsOn(fullest.id).slice(0, protectionsListedMax),
+      };
+    });
+  }
+
+  #claims({ leases = true, policies = true } = {}): Claim[] {
+    const { registry, loads, automation } = this.#deps;
+    const leased = (leases ? registry.serving() : []).flatMap(({ id, teamLeases = [] }) =>
+      teamLeases.map((lease) => leaseClaim(id, lease)),
+    );
+    const retained = (policies ? this.#policies.claims : []).filter(({ policy }) => automation().policies.get(policy));
+    return [...leased, ...retained, ...this.pins.claims, ...loads(), ...this.#reserved];
+  }
+
+  #usageOf(team: string, claims: readonly Claim[]): TeamUsage {
+    const own = claims.filter((claim) => claim.team === team);
+    return new TeamUsage(team, own, this.#limitOf(team));
+  }
+
+  #limitOf(team: string): (worker: WorkerId) => number | undefined {
+    const { limit } = this.store.of(team);
+    return (worker) => quotaBytes(limit, this.#deps.registry.get(worker)?.capacityBytes ?? 0);
+  }
+}
+
+function leaseClaim(worker: WorkerId, { team, path, files }: TeamLease): Claim {
+  return { team, kind: "lease", path, worker, filesOn: (id) => (id === worker ? files : []) };
+}

@@ -1,0 +1,23 @@
+/** Methods for the teams' quotas on protected cache space. Since 0.8.0. */
+
+import { QuotaStatus, TeamLease, TeamName } from "../../base/auth/quotas.ts";
+import { Count, Type, WorkerIdSchema } from "../../base/schema.ts";
+import { unary } from "../method.ts";
+
+const QuotaList = Type.Object({ quotas: Type.Array(QuotaStatus) });
+
+export const quotaMethods = {
+  quotas: unary("quotas", Type.Object({ worker: Type.Optional(WorkerIdSchema) }), QuotaList),
+  /** Without `limit`, removes the team's own quota. Idempotent. */
+  setQuota: unary(
+    "setQuota",
+    Type.Object({ team: TeamName, limit: Type.Optional(Type.String({ maxLength: 64 })) }),
+    QuotaList,
+  ),
+  /** A worker asks whether a team may take a lease, beside its `others` there. Throws `no-space`. */
+  admitLease: unary(
+    "admitLease",
+    Type.Object({ workerId: WorkerIdSchema, lease: TeamLease, others: Type.Array(TeamLease) }),
+    Type.Object({ limitBytes: Type.Optional(Count) }),
+  ),
+};
