@@ -85,9 +85,6 @@ export const workerMethods = {
       /** Recent throughput from under stores and from peers, in bytes per second; 0 if not measured. */
       originRate: Type.Number(),
       peerRate: Type.Number(),
-      /** Bytes per second served to readers, and the part of them that were cache hits. Absent: none. */
-      readRate: Type.Optional(Type.Number()),
-      hitRate: Type.Optional(Type.Number()),
       problems: Type.Array(Type.String(), { maxItems: 100 }),
       /** The worker's wall clock. */
       wallMs: Type.Optional(TimeMs),
@@ -110,6 +107,9 @@ export const workerMethods = {
       evictions: Type.Optional(Type.Array(Eviction, { maxItems: 1000 })),
       /** Sent with `leases`: the files that each team leases. Since 0.8.0. */
       teamLeases: Type.Optional(Type.Array(TeamLease, { maxItems: workerLeasesMax })),
+      /** Bytes per second served to readers, and the part of them that were cache hits. Absent: none. */
+      readRate: Type.Optional(Type.Number()),
+      hitRate: Type.Optional(Type.Number()),
     }),
     Type.Object({
       workersVersion: Count,
