@@ -96,7 +96,7 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.equal(exposed?.spec?.selector?.["app.kubernetes.io/component"], "worker");
     assert.deepEqual(exposed?.spec?.loadBalancerSourceRanges, sourceRanges);
     assert.deepEqual(exposed?.metadata?.annotations, service.annotations);
-    assert.deepEqual((policy?.spec as { ingress: unknown[] }).ingress[0], {
+    assert.deepEqual((policy?.spec as { ingress: unknown[] } | undefined)?.ingress[0], {
       from: [{ ipBlock: { cidr: "192.0.2.0/24" } }],
       ports: [{ port: "data" }],
     });
