@@ -52,6 +52,16 @@ export function addSites({ program, signal }: Commands): void {
       context.output.result(home, () => showHome(context, home));
       return home.problems.length === 0 ? 0 : 1;
     });
+  leaf(sites, "leave", "Stop being a site", "headpond sites leave", {
+    details:
+      "Removes home's policies and unlocks the aliases. Mounts, cached models and running pods stay. Home is not contacted.",
+  }).run(signal, async (context) => {
+    const { wasSite } = await context.client().sites.leave({ signal });
+    context.output.message({ wasSite }, wasSite ? "left home" : "this cluster is not a site");
+    if (!wasSite) return;
+    context.output.note("no policy protects home's models from eviction now: set your own, or pin them");
+    context.output.note("run `headpond sites rm NAME` at home, so that its rollouts do not wait for this cluster");
+  });
   leaf(sites, "revoke", "End a site's access", "headpond sites revoke tokyo", {
     details: "Takes effect at once, also on open connections. The site keeps the files that it has cached.",
   })

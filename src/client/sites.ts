@@ -62,4 +62,9 @@ export class Sites {
   join(invitation: string, options: CallOptions = {}): Promise<HomeStatus> {
     return this.#masters.call(methods.joinHome, { invitation }, { ...options, isLong: true, retryUnknown: true });
   }
+
+  /** Stops following home and removes its policies. Mounts, cached models and aliases stay. Safe to repeat. */
+  leave(options: CallOptions = {}): Promise<{ readonly wasSite: boolean }> {
+    return this.#masters.call(methods.leaveHome, {}, { ...options, isLong: true, retryUnknown: true });
+  }
 }

@@ -239,6 +239,9 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     // A deposed leader must not refuse a site that its successor has invited.
     admitSite: current((request) => services.sites.registry.admit(request)),
     joinHome: leader(({ invitation }) => services.sites.membership.join(invitation)),
+    leaveHome: leader(async () => ({
+      wasSite: [await services.sites.membership.leave(), await services.follow.leave()].includes(true),
+    })),
     followHome: settled((request, context) => services.follow.follow(request, context)),
     reportSite: leader((request, context) => services.follow.report(request, context)),
     siteReports: current((request) => services.follow.reports(request)),

@@ -1,4 +1,4 @@
-/** A site that has joined over TLS, with access control on at both sides. */
+/** A site that has joined over TLS, with access control on at both sides: it follows, leaves and joins again. */
 
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
@@ -18,6 +18,9 @@ import { startRelayingWorker } from "./memory/relaying-worker.ts";
 
 const { methods } = masterService;
 const clock = new NodeClock();
+let skippedMs = 0;
+const siteClock = new NodeClock();
+siteClock.wallMs = () => clock.wallMs() + skippedMs;
 const chat = "/models/acme/chat";
 const prod = `${chat}@prod`;
 const limits = {
@@ -46,6 +49,7 @@ describe("a site with access control on", () => {
   let atHome: RpcClient;
   let atSite: RpcClient;
   let address: string;
+  let worker: FakeWorker;
   const opened: { close(): Promise<void> }[] = [];
   const keep = <T extends (typeof opened)[number]>(part: T): T => (opened.unshift(part), part);
 
@@ -61,6 +65,7 @@ describe("a site with access control on", () => {
     (await client.call(methods.aliases, {})).aliases.map(({ path, target }) => `${path} ${target.path}`).join();
   const reaches = (client: RpcClient, version: string) =>
     eventually(`prod is ${version}`, async () => (await aliasesAt(client)).includes(`${prod} ${chat}/${version}`));
+  const policiesAtSite = async () => (await atSite.call(methods.policies, {})).policies.map(({ name }) => name);
 
   before(async () => {
     const authority = await makeAuthority("home", clock.wallMs(), 100);
@@ -83,13 +88,14 @@ describe("a site with access control on", () => {
     site = keep(
       await TestMaster.start({
         limits,
+        clock: siteClock,
         openUnderStore: (uri, options) => openUnderStore(uri, options, runtime),
         sites: { invitation: async () => invitation, limits: { roundMs: 50 } },
       }),
     );
     await protect(site);
     atSite = keep(site.connect("hp_root_root"));
-    keep(await FakeWorker.attach(site, { id: "w1", takesChanges: true }));
+    worker = keep(await FakeWorker.attach(site, { id: "w1", takesChanges: true }));
   });
   after(async () => {
     for (const part of opened) await part.close();
@@ -116,5 +122,34 @@ describe("a site with access control on", () => {
       await assert.rejects(client.call(methods.followHome, follow), { code: "denied" });
       await assert.rejects(client.call(methods.reportSite, report), { code: "denied" });
     }
+  });
+
+  it("leaves, and keeps its cache and its aliases, which it may then change", async () => {
+    await assert.rejects(keep(site.connect("hp_reader_reader")).call(methods.leaveHome, {}), { code: "denied" });
+    const cached = [...worker.held.keys()];
+    assert.equal(cached.length, 4);
+    assert.deepEqual(await atSite.call(methods.leaveHome, {}), { wasSite: true });
+    assert.deepEqual(await policiesAtSite(), []);
+    await atHome.call(methods.revokeSite, { name: "eu", remove: true });
+    put("acme/chat/v3");
+    await reaches(atHome, "v3");
+
+    await site.restart();
+    atSite = keep(site.connect("hp_root_root"));
+    await worker.reattach();
+    // Every listing is now too old, and home refuses a new one.
+    skippedMs = 3_600_000;
+    assert.equal((await atSite.call(methods.revision, { path: chat, revision: "prod" })).path, `${chat}/v2`);
+    await atSite.call(methods.authorize, { path: prod, to: "bytes" });
+    await atSite.call(methods.setAlias, { path: prod, target: `${chat}/v1` });
+    assert.deepEqual(await atSite.call(methods.sites, {}), { sites: [] });
+    assert.deepEqual(await atSite.call(methods.leaveHome, {}), { wasSite: false });
+    assert.deepEqual([...worker.held.keys()], cached);
+  });
+
+  it("follows again after a new invitation", async () => {
+    await atSite.call(methods.joinHome, { invitation: await invite() });
+    await reaches(atSite, "v3");
+    assert.deepEqual(await policiesAtSite(), ["home.all"]);
   });
 });

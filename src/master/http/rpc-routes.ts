@@ -105,6 +105,7 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   inviteSite: "Creates a one-time invitation for a site.",
   revokeSite: "Ends a site's access, and optionally removes it from the list.",
   joinHome: "Makes this cluster a site of the home that created an invitation.",
+  leaveHome: "Stops this cluster being a site. Its mounts, cached models and aliases stay.",
   followHome: "For a site: waits for changes to the policies, versions and aliases that it follows.",
   reportSite: "For a site: reports its versions, workers, waits, findings and traffic.",
   siteReports: "The last report of each site and its age. At a site: the state of its connection to home.",

@@ -38,6 +38,8 @@ export const siteMethods = {
   revokeSite: unary("revokeSite", Type.Object({ name: Word, remove: Type.Optional(Type.Boolean()) }), Empty),
   /** At a site: stores an invitation and tries it once. The leader keeps trying unless home refuses it. */
   joinHome: unary("joinHome", Type.Object({ invitation: Type.String({ maxLength: 65_536 }) }), HomeStatus),
+  /** At a site: stops following home, without contacting it. Safe to repeat; `wasSite` is then false. */
+  leaveHome: unary("leaveHome", Empty, Type.Object({ wasSite: Type.Boolean() })),
   /**
    * Sent to home without a token, to join and to renew. Safe to repeat. A refusal is `denied`, with a `SiteRefusal` in
    * `details.refusal`.

@@ -29,6 +29,7 @@ export const siteRules: RulesOf<typeof siteMethods> = {
   inviteSite: change,
   revokeSite: change,
   joinHome: change,
+  leaveHome: change,
   // sites/site-registry.ts verifies the secret or the key in the request. Workers relay it.
   admitSite: { ...anyone, audit: "change", workerCertificate: "allow", aliases: "ignore" },
 };
