@@ -19,6 +19,8 @@ import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 const { methods } = masterService;
 /** Part of every name that the caller may not learn. */
 const secret = "merger";
+/** Names nothing, and is no word of any response. */
+const missingName = "nosuch";
 const token = "hp_ann_ann";
 let gateways: MemoryGateways;
 let root: RpcClient;
@@ -115,19 +117,23 @@ type Schema = {
   readonly pattern?: string;
   readonly minimum?: number;
   readonly minLength?: number;
+  readonly minItems?: number;
 };
 
 /** A valid request in which every path is `path`. */
 function requestFor(method: AnyMethod, path: string): unknown {
   const texts: Readonly<Record<string, string>> = {
-    ...{ path, from: path, target: path, match: path, revision: "main" },
+    ...{ path, paths: path, from: path, target: path, match: path, revision: "main" },
     to: method.name === "rename" ? `${path}/moved` : "all",
   };
   const valueOf = (schema: Schema, key: string): unknown => {
     if (schema.const !== undefined) return schema.const;
     if (schema.enum !== undefined) return schema.enum[0];
     if (schema.anyOf !== undefined) return valueOf(schema.anyOf[0] as Schema, key);
-    if (schema.type === "array") return key === "match" ? [path] : [];
+    if (schema.type === "array") {
+      const length = schema.minItems ?? 0;
+      return key === "match" ? [path] : Array.from({ length }, () => valueOf(schema.items as Schema, key));
+    }
     if (schema.type === "boolean") return false;
     if (schema.type === "integer" || schema.type === "number") return Math.max(1, schema.minimum ?? 1);
     if (schema.type === "string") {
@@ -243,7 +249,7 @@ test("no HTTP route names a hidden path, or tells it from a missing one", async 
         let [hidden, missing] = ["", "?"];
         // A clock may tick between the two requests. A disclosure would show every time.
         for (let attempt = 0; attempt < 5 && hidden !== missing; attempt++) {
-          [hidden, missing] = await Promise.all([answerFor(secret), answerFor("absent")]);
+          [hidden, missing] = await Promise.all([answerFor(secret), answerFor(missingName)]);
         }
         assert.equal(hidden, missing, url);
       }
@@ -265,7 +271,7 @@ test("no RPC method tells a hidden path from a missing one", async () => {
     for (const pattern of hiddenPaths) {
       if (!JSON.stringify(requestFor(method, pattern)).includes("NAME")) continue;
       const outcomes: string[] = [];
-      for (const name of [secret, "absent"]) {
+      for (const name of [secret, missingName]) {
         outcomes.push(
           (await outcomeOf(ann, method, requestFor(method, pattern.replace("NAME", name)))).replaceAll(name, "NAME"),
         );

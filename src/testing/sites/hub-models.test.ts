@@ -6,11 +6,11 @@ import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { safetensors } from "../../base/models/weights.test-support.ts";
 import type { Path } from "../../base/path.ts";
 import { currentPath } from "../../client/models/name-paths.ts";
+import type { CallHome } from "../../master/follow/home-follower.ts";
+import { isHubVerdict } from "../../master/hub/remote-access.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { startFakeHub } from "../../testing/hub/fake-hub.ts";
-import { type MemoryGateways, startMemoryGateways } from "../../testing/memory/gateways.ts";
-import { isHubVerdict } from "../hub/remote-access.ts";
-import type { CallHome } from "./home-follower.ts";
+import { startFakeHub } from "../hub/fake-hub.ts";
+import { type MemoryGateways, startMemoryGateways } from "../memory/gateways.ts";
 
 const { methods } = masterService;
 const limits = {

@@ -9,10 +9,10 @@ import type { Path } from "../../base/path.ts";
 import { rolloutOf } from "../../client/models/rollout.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
+import type { CallHome } from "../../master/follow/home-follower.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { MemoryCluster } from "../../testing/memory/cluster.ts";
-import type { CallHome } from "./home-follower.ts";
+import { MemoryCluster } from "../memory/cluster.ts";
 
 const { methods } = masterService;
 const chat = "/models/acme/chat" as Path;
