@@ -43,6 +43,15 @@ export type RunPart = {
   readonly append: (chunk: Uint8Array) => Promise<void> | undefined;
 };
 
+/** Where a ring is written. */
+type Target = {
+  readonly order: (isPosted: boolean) => WriteOrder;
+  /** Call when no write is in progress. Releases the file and collects the finished blocks. */
+  readonly close: () => Promise<void>;
+};
+
+type LentFile = { readonly handle: DiskFile; readonly writes: OwnWrites | undefined; giveBack(): Promise<void> };
+
 /** How long an I/O thread may delay its progress report. */
 const progressMs = 250;
 
@@ -126,15 +135,19 @@ export class Run {
       this.#collect();
       return paced;
     };
-    const receiving = this.#withTarget(async (write) => {
+    const receiving = this.#openTarget().then(async (target) => {
       const order = (isPosted: boolean): ReceiveOrder => {
-        return { isUrgent, progressMs: isPosted ? progressMs : 0, ...options, ...write(isPosted) };
+        return { isUrgent, progressMs: isPosted ? progressMs : 0, ...options, ...target.order(isPosted) };
       };
-      const outcome = await ("file" in source
-        ? receiveRange(source, order, this.#last.capacity.threads, { signal, onUpdate })
-        : receiveBody(source, order, { signal, onUpdate }));
-      if (typeof outcome === "object") throw this.#writeFailed(outcome);
-      return outcome;
+      try {
+        const outcome = await ("file" in source
+          ? receiveRange(source, order, this.#last.capacity.threads, { signal, onUpdate })
+          : receiveBody(source, order, { signal, onUpdate }));
+        if (typeof outcome === "object") throw this.#writeFailed(outcome);
+        return outcome;
+      } finally {
+        await target.close();
+      }
     });
     this.#pending = receiving.catch(() => {});
     return receiving;
@@ -144,54 +157,54 @@ export class Run {
    * Receives the missing bytes through `read`: all at once if `isOneRead`, and else block by block. `read` may instead
    * call `receive`. It resolves with the xxh64 of its last block, if the source has one. Returns the first failure.
    */
-  readFrom(
+  async readFrom(
     isOneRead: boolean,
     read: (part: RunPart) => Promise<Uint8Array | undefined>,
   ): Promise<"complete" | "short" | "mismatch"> {
-    return this.#withTarget(async (write) => {
-      const writer = new RingWriter(write(false), () => this.#collect());
-      const { ring } = writer;
-      let space: Uint8Array = new Uint8Array(0);
-      let isOpen = true;
-      const nextSpace = async (): Promise<void> => {
-        const next = await writer.room();
-        if (next === undefined) throw this.#writeFailed(writer.failure as WriteFailure);
-        space = next;
-      };
-      const append = (chunk: Uint8Array): Promise<void> | undefined => {
-        if (!isOpen) throw new HeadpondError("cancelled", "the read is over");
-        const placed = space.subarray(0, chunk.length);
-        if (placed.buffer !== chunk.buffer || placed.byteOffset !== chunk.byteOffset)
-          placed.set(chunk.subarray(0, placed.length));
-        writer.advance(placed);
-        space = space.subarray(placed.length);
-        if (placed.length === chunk.length) return undefined;
-        if (!isOneRead || writer.block === ring.blockCount - 1) {
-          throw new HeadpondError("under-store", `${this.file.descriptor.path}: the under store gave too many bytes`);
-        }
-        writer.endBlock(undefined);
-        const appended = nextSpace().then(() => append(chunk.subarray(placed.length)));
-        this.#pending = appended.catch(() => {});
-        return appended;
-      };
-      try {
-        while (writer.block < ring.blockCount) {
-          await nextSpace();
-          const from = ring.get("received");
-          const length = isOneRead ? ring.ref.lengthBytes - from : space.length;
-          const expected = await read({ position: this.#ringPosition() + from, length, into: space, append });
-          if (ring.get("received") !== from + length) return "short";
-          if (writer.block < ring.blockCount && !writer.endBlock(expected)) return "mismatch";
-          this.#collect();
-        }
-      } finally {
-        isOpen = false;
-        await this.#pending;
-        await writer.settled();
+    const target = await this.#openTarget();
+    const writer = new RingWriter(target.order(false), () => this.#collect());
+    const { ring } = writer;
+    let space: Uint8Array = new Uint8Array(0);
+    let isOpen = true;
+    const nextSpace = async (): Promise<void> => {
+      const next = await writer.room();
+      if (next === undefined) throw this.#writeFailed(writer.failure as WriteFailure);
+      space = next;
+    };
+    const append = (chunk: Uint8Array): Promise<void> | undefined => {
+      if (!isOpen) throw new HeadpondError("cancelled", "the read is over");
+      const placed = space.subarray(0, chunk.length);
+      if (placed.buffer !== chunk.buffer || placed.byteOffset !== chunk.byteOffset)
+        placed.set(chunk.subarray(0, placed.length));
+      writer.advance(placed);
+      space = space.subarray(placed.length);
+      if (placed.length === chunk.length) return undefined;
+      if (!isOneRead || writer.block === ring.blockCount - 1) {
+        throw new HeadpondError("under-store", `${this.file.descriptor.path}: the under store gave too many bytes`);
       }
-      if (writer.failure !== undefined) throw this.#writeFailed(writer.failure);
-      return "complete";
-    });
+      writer.endBlock(undefined);
+      const appended = nextSpace().then(() => append(chunk.subarray(placed.length)));
+      this.#pending = appended.catch(() => {});
+      return appended;
+    };
+    try {
+      while (writer.block < ring.blockCount) {
+        await nextSpace();
+        const from = ring.get("received");
+        const length = isOneRead ? ring.ref.lengthBytes - from : space.length;
+        const expected = await read({ position: this.#ringPosition() + from, length, into: space, append });
+        if (ring.get("received") !== from + length) return "short";
+        if (writer.block < ring.blockCount && !writer.endBlock(expected)) return "mismatch";
+        this.#collect();
+      }
+    } finally {
+      isOpen = false;
+      await this.#pending;
+      await writer.settled();
+      await target.close();
+    }
+    if (writer.failure !== undefined) throw this.#writeFailed(writer.failure);
+    return "complete";
   }
 
   /** Releases the slot and the ring, with the bytes of unfinished blocks. `begin` starts again. */
@@ -243,28 +256,35 @@ export class Run {
     return (this.block + this.#ringFrom) * this.file.descriptor.blockSizeBytes;
   }
 
-  /** Keeps the data file open while `use` writes the ring, and collects the finished blocks afterwards. */
-  async #withTarget<T>(use: (order: (isPosted: boolean) => WriteOrder) => Promise<T>): Promise<T> {
+  /** Opens the data file, unless every block of the ring has a buffer of its own. */
+  async #openTarget(): Promise<Target> {
     const ring = present(this.#ring, "a run that has begun");
     const { holdMs, holdShare, originHoldShare } = this.#last.capacity.limits;
     const hold = { firstMs: holdMs, share: this.current.readsOrigin ? originHoldShare : holdShare };
-    let isOpen = false;
-    const withFile = (handle?: DiskFile, writes?: OwnWrites): Promise<T> => {
-      isOpen = true;
-      return use((isPosted) => {
-        const file = (isPosted ? handle?.descriptor : undefined) ?? handle;
-        const target =
-          file === undefined ? undefined : { file, position: this.#ringPosition(), writes: writes?.buffer };
-        return { ring: ring.ref, target, crc: this.#crc, hold };
-      });
-    };
+    let lent: LentFile | undefined;
     try {
-      return await (ring.keptFrom === 0 ? withFile() : this.file.withWriteHandle(withFile));
-    } finally {
-      this.#collect();
-      // Verified blocks were not written: their writer has failed or its thread has ended.
-      if (!isOpen || ring.get("written") < Math.min(ring.get("verified"), ring.keptFrom)) this.hasDiskFailed = true;
+      if (ring.keptFrom > 0) lent = await borrowFile(this.file);
+    } catch (error) {
+      this.hasDiskFailed = true;
+      throw error;
     }
+    return {
+      order: (isPosted) => {
+        const file = (isPosted ? lent?.handle.descriptor : undefined) ?? lent?.handle;
+        const target =
+          file === undefined ? undefined : { file, position: this.#ringPosition(), writes: lent?.writes?.buffer };
+        return { ring: ring.ref, target, crc: this.#crc, hold };
+      },
+      close: async () => {
+        try {
+          await lent?.giveBack();
+        } finally {
+          this.#collect();
+          // Verified blocks were not written: their writer has failed or its thread has ended.
+          if (ring.get("written") < Math.min(ring.get("verified"), ring.keptFrom)) this.hasDiskFailed = true;
+        }
+      },
+    };
   }
 
   /** Passes on the blocks that the ring has finished. */
@@ -290,4 +310,20 @@ export class Run {
     this.hasDiskFailed = true;
     return this.file.directory.writeFailed(Object.assign(new Error(message), { code }));
   }
+}
+
+/** Keeps the file's write handle open until `giveBack`. */
+function borrowFile(file: CachedFile): Promise<LentFile> {
+  return new Promise((resolve, reject) => {
+    const returned = Promise.withResolvers<void>();
+    const giveBack = (): Promise<void> => {
+      returned.resolve();
+      return lending;
+    };
+    const lending = file.withWriteHandle((handle, writes) => {
+      resolve({ handle, writes, giveBack });
+      return returned.promise;
+    });
+    lending.catch(reject);
+  });
 }
