@@ -60,8 +60,10 @@ export class BackupStore implements AsyncDisposable {
    */
   async add(directory: string, { clusterId, createdMs }: BackupAbout): Promise<string> {
     const signal = this.#signal;
-    const newest = (await this.list()).at(-1);
-    const owner = newest && (await this.#clusterOf(newest.name, directory));
+    const backups = await this.list();
+    const newest = backups.at(-1);
+    let owner: string | undefined;
+    for (const { name } of backups.toReversed()) owner ??= await this.#clusterOf(name, directory);
     if (owner !== undefined && !shareLineage(owner, clusterId)) {
       throw new HeadpondError(
         "already-exists",
@@ -124,12 +126,16 @@ export class BackupStore implements AsyncDisposable {
     return this.#store.close();
   }
 
+  /** Undefined if the backup is damaged, which must not stop the series. */
   async #clusterOf(name: string, scratch: string): Promise<string | undefined> {
     const about = (await this.#files(name)).find(isAbout);
     const path = join(scratch, `${name}.json`);
     try {
       if (about !== undefined) await this.#download(about, path);
       return (await readCheckedJson(this.#disk, path))?.["clusterId"] as string | undefined;
+    } catch (error) {
+      if (isHeadpondError(error, "corrupt")) return undefined;
+      throw error;
     } finally {
       await rm(path, { force: true });
     }

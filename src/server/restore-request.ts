@@ -5,9 +5,9 @@
  */
 
 import { randomUUID } from "node:crypto";
-import { existsSync, readFileSync } from "node:fs";
+import { existsSync, readdirSync, readFileSync, statSync } from "node:fs";
 import { mkdir, rename } from "node:fs/promises";
-import { dirname, join } from "node:path";
+import { basename, dirname, join } from "node:path";
 import { restoredClusterId } from "../base/cluster-lineage.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { MasterId } from "../base/ids.ts";
@@ -23,7 +23,7 @@ export type RestoreRequest = {
   readonly id: string;
   /** The `master.id` of the seat that restores. */
   readonly seat: string;
-  /** Absent: the directory that this seat has set aside. */
+  /** Absent: the directory that this seat set aside last. */
   readonly backup?: BackupLocation & { readonly name: string };
   /** Wall time after which no restore begins, so that a later loss of all disks does not repeat it unasked. */
   readonly untilMs: number;
@@ -49,7 +49,7 @@ export async function setAside(
   { id }: RestoreRequest,
   { privateDisk: disk }: Runtime,
 ): Promise<boolean> {
-  const record = `${directory}.restore-${id}`;
+  const record = recordOf(directory, id);
   if (existsSync(record)) return false;
   const isUsed = existsSync(directory) && !(await isEmpty(disk, directory));
   if (isUsed) await rename(directory, asideOf(directory, id));
@@ -73,7 +73,7 @@ export async function restoreSeat(
       `all masters are empty, and the restore ${id} was requested too long ago to be repeated: request a new one`,
     );
   }
-  const restore = async (source: RestoreSource): Promise<void> => {
+  const restore = async (source: RestoreSource, from: string): Promise<void> => {
     if (source.usesTls === true) requireTls(directory);
     const raft = { id: seat as MasterId, incarnation: randomUUID(), address };
     const clusterId = restoredClusterId(randomUUID(), source.clusterId);
@@ -85,13 +85,20 @@ export async function restoreSeat(
     await disk.syncDirectory(directory);
     await disk.removeTree(dirname(built));
     logger.warn("restored the cluster: credentials that were revoked since are valid again", {
-      ...{ restore: id, from: backup?.name ?? asideOf(directory, id), index },
+      ...{ restore: id, from, index },
       ...{ clusterId, formerClusterId: source.clusterId },
     });
   };
   if (backup === undefined) {
-    const survivor = asideOf(directory, id);
-    return restore({ ...(await survivorSource(disk, journalDirectory(survivor))), usesTls: hasUsedTls(survivor) });
+    const survivor = lastAside(directory);
+    if (survivor === undefined) {
+      throw new HeadpondError(
+        "not-found",
+        `${seat} has no data to restore from: request a restore with a new id, from another master or from a backup`,
+      );
+    }
+    const source = await survivorSource(disk, journalDirectory(survivor));
+    return restore({ ...source, usesTls: hasUsedTls(survivor) }, survivor);
   }
   await using store = await BackupStore.open(backup, signal);
   await store.withBackup(backup.name, dirname(directory), restore);
@@ -99,4 +106,19 @@ export async function restoreSeat(
 
 function asideOf(directory: string, id: string): string {
   return `${directory}.before-${id}`;
+}
+
+function recordOf(directory: string, id: string): string {
+  return `${directory}.restore-${id}`;
+}
+
+/** After a restore that failed, the seat is empty, and its state is in the directory of that earlier request. */
+function lastAside(directory: string): string | undefined {
+  const prefix = basename(asideOf(directory, ""));
+  const setAsideMs = (id: string): number => statSync(recordOf(directory, id), { throwIfNoEntry: false })?.mtimeMs ?? 0;
+  const id = readdirSync(dirname(directory))
+    .flatMap((name) => (name.startsWith(prefix) ? name.slice(prefix.length) : []))
+    .sort((a, b) => setAsideMs(a) - setAsideMs(b))
+    .at(-1);
+  return id === undefined ? undefined : asideOf(directory, id);
 }
