@@ -242,6 +242,32 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     assert.deepEqual([images, advertised?.valueFrom?.fieldRef?.fieldPath], [["new", "arm64"], "status.podIP"]);
   });
 
+  test("keep every job off the GPU nodes, which may have another architecture, and let a slow backup end", async () => {
+    const text = await template({ mounts: [{ path: "/m", uri: "s3://b" }], backup: { uri: "s3://c" } });
+    const jobs = parseAllDocuments(text)
+      .map((document) => document.toJS())
+      .filter((object) => /Job$/.test(object?.kind ?? ""));
+    for (const { metadata, spec } of jobs) {
+      const { affinity } = (spec.jobTemplate?.spec ?? spec).template.spec;
+      assert.ok(affinity?.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution, metadata.name);
+    }
+    const { spec } = jobs.find(({ metadata }) => metadata.name === "cache-headpond-backup");
+    assert.deepEqual([spec.concurrencyPolicy, spec.jobTemplate.spec.activeDeadlineSeconds > 0], ["Forbid", true]);
+  });
+
+  test("alert on the release's own pods", async () => {
+    const text = await template({ metrics: { podMonitor: true, alerts: true } });
+    assert.match(text, /absent\(headpond_master_leader\{namespace="ml"\}\)/);
+    assert.match(text, /headpond_master_findings\{namespace="ml",code="pod-stuck"\}/);
+    assert.deepEqual(text.match(/headpond_(?!fuse)\w+\b(?!\{namespace="ml")/g), null);
+  });
+
+  test("accept quotas as the command does", async () => {
+    const { config } = await render({ quotas: { a: 0, b: "1.5 TB", "user:a.b@c": "1Ti" } });
+    assert.deepEqual(config("master")["access.quotas"], { a: "0", b: "1.5 TB", "user:a.b@c": "1TiB" });
+    await assert.rejects(template({ quotas: { a: 500 } }), /quotas/);
+  });
+
   test("leave certificates to cert-manager or to the operator if asked", async () => {
     const managed = await render({ tls: { issuerRef: { name: "ca" } } });
     assert.deepEqual(

@@ -8,11 +8,13 @@ metadata:
   {{- include "headpond.metadata" $component | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | default "7 * * * *" | quote }}
-  concurrencyPolicy: Replace
+  # Replace would delete a backup that outlasts the schedule, every time, and no Job would ever fail.
+  concurrencyPolicy: Forbid
   successfulJobsHistoryLimit: 1
   jobTemplate:
     spec:
       backoffLimit: 2
+      activeDeadlineSeconds: 7200
       template:
         metadata: {{- include "headpond.podMetadata" (list . "backup" "master") | nindent 10 }}
         spec:

@@ -91,6 +91,8 @@ template:
     restartPolicy: OnFailure
     {{- include "headpond.podSpec" (list .root "credentials") | nindent 4 }}
     {{- include "headpond.systemNodes" .root | nindent 4 }}
+    affinity:
+      nodeAffinity: {{- include "headpond.systemNodeAffinity" .root | nindent 8 }}
     containers:
       - name: credentials
         {{- include "headpond.image" (list .root "credentials") | nindent 8 }}

@@ -32,6 +32,12 @@ metadata:
 {{- range $group := $alerts.groups }}
 {{- range $rule := $group.rules }}
 {{- $_ := mergeOverwrite $rule.labels (dict "namespace" $.Release.Namespace) ($.Values.metrics.alertLabels | default dict) }}
+{{- /* Another release's masters must not hide that these are down. FUSE mounts run in their users' namespaces. */}}
+{{- if $.Values.metrics.podMonitor }}
+{{- $own := printf "namespace=%q" $.Release.Namespace }}
+{{- $expr := regexReplaceAll `\bheadpond_(master|journal|worker|gateway|tls|csi|controller)_\w+` $rule.expr (printf "${0}{%s}" $own) }}
+{{- $_ := set $rule "expr" (replace (printf "%s}{" $own) (printf "%s," $own) $expr) }}
+{{- end }}
 {{- with $.Values.metrics.runbookUrl }}
 {{- $_ := set $rule.annotations "runbook_url" (printf "%s/%s" (trimSuffix "/" .) $rule.annotations.runbook) }}
 {{- end }}

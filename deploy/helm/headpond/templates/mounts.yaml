@@ -16,6 +16,8 @@ spec:
       automountServiceAccountToken: false
       {{- include "headpond.podSpec" (list . "mounts") | nindent 6 }}
       {{- include "headpond.systemNodes" . | nindent 6 }}
+      affinity:
+        nodeAffinity: {{- include "headpond.systemNodeAffinity" . | nindent 10 }}
       containers:
         {{- range $i, $mount := .Values.mounts }}
         - name: mount-{{ $i }}
