@@ -16,7 +16,7 @@ test("a client that is given a master's HTTP or journal port is told which one i
   await withMasters(1, async ({ masters, directory }) => {
     const { http = "", journal = "" } = masters.nodes[0] ?? {};
     const listAt = async (address: string) => (await runCli(["fs", "ls", "/", "--masters", address], directory)).stderr;
-    assert.match(await listAt(http), /speaks HTTP: use the RPC port \(master\.rpc/);
+    assert.match(await listAt(http), /speaks HTTP: use the RPC port \(master\.rpc.* as http:/);
     assert.match(await listAt(journal), /journal port: use the RPC port \(master\.rpc/);
   });
 });

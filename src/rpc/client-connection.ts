@@ -274,7 +274,8 @@ export class ClientConnection implements CallCarrier {
     this.#received = true;
     const otherPort = this.#hello === undefined ? otherPorts[protocolOf(chunk) ?? "rpc"] : undefined;
     if (otherPort !== undefined) {
-      const remedy = "use the RPC port (master.rpc, 7070 by default)";
+      const forwarded = otherPort === otherPorts.http ? ", or give the CLI a forwarded port as http://HOST:PORT" : "";
+      const remedy = `use the RPC port (master.rpc, 7070 by default)${forwarded}`;
       this.break(new HeadpondError("unavailable", `${otherPort}: ${remedy}`, { retryable: false }));
       return;
     }

@@ -69,7 +69,7 @@ export function checkTeam(team: string): string {
 
 /** The bytes that a limit allows in a cache of this size; undefined if it is unlimited. Throws `invalid`. */
 export function quotaBytes(limit: string, capacityBytes: number): number | undefined {
-  if (limit === unlimited) return undefined;
+  if (limit.toLowerCase() === unlimited) return undefined;
   if (!limit.includes("%")) return parseSizeSetting(limit);
   const percent = Number(/^(\d{1,3}(?:\.\d+)?) ?%$/.exec(limit)?.[1]);
   if (percent <= 100) return Math.floor((capacityBytes * percent) / 100);

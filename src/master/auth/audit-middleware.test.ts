@@ -37,6 +37,8 @@ test("changes, refusals and opened files are recorded with who asked, and secret
     const mount = { path: "/m", uri: "memory://a", options: { secret: "wJalrXUtnFEMI" } };
     await root.call(methods.mount, mount);
     await root.call(methods.changeAccess, { grant: [{ to: "bob", right: "read", path: "/a" }] });
+    await root.call(methods.setQuota, { team: "chat", limit: "Unlimited" });
+    await root.call(methods.setQuota, { team: "chat" });
     const { entries } = await root.call(methods.audit, { limit: 100 });
     assert.deepEqual(
       entries.map(({ caller, action, target, outcome }) => `${caller} ${action} ${target}: ${outcome}`),
@@ -50,6 +52,8 @@ test("changes, refusals and opened files are recorded with who asked, and secret
         "anonymous stat /a: unauthenticated",
         "root mount /m: ok",
         "root changeAccess grant bob read /a: ok",
+        "root setQuota chat Unlimited: ok",
+        "root setQuota chat removed: ok",
       ],
     );
     assert.ok(entries.every(({ from, door }) => /^127\.0\.0\.1:\d+$/.test(from) && door === "master"));

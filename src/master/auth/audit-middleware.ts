@@ -124,6 +124,7 @@ function targetOf({ path, from, to, target, id, worker, step, name, match, ...fi
   if (fields["dryRun"] === true) return "dry run";
   const named = path ?? id ?? worker ?? step ?? name ?? fields["level"];
   if (named !== undefined) return String(named);
+  if (fields["team"] !== undefined) return `${String(fields["team"])} ${String(fields["limit"] ?? "removed")}`;
   const { isOn, addCredentials, removeCredentials, grant, revoke } = fields;
   const list = (word: string, items: unknown, text: (item: Fields) => string): string[] =>
     Array.isArray(items) ? items.map((item: unknown) => `${word} ${text(item as Fields)}`) : [];
