@@ -255,3 +255,21 @@ test("a home without TLS or access control invites no site", async (t) => {
   await assert.rejects((await startHome(t, { hasTls: false, hasAccess: false })).invite(), { message: /needs TLS/ });
   await assert.rejects((await startHome(t, { hasAccess: false })).invite(), { message: /needs access control/ });
 });
+
+test("a site gets nothing while a worker has not yet learned that access control is off", async (t) => {
+  const { home, clock, invite, connect } = await startHome(t);
+  const { token, mounted } = await startSite(t, clock, await invite());
+  await mounted();
+  const client = connect(token());
+  await client.call(methods.stat, { path: "/models" });
+  await home.client.call(methods.changeAccess, { isOn: false });
+  const listed = Array.fromAsync(client.openStream(methods.list, { path: "/" }));
+  await Promise.all([assert.rejects(client.call(methods.stat, { path: "/private" })), assert.rejects(listed)]);
+});
+
+test("a home refuses its own invitation, which stays valid", async (t) => {
+  const { home, clock, invite } = await startHome(t);
+  const invitation = await invite();
+  await assert.rejects(home.client.call(methods.joinHome, { invitation }), { code: "invalid", message: /at the site/ });
+  await (await startSite(t, clock, invitation)).mounted();
+});

@@ -33,6 +33,8 @@ export type HomeMembershipDependencies = {
   readonly connection: HomeConnection;
   /** The invitation in the settings. Called in each round, because its file may change. */
   readonly configured: (() => Promise<string | undefined>) | undefined;
+  /** Whether this cluster created the invitation. */
+  readonly isOwn: (invitation: Invitation) => boolean;
   /** Returns the problems. */
   readonly mount: (home: Membership, signal: AbortSignal) => Promise<string[]>;
   readonly clock: Clock;
@@ -182,6 +184,12 @@ export class HomeMembership {
     const record = store.get();
     const { joined, pending } = record;
     if (invitation.secret === pending?.secret || invitation.secret === joined?.secret) return;
+    if (this.#deps.isOwn(invitation)) {
+      throw new HeadpondError(
+        "invalid",
+        "this cluster created the invitation, and cannot join itself: use it at the site",
+      );
+    }
     const id = idOf(invitation);
     const takenIds = [...record.takenIds.filter((each) => each !== id), id].slice(-takenIdsMax);
     await store.set({ joined, pending: { ...invitation, key: randomSecret() }, takenIds });

@@ -43,6 +43,7 @@ export function makeSites(parts: SitesParts) {
     store,
     connection: new HomeConnection({ ...parts, guard }),
     configured: invitation,
+    isOwn: (given) => registry.hasInvited(given),
     mount: (home, signal) => mountHome(parts, home, signal),
     limits: { ...membershipLimits, ...limits },
   });

@@ -21,7 +21,7 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
-import { formatInvitation, parseHomeAddress } from "./invitation.ts";
+import { formatInvitation, type Invitation, parseHomeAddress } from "./invitation.ts";
 import { type SiteTokens, siteTokenRenewalMs } from "./site-tokens.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
@@ -94,6 +94,11 @@ export class SiteRegistry {
     const site = name === undefined ? undefined : joinedSite(this.#records.get(name));
     if (site !== undefined) return site;
     throw new HeadpondError("denied", "only a site that has joined may call this method, with access control on");
+  }
+
+  /** Whether this is an unused invitation of this cluster. */
+  hasInvited({ name, secret }: Invitation): boolean {
+    return isSame(hashOf(secret), this.#records.get(name)?.invitation?.secretHash);
   }
 
   statuses(): SiteStatus[] {

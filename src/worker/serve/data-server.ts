@@ -154,7 +154,11 @@ export class DataServer {
     return admission.admit({
       shown: { certificate, part: headers[partHeader], ticket: headers[ticketHeader] },
       subject: subjectOf(request, kind, first),
-      serve: (redact) => this.#route(request, response, [kind, first, second], redact),
+      serve: (redact, ticketHolder) => {
+        // A starting worker may have learned meanwhile that access control is off, and then no ticket was checked.
+        if (ticketHolder === undefined) this.#requireCertificate(certificate);
+        return this.#route(request, response, [kind, first, second], redact);
+      },
       cut: () => response.destroy(),
     });
   }

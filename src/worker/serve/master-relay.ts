@@ -77,6 +77,7 @@ export class MasterRelay {
       await this.#verify(caller, method, context);
       const timeoutMs = Math.min(context.remainingMs(), relayLimits.callMsMax);
       const reply = await caller.masters.call(method, request, { signal: context.signal, timeoutMs, isLong: true });
+      await this.#confirmAccessOn(caller, context);
       this.#deps.onCall(method.name, "ok");
       return reply;
     } catch (error) {
@@ -91,7 +92,10 @@ export class MasterRelay {
     try {
       caller = this.#enter(method, context);
       await this.#verify(caller, method, context);
-      yield* caller.masters.openStream(method, request, { signal: context.signal });
+      for await (const item of caller.masters.openStream(method, request, { signal: context.signal })) {
+        await this.#confirmAccessOn(caller, context);
+        yield item;
+      }
       this.#deps.onCall(method.name, "ok");
     } catch (error) {
       throw this.#failure(method, error);
@@ -110,7 +114,7 @@ export class MasterRelay {
     }
     if (access.isAssumed) throw new HeadpondError("unavailable", "this worker has not reached a master yet");
     if (!access.isOn && network.tls?.mode === "require" && certificate === undefined) {
-      throw new HeadpondError("unauthenticated", "access control is off, so a client certificate is required");
+      throw certificateRequired();
     }
     if (access.isOn && !isTokenless && peer.token === undefined) {
       throw new HeadpondError("unauthenticated", "this cluster requires a token: set the mount's option token");
@@ -160,6 +164,13 @@ export class MasterRelay {
     caller.isVerified = true;
   }
 
+  /** With access control off, masters answer any caller, and this worker learns that only with its next heartbeat. */
+  async #confirmAccessOn(caller: Caller, { signal, certificate }: RequestContext): Promise<void> {
+    if (certificate !== undefined || this.#deps.network.tls?.mode !== "require") return;
+    const { isOn } = await caller.masters.call(masterService.methods.identify, {}, { signal, readOnly: true });
+    if (!isOn) throw certificateRequired();
+  }
+
   #leave(caller: Caller): void {
     if (--caller.callCount > 0 || this.#callers.get(caller.key) !== caller) return;
     // Unknown callers must not hold connections to the masters.
@@ -180,6 +191,10 @@ export class MasterRelay {
     if (error.code !== "not-leader") return error;
     return new HeadpondError("unavailable", "the masters have no leader", { cause: error, outcome: error.outcome });
   }
+}
+
+function certificateRequired(): HeadpondError {
+  return new HeadpondError("unauthenticated", "access control is off, so a client certificate is required");
 }
 
 function isAmong(names: readonly (keyof MasterMethods)[], method: AnyMethod): boolean {
