@@ -263,8 +263,12 @@ test("a site gets nothing while a worker has not yet learned that access control
   const client = connect(token());
   await client.call(methods.stat, { path: "/models" });
   await home.client.call(methods.changeAccess, { isOn: false });
-  const listed = Array.fromAsync(client.openStream(methods.list, { path: "/" }));
+  const listed = client.openStream(methods.list, { path: "/" })[Symbol.asyncIterator]().next();
   await Promise.all([assert.rejects(client.call(methods.stat, { path: "/private" })), assert.rejects(listed)]);
+});
+
+test("an invitation to /, which no site could mount, is refused", async (t) => {
+  await assert.rejects((await startHome(t)).invite({ paths: ["/models", "/"] }), { message: /cannot mount \// });
 });
 
 test("a home refuses its own invitation, which stays valid", async (t) => {

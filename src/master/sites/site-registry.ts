@@ -5,7 +5,7 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
-import { isWithin, type Path, parsePath } from "../../base/path.ts";
+import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import {
   describeRefusal,
   type SiteRefusal,
@@ -133,6 +133,9 @@ export class SiteRegistry {
       );
     }
     const [address, paths, secret] = [parseHomeAddress(given), outermost(request.paths.map(parsePath)), randomSecret()];
+    if (paths.includes(rootPath)) {
+      throw new HeadpondError("invalid", "a site cannot mount /: name the directories, such as --path /models /data");
+    }
     const createdMs = this.#deps.clock.wallMs();
     const invitation = { secretHash: hashOf(secret), paths, createdMs, expiresMs: createdMs + lifetimeMs };
     await this.#changing.run(() =>
