@@ -197,9 +197,18 @@ export class HttpClientConnection {
 
   /** How many of the peer's next `leftBytes` are transferred in vain if the connection is destroyed now. */
   lostBytes(leftBytes: number): number {
-    const hereBytes = this.#rest.reduce((sum, { length }) => sum + length, this.#gatheredBytes);
+    const hereBytes = this.#undeliveredBytes;
     if (hereBytes >= leftBytes) return leftBytes;
     return hereBytes + unreadBytes(this.#socket, this.#calls, leftBytes - hereBytes);
+  }
+
+  /** Bytes that have arrived and are not consumed yet, here or in the kernel. */
+  get arrivedBytes(): number {
+    return this.#undeliveredBytes + this.queuedBytes;
+  }
+
+  get #undeliveredBytes(): number {
+    return this.#rest.reduce((sum, { length }) => sum + length, this.#gatheredBytes);
   }
 
   /** Bytes that wait in the kernel; 0 if the system does not say. */

@@ -345,6 +345,27 @@ test("who gives a body up hears how much of it had come for nothing, and of a wh
   if ((await systemCalls()) !== undefined) assert.ok(lostBytes < 1e6, `${lostBytes} bytes`);
 });
 
+test("an aborted chunked body reports the later chunks that have arrived as lost", async (context) => {
+  const [chunkCount, chunkBytes] = [40, 1000];
+  const sent = Promise.withResolvers<void>();
+  const url = await serveRaw(context, (socket) => {
+    const body = `${chunkBytes.toString(16)}\r\n${"x".repeat(chunkBytes)}\r\n`.repeat(chunkCount);
+    socket.once("data", () =>
+      socket.write(`HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n${body}`, () => sent.resolve()),
+    );
+  });
+  const response = await makeClient(context).request({ method: "GET", url });
+  let lostBytes = 0;
+  response.onLost = (bytes) => void (lostBytes += bytes);
+  await response.readInto(new Uint8Array(chunkBytes));
+  await sent.promise;
+  response.destroy();
+  assert.ok(
+    lostBytes >= (chunkCount - 1) * chunkBytes && lostBytes < 2 * chunkCount * chunkBytes,
+    `${lostBytes} bytes`,
+  );
+});
+
 test("a refused connection is unavailable and names the peer; closing ends what is under way", async (context) => {
   const client = makeClient(context);
   await assert.rejects(client.request({ method: "GET", url: "http://127.0.0.1:1/" }), (error) => {

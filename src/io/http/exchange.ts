@@ -220,9 +220,12 @@ export class HttpExchange {
   }
 
   #reportLost(): void {
-    const leftBytes = this.#parser.bodyLeftBytes - this.#givenBytes;
     const onLost = this.#response?.onLost;
-    if (onLost === undefined || leftBytes <= 0) return;
+    if (onLost === undefined) return;
+    // The sizes of later chunks are unknown, so they count as far as they have arrived.
+    const laterBytes = this.#parser.isInChunks ? this.#connection.arrivedBytes : 0;
+    const leftBytes = this.#parser.bodyLeftBytes - this.#givenBytes + laterBytes;
+    if (leftBytes <= 0) return;
     const bytes = this.#connection.lostBytes(leftBytes);
     if (bytes > 0) onLost(bytes);
   }

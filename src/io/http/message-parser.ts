@@ -52,6 +52,12 @@ export abstract class HttpMessageParser {
     return kind === "length" || kind === "chunk-data" ? (this.#state as { left: number }).left : 0;
   }
 
+  /** Whether further chunks may follow `bodyLeftBytes`. */
+  get isInChunks(): boolean {
+    const { kind } = this.#state;
+    return kind === "chunk-size" || kind === "chunk-data" || kind === "chunk-end";
+  }
+
   /** Returns the bytes consumed: fewer than all if the reader stopped or the message ended. Throws `malformed`. */
   feed(bytes: Uint8Array): number {
     let at = 0;
