@@ -244,6 +244,28 @@ inRegions("an unrelated or damaged base costs only the saving, and the sender is
   assert.equal(await metric(receiver, 'damaged_total{where="peer"}'), 0);
 });
 
+inRegions("a base that is damaged everywhere but in its middle is not offered", async (regions, t) => {
+  const both = [await regions.worker("home"), await regions.worker("far")] as const;
+  const [, receiver] = both;
+  const base = regions.file(safetensorsFile(tensors));
+  await regions.load(base, both);
+  const cached = receiver.cache.get(base.id) ?? assert.fail();
+  const withSource = cached.withSource.bind(cached);
+  t.mock.method(cached, "withSource", (use: Parameters<typeof withSource>[0]) =>
+    withSource((source) =>
+      use({
+        read: async (buffer, position) => {
+          const count = await source.read(buffer, position);
+          if (Math.floor(position / blockBytes) !== cached.blockCount >> 1) buffer[0] = ~(buffer[0] as number);
+          return count;
+        },
+      }),
+    ),
+  );
+  await regions.load(regions.file(safetensorsFile(afterStep(random, tensors, 1))), both, [base]);
+  assert.equal(await metric(receiver, "unusable_bases_total"), 0);
+});
+
 for (const fault of ["cut", "altered"] as const) {
   inRegions(`a block arrives intact although its connection is ${fault} in the middle`, async (regions, t) => {
     const [first, second] = [await regions.worker("home"), await regions.worker("home")];

@@ -17,6 +17,8 @@ type LoadOrder = Pick<Extract<WorkerOrder, { kind: "load" }>, "jobId" | "bases">
 
 /** Base files whose sample check is remembered. */
 const checksMax = 4096;
+/** Evenly spaced, so they find any damaged range of more than an eighth of a file. */
+const sampleBlocksMax = 8;
 
 export class OfferedBases {
   readonly #cache: Pick<BlockCache, "get">;
@@ -59,13 +61,16 @@ export class OfferedBases {
   }
 
   /**
-   * Reads one block before the first offer. That reveals a file that was changed or lost as a whole, for which every
-   * request in flight would be paid twice.
+   * Reads a few blocks before the first offer. That reveals a widely damaged file, for which every request in flight
+   * would be paid twice.
    */
   #check(base: CachedFile): Promise<boolean> {
     const sample = async (): Promise<boolean> => {
-      const block = (base.blockCount >> 1) as BlockIndex;
-      await base.readBlock(block, Buffer.allocUnsafe(base.blockLength(block)));
+      const count = Math.min(base.blockCount, sampleBlocksMax);
+      const buffer = Buffer.allocUnsafe(base.blockLength(0 as BlockIndex));
+      for (let i = 0; i < count; i++) {
+        await base.readBlock(Math.floor((i * base.blockCount) / count) as BlockIndex, buffer);
+      }
       return true;
     };
     const check = this.#checks.get(base.id) ?? sample().catch(() => false);
