@@ -5,7 +5,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import { u64 } from "../../base/models/weights.test-support.ts";
 import type { Path } from "../../base/path.ts";
 import { type ModelFiles, matchBaseFiles } from "./base-files.ts";
-import { safetensorsRatio } from "./compression-ratio.ts";
+import { modelRatio, safetensorsRatio } from "./compression-ratio.ts";
 
 const index = "model.safetensors.index.json";
 const shard = (number: number, count: number): string => `model-${number}-of-${count}.safetensors`;
@@ -61,4 +61,11 @@ test("a malformed index falls back to names, and a malformed header predicts a r
     assert.ok(ratio >= 0.67 && ratio <= 1, String(ratio));
   });
   await fc.assert(property, { seed: 1, numRuns: 100 });
+});
+
+test("weights whose header is too large or was not read are still expected to shrink", async () => {
+  const sizeBytes = 1e9;
+  const start = Buffer.concat([u64(5e6), Buffer.from("{")]);
+  assert.equal(await safetensorsRatio(sizeBytes, async () => start), 0.85);
+  assert.equal(modelRatio([{ path: "/m/model.safetensors" as Path, sizeBytes }], undefined), 0.85);
 });

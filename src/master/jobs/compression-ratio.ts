@@ -17,7 +17,7 @@ const dtypeRatios: ReadonlyMap<unknown, number> = new Map([
   ["F8_E5M2", 0.83],
 ]);
 const quantizedRatio = 0.95;
-/** For formats whose types are not read, such as PyTorch's archives. */
+/** For weights whose types are not read, such as PyTorch's archives. */
 const floatsRatio = 0.85;
 /** A full fine-tune's delta over its compressed size. Checkpoints of one training run are far smaller. */
 export const deltaRatio = 0.78;
@@ -36,7 +36,8 @@ export async function safetensorsRatio(
   if (sizeBytes <= 8) return 1;
   const first = await read(0, Math.min(sizeBytes, firstReadBytes));
   const end = 8 + Number(new DataView(first.buffer, first.byteOffset, 8).getBigUint64(0, true));
-  if (end > Math.min(sizeBytes, headerBytesMax)) return 1;
+  if (end > sizeBytes) return 1;
+  if (end > headerBytesMax) return floatsRatio;
   const header = parseModelJson((end <= first.length ? first : await read(0, end)).subarray(8, end));
   let avoidedBytes = 0;
   for (const tensor of Object.values(header ?? {})) {
@@ -48,13 +49,16 @@ export async function safetensorsRatio(
   return Math.max(Math.min(...dtypeRatios.values()), 1 - avoidedBytes / sizeBytes);
 }
 
-/** The ratio of all files together, if the safetensors files among them have `sampledRatio`. */
-export function modelRatio(files: readonly Pick<FileDescriptor, "path" | "sizeBytes">[], sampledRatio: number): number {
+/** The ratio of all files together, if the safetensors files among them have `sampledRatio`, if that is known. */
+export function modelRatio(
+  files: readonly Pick<FileDescriptor, "path" | "sizeBytes">[],
+  sampledRatio: number | undefined,
+): number {
   let [plainBytes, wireBytes] = [0, 0];
   for (const { path, sizeBytes } of files) {
     const other = path.endsWith(".gguf") ? quantizedRatio : isModelWeights(path) ? floatsRatio : 1;
     plainBytes += sizeBytes;
-    wireBytes += sizeBytes * (isSafetensors(path) ? sampledRatio : other);
+    wireBytes += sizeBytes * (isSafetensors(path) ? (sampledRatio ?? floatsRatio) : other);
   }
   return plainBytes === 0 ? 1 : wireBytes / plainBytes;
 }

@@ -70,7 +70,7 @@ export class EncodingSurvey {
         base === undefined ? undefined : this.#bases(path, files, base, signal),
       ]);
       abort?.throwIfAborted();
-      return { ratio: modelRatio(files, sampledRatio ?? 1), bases: bases ?? new Map() };
+      return { ratio: modelRatio(files, sampledRatio), bases: bases ?? new Map() };
     } finally {
       timer.clear();
     }
