@@ -11,6 +11,7 @@ import type { WorkerId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
+import { modelCatalogue } from "../client/models/catalogue.ts";
 import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
@@ -62,6 +63,7 @@ async function start(t: TestContext, workerCount = 1) {
   };
   const user = (id: string): HeadpondClient => as(`hp_${id}_secret`);
   const root = user("root");
+  for (const each of cluster.workers) each.worker.showModels(modelCatalogue(as(partToken), each.worker.id));
   await root.quotas.set("*", "50%");
   const protectedBy = async (team: string): Promise<number> =>
     (await root.quotas.list()).find((quota) => quota.team === team)?.protectedBytes ?? 0;
@@ -97,7 +99,7 @@ test("a lease counts against the caller's team, whatever it claims, and a shared
   await assert.rejects(acquire(chat, b), {
     code: "no-space",
     message:
-      /team chat would exceed its quota of 1.8 MiB on worker w1: it protects 1.0 MiB .* lease of .models.acme.a.*quota set/,
+      /team chat would exceed its quota of 1.8 MiB on worker w1: it protects 1 MiB .* lease of .models.acme.a.*quota set/,
   });
 
   const { directory, lease } = await acquire(root, b);
@@ -185,7 +187,7 @@ test("a team's policies are loaded as far as its quota goes, and the others wait
   assert.equal(await protectedBy("search"), 0);
   assert.equal((await root.free(b)).skippedPinned, 0);
   const headers = { authorization: "Bearer hp_root_secret", accept: "text/html" };
-  assert.match(await (await fetch(`${cluster.master.http}/teams`, { headers })).text(), /chat.*1.0 MiB of 1.8 MiB/s);
+  assert.match(await (await fetch(`${cluster.master.http}/teams`, { headers })).text(), /chat.*1 MiB of 1.8 MiB/s);
 
   await root.quotas.set("chat", "unlimited");
   await ready(b);
@@ -194,7 +196,7 @@ test("a team's policies are loaded as far as its quota goes, and the others wait
   await acquire(search, c);
   await eventually("the worker has reported its leases and pins", async () => {
     const { problems } = await root.planLoad("/models/acme/d", { to: `worker=${worker}` });
-    return problems.find((problem) => problem.includes("protected: 2.0 MiB by team chat, 1.0 MiB by team search"));
+    return problems.find((problem) => problem.includes("protected: 2 MiB by team chat, 1 MiB by team search"));
   });
   assert.ok((await root.free(b)).skippedPinned > 0);
 });

@@ -104,6 +104,7 @@ describe("a master over HTTP", () => {
         "copiers",
         "keepers",
         "admitLease",
+        "admitSite",
         "renewCertificate",
         "reportEgress",
         "signpost",
