@@ -34,7 +34,7 @@ test("one forwarded port and a token are enough for metadata and for data", asyn
   await writeFile(initialTokenFile, token);
   const start = async (role: "master" | "worker", name: string, config: object): Promise<void> => {
     const started = await startConfiguredRole(name, role, directory, { tls, ...config });
-    processes.defer(async () => void (await started.process.stop("SIGKILL")));
+    processes.defer(() => started.process.stop("SIGKILL"));
   };
   for (const { id } of masters) {
     const journal = { type: "raft", id: id as MasterId, founders: members, clusterId: "tunnel" as ClusterId } as const;

@@ -52,9 +52,7 @@ class Guard {
         const shown = view === undefined ? reply : view.show(reply);
         return ticketed === undefined
           ? shown
-          : ticketed(shown, (subject, path = pathOf(request), team = undefined) =>
-              access.ticket(requester, subject, path, team),
-            );
+          : ticketed(shown, (subject, path, team) => access.ticket(requester, subject, path ?? pathOf(request), team));
       };
       const reply = handler(view === undefined ? request : (asks?.(request) ?? request), context);
       return reply instanceof Promise ? reply.then(finish) : finish(reply);

@@ -88,7 +88,7 @@ export function addQuotaMetrics(
     quotas,
     leads,
     clock,
-  }: { readonly quotas: Pick<Quotas, "statuses" | "refresh">; leads(): boolean; readonly clock: Clock },
+  }: { readonly quotas: Pick<Quotas, "statuses" | "refresh">; readonly leads: () => boolean; readonly clock: Clock },
 ): void {
   let last = { atMs: Number.NEGATIVE_INFINITY, statuses: [] as readonly QuotaStatus[] };
   const samples = (valueOf: (status: QuotaStatus) => number | undefined) => () => {
