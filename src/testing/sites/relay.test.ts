@@ -15,10 +15,10 @@ import type { AccessChange } from "../../rpc/access-schemas.ts";
 import { ticketHeader } from "../../rpc/access-updates.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { Balancer } from "../../testing/memory/balancer.ts";
-import { MemoryCluster } from "../../testing/memory/cluster.ts";
-import { openUnderStore } from "../open.ts";
-import { connectRemote } from "./remote.ts";
+import { connectRemote } from "../../under-store/cluster/remote.ts";
+import { openUnderStore } from "../../under-store/open.ts";
+import { Balancer } from "../memory/balancer.ts";
+import { MemoryCluster } from "../memory/cluster.ts";
 
 const { methods } = masterService;
 const mountOptions = { token: "hp_site_site" };
