@@ -9,10 +9,9 @@
  * Efficiency = minimum load time / time of the slowest node. The minimum is max(S/origin, S/link, N S/(origin + sum of
  * links), S/link between regions). The origin counts its payload, and the kernel the bytes on its link. The node rates
  * total at most 160 MB/s, because beyond that the machine is the bottleneck; each result includes its CPU load.
- * `--report FILE.svg` draws the comparison.
+ * `--only METRIC` runs the scenario that yields the metric.
  */
 
-import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
 import { pythonClient } from "../src/testing/processes/hf-clients.ts";
@@ -26,7 +25,6 @@ import {
   type Result,
   round,
 } from "./lib/benchmark.ts";
-import { distributionChart } from "./lib/distribution-chart.ts";
 import {
   boundSeconds,
   describeCase,
@@ -73,7 +71,7 @@ export const distribute: Benchmark = {
 };
 
 async function run(given: BenchmarkContext): Promise<void> {
-  const { size, note, only, report } = given;
+  const { size, note, only } = given;
   const results: Result[] = [];
   const emit = (result: Result): void => {
     results.push(result);
@@ -110,11 +108,10 @@ async function run(given: BenchmarkContext): Promise<void> {
       await measure({ ...given, emit: compare }, scenario, { ...scenario.given, system }, runs);
     }
   }
-  if (report !== undefined) await writeFile(report, distributionChart(results));
 }
 
 async function measure(context: BenchmarkContext, scenario: Scenario, given: ShapedCase, runs: number): Promise<void> {
-  const { emit, note, only } = context;
+  const { emit, note } = context;
   const values = new Map<string, number[]>();
   const busy: number[] = [];
   for (let count = 1; count <= runs; count++) {
@@ -131,7 +128,6 @@ async function measure(context: BenchmarkContext, scenario: Scenario, given: Sha
   }
   const machine = `machine ${Math.round(median(busy) * 100)} % busy${median(busy) > busyMax ? " (too busy to be trusted)" : ""}`;
   for (const [metric, all] of values) {
-    if (only !== undefined && only !== metric) continue;
     const result: Result = {
       system: given.system,
       metric,

@@ -10,13 +10,15 @@ export const estimate: Benchmark = {
   run: (context) => withDirectory((directory) => run(context, directory)),
 };
 
+type Comparison = { name: string; conditions: string; estimated: number; real: number };
+
 async function run({ size, emit, note }: BenchmarkContext, directory: string): Promise<void> {
   const reason = whyNoNamespaces();
   if (reason !== false) return note(`skipped: ${reason}`);
   const mib = bySize(size, { full: 192, quick: 96, smoke: 4 });
   const onLine = (line: string): void => {
-    const { conditions, estimated, real } = JSON.parse(line) as { conditions: string; estimated: number; real: number };
-    const result = { system: "estimate", metric: "seconds", value: estimated, unit: "s", runs: 1, conditions };
+    const { name, conditions, estimated, real } = JSON.parse(line) as Comparison;
+    const result = { system: "headpond", metric: `seconds_${name}`, value: estimated, unit: "s", runs: 1, conditions };
     emitBeside(emit, result, new Map([["load", real]]));
   };
   const script = new URL("lib/estimate-in-namespaces.ts", import.meta.url);

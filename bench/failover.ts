@@ -26,9 +26,9 @@ export const failover: Benchmark = {
 async function run(context: BenchmarkContext, directory: string): Promise<void> {
   const { size, note, only } = context;
   if (only?.startsWith("zookeeper_") === true) return zookeeperFailover(context, join(directory, "zookeeper-journal"));
-  const kills = bySize(size, { full: 20, quick: 3, smoke: 1 });
+  const kills = bySize(size, { full: 20, quick: 5, smoke: 1 });
   const others = bySize(size, { full: 10, quick: 1, smoke: 1 });
-  const peers = await killPeers(context, directory, bySize(size, { full: 10, quick: 1, smoke: 1 }));
+  const peers = await killPeers(context, directory, bySize(size, { full: 10, quick: 3, smoke: 1 }));
 
   note("headpond-raft: starting");
   const home = join(directory, "headpond");
@@ -42,6 +42,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   };
   try {
     report("kill", await repeated(kills, () => masters.killed(), note, "killed"));
+    if (only === "kill_median_ms") return;
     const pause: Blow = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
     report("pause", await repeated(others, () => masters.disabled(pause), note, "frozen"));
     emitTransfers(context, await repeated(others, () => masters.transferred(), note, "handed over"), conditions);

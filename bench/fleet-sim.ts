@@ -4,8 +4,7 @@
  * takes one step. Also simulates eight machines with real block sizes and an object store with 90 MB/s per connection,
  * and compares the simulator with real processes.
  *
- * A simulated second of 1,000 machines takes one to four minutes of CPU time. Give it memory with
- * `NODE_OPTIONS="--max-old-space-size=10000 --max-semi-space-size=256"`.
+ * A simulated second of 1,000 machines takes one to four minutes of CPU time, and several GB of memory.
  */
 
 import { MiB } from "../src/base/units.ts";

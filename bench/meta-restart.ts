@@ -80,7 +80,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   const killed = await start();
   emit({
     system: "headpond",
-    metric: "open_s",
+    metric: "open_after_kill_s",
     value: round(killed.seconds),
     unit: "s",
     runs: 1,

@@ -73,7 +73,7 @@ async function runSetup(context: BenchmarkContext, setup: Setup, url: string, di
         value: round(besideMs),
         unit: "ms",
         ratio: round(besideMs / aloneMs),
-        against: `headpond without a load: ${round(aloneMs)} ms`,
+        against: "no load",
         runs: 1,
         conditions: `${count} misses of 128 KiB by ${readers} readers; 2 MB/s per connection; load at ${Math.round(rate / 1e6)} MB/s`,
       });

@@ -33,7 +33,8 @@ export function publish(names: readonly string[]): number {
 }
 
 function measure(command: string): Result[] {
-  const { status, signal, stdout } = spawnSync(process.execPath, [runPath, ...command.split(" ")], {
+  const args = [...process.execArgv, runPath, ...command.split(" ")];
+  const { status, signal, stdout } = spawnSync(process.execPath, args, {
     encoding: "utf8",
     stdio: ["ignore", "pipe", "inherit"],
   });

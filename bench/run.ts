@@ -7,20 +7,17 @@
 
 import { parseArgs } from "node:util";
 import { adapters } from "./adapters.ts";
-import { chain } from "./chain.ts";
 import { webConsole } from "./console.ts";
 import { distribute } from "./distribute.ts";
 import { encoding } from "./encoding.ts";
 import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
-import { filesOpen } from "./files-open.ts";
 import { filesRead } from "./files-read.ts";
 import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
 import { fullCache } from "./full-cache.ts";
 import { fuse } from "./fuse.ts";
 import { hub } from "./hub.ts";
-import { hubListing } from "./hub-listing.ts";
 import { journals } from "./journals.ts";
 import type { Benchmark, BenchmarkContext, BenchmarkSize, Result } from "./lib/benchmark.ts";
 import { loadSmall } from "./load-small.ts";
@@ -34,7 +31,6 @@ import { publish } from "./publish.ts";
 import { readCached } from "./read-cached.ts";
 import { readMiss } from "./read-miss.ts";
 import { readPeer } from "./read-peer.ts";
-import { readThreads } from "./read-threads.ts";
 import { s3Clients } from "./s3-clients.ts";
 import { s3Read } from "./s3-read.ts";
 import { permissionsCost } from "./secure.ts";
@@ -53,15 +49,12 @@ const benchmarks: readonly Benchmark[] = [
   readMiss,
   missBesideLoad,
   readPeer,
-  readThreads,
   filesRead,
-  filesOpen,
   fuse,
   writeBack,
   podStart,
   s3Read,
   s3Clients,
-  chain,
   siteLink,
   webConsole,
   estimate,
@@ -74,7 +67,6 @@ const benchmarks: readonly Benchmark[] = [
   fleetMasters,
   fleetSim,
   hub,
-  hubListing,
   journals,
   snapshot,
   tlsCost,
@@ -98,7 +90,7 @@ async function main(): Promise<number> {
   const size: BenchmarkSize = values.smoke === true ? "smoke" : values.quick === true ? "quick" : "full";
   const [name] = positionals;
   if (values.help === true || (name === undefined && size !== "smoke")) {
-    for (const benchmark of benchmarks) process.stdout.write(`${benchmark.name.padEnd(14)}${benchmark.description}\n`);
+    for (const benchmark of benchmarks) process.stdout.write(`${benchmark.name.padEnd(18)}${benchmark.description}\n`);
     process.stdout.write("\nnpm run bench NAME [-- --quick] [--only METRIC] [--report FILE]\n");
     process.stdout.write("npm run bench -- --publish [NAME...]    writes the tables of docs/benchmarks.md\n");
     return 0;

@@ -17,4 +17,5 @@ if (!onlyLists && process.env.HEADPOND_PROGRAM === undefined) {
   process.on("exit", () => rmSync(directory, { recursive: true, force: true }));
   process.env.HEADPOND_PROGRAM = await buildProgram(directory);
 }
-run("bench/run.ts", args);
+// The simulation of 1,000 workers outgrows the default heap.
+run("bench/run.ts", args, ["--max-old-space-size=10000"]);

@@ -18,20 +18,20 @@ const cluster = await ShapedCluster.start({
 try {
   const { client, workerNames } = cluster;
   const steps = [
-    ["2 workers at 20 MB/s from an origin at 12 MB/s", workerNames.slice(0, 2)],
-    ["1 worker at 20 MB/s from its peers", workerNames.slice(2, 3)],
-    ["1 worker at 8 MB/s from its peers", workerNames.slice(3)],
+    ["from_origin", "2 workers at 20 MB/s from an origin at 12 MB/s", workerNames.slice(0, 2)],
+    ["from_peers", "1 worker at 20 MB/s from its peers", workerNames.slice(2, 3)],
+    ["slow_worker", "1 worker at 8 MB/s from its peers", workerNames.slice(3)],
   ] as const;
   for (const number of [1, 2]) {
     const path = `${mountPath}/model-0000${number}-of-00002.safetensors`;
-    for (const [what, workers] of steps) {
+    for (const [name, what, workers] of steps) {
       const to = `worker=${workers.join("|")}`;
       const { regions } = await client.estimate(path, { to });
       const beganMs = performance.now();
       const { state } = await (await client.load(path, { to })).done();
       if (state !== "succeeded") throw new Error(`the load of ${path} ${state}`);
       const real = (performance.now() - beganMs) / 1000;
-      const line = { conditions: `${mib} MiB, ${what}`, estimated: regions[0]?.seconds, real };
+      const line = { name, conditions: `${mib} MiB, ${what}`, estimated: regions[0]?.seconds, real };
       if (number === 2) console.log(JSON.stringify(line));
     }
   }
