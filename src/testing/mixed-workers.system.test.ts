@@ -15,7 +15,7 @@ import { freePorts, type StartedRole, startConfiguredRole } from "./processes/ro
 
 const content = Buffer.from(new Random(21).bytes(160 * MiB + 777));
 
-for (const release of ["a514ed5", "3dba2e0b", "6f08fd8b", "6074cc28"]) {
+for (const release of ["a514ed5", "3dba2e0b", "6f08fd8b", "6074cc28", "1472b53d"]) {
   const skip = whyNoRelease(release);
 
   test(`workers of ${release} load with new ones, and their caches open whole`, {
