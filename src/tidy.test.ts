@@ -49,7 +49,7 @@ test("every link in the documents leads to a file that is there", () => {
 });
 
 test("every page that a message or a comment names exists", () => {
-  const sources = filesUnder("src", ".ts").filter((path) => !/test(-support)?\.ts$|^src\/testing\//.test(path));
+  const sources = filesUnder("src", ".ts").filter((path) => !/test\.ts$|^src\/testing\//.test(path));
   const missing = sources.flatMap((path) =>
     [...read(path).matchAll(/(?<![\w/])docs\/[\w/-]+\.md/g)].flatMap(([page]) =>
       existsSync(join(root, page)) ? [] : [`${path}: ${page}`],

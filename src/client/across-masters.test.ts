@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
-import { ManualClock } from "../io/memory/manual-clock.ts";
 import type { StreamMethod } from "../rpc/method.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { listRows } from "./listing.ts";
 import type { MasterCalls } from "./master-calls.ts";
 import { watchChanges } from "./watch.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
 import type { FileDescriptor } from "../base/file.ts";
-import { ManualClock } from "../io/memory/manual-clock.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { AbortedDownloads } from "./aborted-downloads.ts";
 
 const file = { id: "1-1", path: "/m/x", digest: { algorithm: "sha256", value: "00" } } as FileDescriptor;

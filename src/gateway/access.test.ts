@@ -2,9 +2,9 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { type FakeHub, startFakeHub } from "../testing/hub/fake-hub.ts";
 import { type MemoryGateways, startMemoryGateways } from "../testing/memory/gateways.ts";
+import { MemoryDisk } from "../testing/memory/memory-disk.ts";
 import { MemoryPolicy } from "../testing/memory/policy.ts";
 import { codeOf, type S3Answer, sendRaw, sendSigned } from "../testing/signed-s3-requests.ts";
 import { canonicalRequest, deriveSigningKey, scopeText, sign, stringToSign } from "./s3/auth/signature.ts";

@@ -3,7 +3,7 @@ import { beforeEach, test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
 import { type Path, rootPath } from "../base/path.ts";
 import type { HeadpondClient } from "../client/connect.ts";
-import { ManualClock } from "../io/memory/manual-clock.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { MemoryPolicy } from "../testing/memory/policy.ts";
 import { GatewayCallers, knownMs } from "./gateway-callers.ts";
 

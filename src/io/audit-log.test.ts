@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { AuditEntry } from "../base/auth/audit.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../testing/memory/memory-disk.ts";
 import { type AuditLimits, AuditLog } from "./audit-log.ts";
 import { silentLogger } from "./logger.ts";
-import { ManualClock } from "./memory/manual-clock.ts";
-import { MemoryDisk } from "./memory/memory-disk.ts";
 
 const removal: AuditEntry = {
   caller: "alice",

@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import type { Address } from "../base/address.ts";
-import { ManualClock } from "./memory/manual-clock.ts";
-import { MemoryNetwork } from "./memory/memory-network.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
+import { MemoryNetwork } from "../testing/memory/memory-network.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { NodeClock } from "./node-clock.ts";
 import { TcpNetwork } from "./tcp-network.ts";

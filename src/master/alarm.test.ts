@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { TestMaster } from "./master.test-support.ts";
+import { TestMaster } from "../testing/fixtures/master.ts";
 
 const methods = masterService.methods;
 

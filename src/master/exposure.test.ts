@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { digestHex } from "../io/hash/hash.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { FakeWorker, TestMaster } from "./master.test-support.ts";
+import { FakeWorker, TestMaster } from "../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import type { WorkerId } from "../base/ids.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { RequestContext } from "../rpc/server.ts";
-import { eventually, FakeWorker, TestMaster } from "./master.test-support.ts";
+import { eventually, FakeWorker, TestMaster } from "../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

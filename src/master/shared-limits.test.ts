@@ -1,9 +1,9 @@
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { masterService } from "../rpc/master-service.ts";
 import { defaultServerLimits } from "../rpc/server.ts";
+import { eventually, FakeWorker, TestMaster } from "../testing/fixtures/master.ts";
 import { FaultyUnderStore, type UnderStoreOperation } from "../testing/under-stores/faulty.ts";
 import { MemoryUnderStore } from "../testing/under-stores/memory.ts";
-import { eventually, FakeWorker, TestMaster } from "./master.test-support.ts";
 
 const { methods } = masterService;
 const names = ["a", "b", "c"];

@@ -6,7 +6,7 @@ import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { ClusterClient, type ClusterClientLimits } from "../rpc/cluster-client.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { TestMaster } from "./master.test-support.ts";
+import { TestMaster } from "../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 let one: TestMaster;

@@ -6,11 +6,11 @@ import type { Path } from "../base/path.ts";
 import { Random } from "../base/random.ts";
 import { workersUri } from "../base/worker-storage.ts";
 import { code, NamespaceHarness, ok, Shell, type StoreKind } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import type { CopyEntry } from "./archive-backlog.ts";
 import { archiveLevel } from "./feature-level.ts";
 import { archivedFilePrefix, archiveEntryPrefix } from "./keys.ts";
 import { rowsTable } from "./store/store.ts";
-import { verifyStore } from "./verify.ts";
 
 const seed = Number(process.env["SEED"] ?? 906458752);
 const shardBytes = 10_000_000;

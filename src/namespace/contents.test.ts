@@ -6,8 +6,8 @@ import type { ListedRow } from "../base/file.ts";
 import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import { contentsLevel } from "./feature-level.ts";
-import { verifyStore } from "./verify.ts";
 
 const sha256 = (letter: string) => ({ algorithm: "sha256" as const, value: letter.repeat(64) });
 

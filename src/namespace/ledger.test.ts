@@ -4,8 +4,8 @@ import { type EgressRow, egressAmountNames } from "../base/egress/egress.ts";
 import { dayMs, hourMs } from "../base/egress/periods.ts";
 import { Random } from "../base/random.ts";
 import { code, NamespaceHarness, ok } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import { foldedRowsMax, ledgerRowsMax, otherRowsMax } from "./apply/egress.ts";
-import { verifyStore } from "./verify.ts";
 
 const startMs = Date.UTC(2027, 0, 31, 22);
 

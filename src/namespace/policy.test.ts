@@ -5,8 +5,8 @@ import { test } from "node:test";
 import type { Grant } from "../base/auth/access.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import { accessLevel } from "./feature-level.ts";
-import { verifyStore } from "./verify.ts";
 
 const at = (text: string): Path => text as Path;
 const token = (id: string, name: string, more = {}) => ({

@@ -4,13 +4,13 @@ import { dayMs } from "../base/egress/periods.ts";
 import type { SessionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { Random } from "../base/random.ts";
+import { MemoryStore } from "../testing/memory/memory-store.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { changeBelowMounts, problemsOfContents } from "../testing/namespace-listings.ts";
 import { type ModelAnswer, NamespaceModel } from "../testing/namespace-model.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import type { CommandResult } from "./command.ts";
 import { contentsLevel, egressLevel } from "./feature-level.ts";
-import { MemoryStore } from "./store/memory-store.ts";
-import { verifyStore } from "./verify.ts";
 
 const names = ["a", "b", "c", "dd", "\u{1F600}", "\uffff"];
 /** So small that everything is evicted, flushed in tiny slices and read back all the time. Half of the new files find no room as rows. */

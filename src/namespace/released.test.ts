@@ -10,8 +10,8 @@ import { gunzipSync } from "node:zlib";
 import type { FileStatus } from "../base/file.ts";
 import type { Path } from "../base/path.ts";
 import { NamespaceHarness, ok } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import { featureLevelMax } from "./feature-level.ts";
-import { verifyStore } from "./verify.ts";
 
 type Released = { readonly digest: string; readonly tree: readonly FileStatus[]; readonly log: readonly string[] };
 

@@ -5,9 +5,9 @@ import { describe, it } from "node:test";
 import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import { pastRootMs, pastRootsMax } from "./apply/roots.ts";
 import { featureLevelMax } from "./feature-level.ts";
-import { verifyStore } from "./verify.ts";
 
 const mountId = 1 as MountId;
 

@@ -3,10 +3,10 @@ import { test } from "node:test";
 import type { FileVersionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { workersUri } from "../base/worker-storage.ts";
+import { MemoryStore } from "../testing/memory/memory-store.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
+import { verifyStore } from "../testing/verify-store.ts";
 import { stagedWritesLevel } from "./feature-level.ts";
-import { MemoryStore } from "./store/memory-store.ts";
-import { verifyStore } from "./verify.ts";
 
 const stored = { sizeBytes: 3, etag: "e", modifiedMs: 1 };
 

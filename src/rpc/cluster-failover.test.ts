@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import type { Network } from "../io/network.ts";
+import { Ledger, latencyMs, ledgerService } from "../testing/fixtures/cluster-failover.ts";
 import type { ClusterClient } from "./cluster-client.ts";
-import { Ledger, latencyMs, ledgerService } from "./cluster-failover.test-support.ts";
 
 const { put, who } = ledgerService.methods;
 const roundTripMs = 2 * latencyMs;

@@ -10,8 +10,8 @@ import { createLogger } from "../io/pino-logger.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { issue, makeAuthority } from "../io/tls/authority.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
-import { TestMaster } from "../master/master.test-support.ts";
 import { masterService } from "../rpc/master-service.ts";
+import { TestMaster } from "../testing/fixtures/master.ts";
 import { CertificateRenewal, certificateSigner } from "./certificate-renewal.ts";
 
 class ShiftedClock extends NodeClock {

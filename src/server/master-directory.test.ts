@@ -9,7 +9,6 @@ import { KiB } from "../base/units.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { RateLimitedCopier } from "../io/disk/rate-limited-copy.ts";
 import { silentLogger } from "../io/logger.ts";
-import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { readMeta } from "../journal/directory.ts";
@@ -17,6 +16,7 @@ import { LocalJournal } from "../journal/local-journal.ts";
 import { encodeCommand } from "../namespace/command-codec.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import { LmdbStore } from "../namespace/store/lmdb-store.ts";
+import { MemoryDisk } from "../testing/memory/memory-disk.ts";
 import { mortalDisk } from "../testing/memory/mortal-disk.ts";
 import { clusterIn, formatMaster, isEmpty, journalDirectory, lockMaster, stateDirectory } from "./master-directory.ts";
 

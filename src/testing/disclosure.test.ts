@@ -9,11 +9,11 @@ import { after, before, test } from "node:test";
 import { formatAddress } from "../base/address.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import { FakeWorker, partToken } from "../master/master.test-support.ts";
 import type { RpcClient } from "../rpc/client.ts";
 import { codecOf } from "../rpc/codec.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { AnyMethod, Method, RequestOf, StreamMethod } from "../rpc/method.ts";
+import { FakeWorker, partToken } from "./fixtures/master.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 
 const { methods } = masterService;

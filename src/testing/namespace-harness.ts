@@ -13,8 +13,8 @@ import type { Command, CommandKind, CommandOf, Failed, Origin, ResultOf, Stamp }
 import { encodeCommand } from "../namespace/command-codec.ts";
 import { Namespace, type NamespaceOptions } from "../namespace/namespace.ts";
 import { LmdbStore } from "../namespace/store/lmdb-store.ts";
-import { MemoryStore } from "../namespace/store/memory-store.ts";
 import type { Store } from "../namespace/store/store.ts";
+import { MemoryStore } from "./memory/memory-store.ts";
 
 export type StoreKind = "memory" | "lmdb";
 export const storeKinds: readonly StoreKind[] = ["memory", "lmdb"];

@@ -6,9 +6,9 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { VersionStatus } from "../base/models/policies.ts";
-import { safetensors } from "../base/models/weights.test-support.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
+import { safetensors } from "./fixtures/weight-files.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
 
 const random = new Random(22);

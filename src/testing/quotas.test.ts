@@ -18,10 +18,10 @@ import { digestHex } from "../io/hash/hash.ts";
 import { silentLogger as logger } from "../io/logger.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
-import { eventually, partToken } from "../master/master.test-support.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { workerService } from "../rpc/worker-service.ts";
+import { eventually, partToken } from "./fixtures/master.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
 
 const clock = new NodeClock();

@@ -5,8 +5,8 @@ import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../base/errors.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
-import { partToken, TestMaster } from "../master/master.test-support.ts";
 import { masterService } from "../rpc/master-service.ts";
+import { partToken, TestMaster } from "./fixtures/master.ts";
 
 const { methods } = masterService;
 const path = "/m/acme/tiny/weights";

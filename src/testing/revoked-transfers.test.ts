@@ -6,12 +6,12 @@ import { get, type IncomingMessage } from "node:http";
 import { after, before, test } from "node:test";
 import { MiB } from "../base/units.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import { partToken } from "../master/master.test-support.ts";
 import type { AccessChange } from "../rpc/access-schemas.ts";
 import { ticketHeader } from "../rpc/access-updates.ts";
 import type { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { Worker } from "../worker/worker.ts";
+import { partToken } from "./fixtures/master.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 
 const { methods } = masterService;

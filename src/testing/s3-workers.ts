@@ -8,10 +8,10 @@ import { UploadStore } from "../gateway/s3/uploads/store.ts";
 import { HttpClient } from "../io/http/client.ts";
 import { HttpServer } from "../io/http/server.ts";
 import { silentLogger as logger } from "../io/logger.ts";
-import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import type { Worker } from "../worker/worker.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
+import { MemoryDisk } from "./memory/memory-disk.ts";
 
 export type S3Worker = {
   readonly worker: Worker;

@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import { eventually } from "../master/master.test-support.ts";
 import { ticketHeader } from "../rpc/access-updates.ts";
 import { masterService } from "../rpc/master-service.ts";
+import { eventually } from "./fixtures/master.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
 
 const weights = Buffer.alloc(3 * 2 ** 20, "weights");

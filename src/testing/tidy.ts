@@ -41,21 +41,7 @@ const borders: Readonly<Record<string, readonly string[]>> = {
 /** Folders inside a folder: each may import those named before it, and the files beside them. */
 const layers: Readonly<Record<string, readonly string[]>> = {
   base: ["codec", "models", "egress", "auth", "status"],
-  io: [
-    "system",
-    "tracing",
-    "hash",
-    "disk",
-    "crypto",
-    "ring",
-    "tls",
-    "sendfile",
-    "outbound",
-    "http",
-    "otlp",
-    "fuse",
-    "memory",
-  ],
+  io: ["system", "tracing", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "otlp", "fuse"],
   rpc: ["master"],
   namespace: ["store", "apply"],
   journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
@@ -196,8 +182,7 @@ function checkImport(
   if (folder === undefined || folder === "testing") return [];
   if (folder === targetFolder) return isTest(path) ? [] : checkLayers(path, folder, specifier, target);
   // Tests may use the test utilities and real I/O.
-  if ((isTest(path) || path.endsWith(".test-support.ts")) && (targetFolder === "testing" || targetFolder === "io"))
-    return [];
+  if (isTest(path) && (targetFolder === "testing" || targetFolder === "io")) return [];
   if (targetFolder === undefined) return [`imports ${specifier}, which is in no folder`];
   const allowed = borders[folder];
   if (allowed === undefined) return [`is in the folder ${folder}, which is not in the table of borders`];

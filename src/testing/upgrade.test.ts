@@ -4,11 +4,11 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { Path } from "../base/path.ts";
 import { type ConnectOptions, connect } from "../client/connect.ts";
-import { FakeWorker, TestMaster } from "../master/master.test-support.ts";
 import { featureLevelMax, symlinksLevel } from "../namespace/feature-level.ts";
 import { Namespace } from "../namespace/namespace.ts";
-import { MemoryStore } from "../namespace/store/memory-store.ts";
+import { FakeWorker, TestMaster } from "./fixtures/master.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
+import { MemoryStore } from "./memory/memory-store.ts";
 
 async function upgradedFrom(context: TestContext, featureLevel: number, options: Partial<ConnectOptions> = {}) {
   const master = await TestMaster.start({ featureLevel });

@@ -6,7 +6,6 @@ import { type WorkerAddress, type WorkerList, WorkerOrder } from "../base/cluste
 import type { ClusterId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
 import { silentLogger } from "../io/logger.ts";
-import { ManualClock } from "../io/memory/manual-clock.ts";
 import { WorkerOrders, type WorkerOrdersDependencies } from "../master/leader/worker-orders.ts";
 import { BlockMap } from "../master/workers/block-map.ts";
 import { WorkerRegistry } from "../master/workers/worker-registry.ts";
@@ -14,6 +13,7 @@ import { masterService } from "../rpc/master-service.ts";
 import { pack } from "../rpc/packed.ts";
 import type { RequestContext } from "../rpc/server.ts";
 import { ListFollower } from "../worker/masters/list-follower.ts";
+import { ManualClock } from "./memory/manual-clock.ts";
 
 const listDelayMs = 50;
 

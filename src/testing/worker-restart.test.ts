@@ -10,13 +10,13 @@ import { replaceFile } from "../io/disk/disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { IoThreads } from "../io/io-threads.ts";
 import { silentLogger } from "../io/logger.ts";
-import { MemoryDisk } from "../io/memory/memory-disk.ts";
 import { Metrics } from "../io/metrics.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
-import { eventually, partToken, TestMaster } from "../master/master.test-support.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { Worker } from "../worker/worker.ts";
+import { eventually, partToken, TestMaster } from "./fixtures/master.ts";
+import { MemoryDisk } from "./memory/memory-disk.ts";
 import { freePorts } from "./processes/role-process.ts";
 
 const { methods } = masterService;

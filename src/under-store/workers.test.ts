@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
-import { ManualClock } from "../io/memory/manual-clock.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { WorkersUnderStore } from "./workers.ts";
 
 async function* body(text: string): AsyncGenerator<Uint8Array> {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../io/memory/manual-clock.ts";
 import { MachineMeter } from "../io/system/machine-load.ts";
+import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { Bottleneck } from "./bottleneck.ts";
 
 test("the part that is full is named while bytes move, and none of a worker with little to do", () => {

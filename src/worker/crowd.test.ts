@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { JobId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
 import { Random } from "../base/random.ts";
-import { testBlockBytes, testLimits, withCluster } from "./cluster.test-support.ts";
+import { testBlockBytes, testLimits, withCluster } from "../testing/fixtures/workers.ts";
 import { peerLimits } from "./fetch/peer-client.ts";
 
 const domains = ["aws/east", "aws/west", "gcp/north"];

@@ -11,8 +11,8 @@ import { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { IoThreads } from "../io/io-threads.ts";
 import { silentLogger } from "../io/logger.ts";
+import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../testing/fixtures/workers.ts";
 import { afterStep, bf16Weights, safetensorsFile, type Tensors } from "../testing/weights.ts";
-import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "./cluster.test-support.ts";
 import { peerLimits } from "./fetch/peer-client.ts";
 import type { Worker } from "./worker.ts";
 

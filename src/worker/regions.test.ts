@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../base/file.ts";
 import type { BlockIndex, JobId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
-import { type TestCluster, testBlockBytes, testLimits, withCluster } from "./cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../testing/fixtures/workers.ts";
 import type { KnownPrices } from "./egress/known-prices.ts";
 import { peerLimits } from "./fetch/peer-client.ts";
 import type { Worker } from "./worker.ts";

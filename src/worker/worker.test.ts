@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterId } from "../base/ids.ts";
 import { digestHex } from "../io/hash/hash.ts";
-import { testBlockBytes, withCluster } from "./cluster.test-support.ts";
+import { testBlockBytes, withCluster } from "../testing/fixtures/workers.ts";
 
 test("16 readers on 4 workers read a cold file, and each byte leaves the origin once", async () => {
   await withCluster(async (cluster) => {

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { gguf, safetensors, u32, u64 } from "../../testing/fixtures/weight-files.ts";
 import { Random } from "../random.ts";
 import { KiB, MiB } from "../units.ts";
 import { defectOf, headerBytesMax } from "./weight-headers.ts";
-import { gguf, safetensors, u32, u64 } from "./weights.test-support.ts";
 
 /** Checks a file that continues with zeros up to `sizeBytes`. */
 async function check(name: string, content: Uint8Array | string, sizeBytes = content.length) {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { readWithDeadline, waitWithDeadline } from "./wait-deadline.ts";
 
 /** Polls work that makes progress for 10 s, and then none until it ends after 100 s. Resolves with the time of the end. */

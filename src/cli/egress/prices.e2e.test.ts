@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeWorker, TestMaster } from "../../master/master.test-support.ts";
+import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
 
 test("prices are set as people type them, shown as they count, and taken back", { timeout: 60_000 }, async () => {

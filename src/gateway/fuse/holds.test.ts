@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { Commit } from "./commit-tree.ts";
 import { Holds, holdLimits } from "./holds.ts";
 import type { HeldFile, LocalCache } from "./local-cache.ts";

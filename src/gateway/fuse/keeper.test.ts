@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Keeper, type KeeperParts } from "./keeper.ts";
 import { encodeHeader, type MountRecord } from "./mount-state.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { KiB, MiB } from "../../base/units.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { ReadBehind, readBehindLimits } from "./read-behind.ts";
 
 const pageBytes = 4 * KiB;

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { HubCallers, type HubNotes } from "./callers.ts";
 
 const directory = "/hub/models--acme--tiny" as Path;

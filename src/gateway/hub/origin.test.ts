@@ -4,9 +4,9 @@ import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { afterEach, beforeEach, test } from "node:test";
 import { MiB } from "../../base/units.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { type FakeHub, startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type MemoryGateways, startMemoryGateways } from "../../testing/memory/gateways.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import type { HuggingFaceLimits } from "./hugging-face.ts";
 import type { HubOriginSettings } from "./origin.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { type DownloadName, Downloads } from "./downloads.ts";
 import type { OpenObject } from "./object-lookup.ts";
 

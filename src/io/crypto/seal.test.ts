@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isSealed } from "../../base/auth/sealed.ts";
-import { MemoryDisk } from "../memory/memory-disk.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { newSecretKey, parseSecretKeys, SecretKeys, secretKeyId } from "./seal.ts";
 
 test("what is sealed is opened again by the same key and for the same thing, and shows nothing of the text", () => {

@@ -7,7 +7,7 @@ import fs from "node:fs";
 import os from "node:os";
 import { join } from "node:path";
 import { describe, test } from "node:test";
-import { MemoryDisk } from "../memory/memory-disk.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { alignedBuffer } from "../system/aligned-buffer.ts";
 import type { Disk } from "./disk.ts";
 import { NodeDisk } from "./node-disk.ts";

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import fs from "node:fs";
 import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
-import { ManualClock } from "../memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { alignedBuffer, BufferPool } from "./aligned-buffer.ts";
 import { systemCalls } from "./system-calls.ts";
 

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { HeadpondError } from "../../base/errors.ts";
-import { ManualClock } from "../memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { createLogger } from "../pino-logger.ts";
 import { formatTraceparent, parseTraceparent } from "./context.ts";
 import { readTraceSettings } from "./settings.ts";

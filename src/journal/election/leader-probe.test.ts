@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryNetwork } from "../../io/memory/memory-network.ts";
 import type { Connection, Listener } from "../../io/network.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryNetwork } from "../../testing/memory/memory-network.ts";
 import { LeaderProbe } from "./leader-probe.ts";
 
 const address = { host: "leader", port: 7070 };

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { Journal } from "../journal.ts";
 import { defaultMoveCopyLimits, MoveCopy } from "./copy.ts";
 import type { MoveTarget } from "./target.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import type { MoveMark } from "../migration.ts";
 import { type MoveCut, MoveGate } from "./gate.ts";
 

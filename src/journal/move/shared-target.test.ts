@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { MemorySharedStore } from "../../testing/memory/memory-shared-store.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { sharedStoreUsesTls } from "../shared/format.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { after, describe, it } from "node:test";
 import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
-import { anyReport, append, heartbeat, TestMaster, until } from "./tcp-peers.test-support.ts";
+import { anyReport, append, heartbeat, TestMaster, until } from "../../testing/fixtures/tcp-peers.ts";
 
 const clock = new NodeClock();
 const network = new TcpNetwork();

@@ -3,8 +3,8 @@ import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import type { Disk } from "../../io/disk/disk.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import {
   groupSegmentBytes,
   type Master,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { quickRaft, RaftGroup, type RaftGroupOptions } from "../../testing/memory/raft-group.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryElections } from "../../testing/memory/memory-election.ts";
 import { SharedMembers } from "./members.ts";
 

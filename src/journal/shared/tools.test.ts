@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { MemorySharedStore } from "../../testing/memory/memory-shared-store.ts";
 import { RunningClock } from "../../testing/memory/running-clock.ts";
 import { SharedGroup, type SharedMaster, sharedDirectory } from "../../testing/memory/shared-group.ts";

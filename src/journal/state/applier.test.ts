@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import type { Entry } from "../journal.ts";
 import { Applier } from "./applier.ts";
 

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { openSharedStore, type SharedStoreOptions } from "./open-shared-store.ts";
 import type { SharedStore } from "./shared-store.ts";
 

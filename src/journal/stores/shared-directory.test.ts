@@ -8,11 +8,11 @@ import { Random } from "../../base/random.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { rejectsWith, type SharedStoreHarness, sharedStoreContract } from "../../testing/contracts/shared-store.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { SharedDirectory, type SharedDirectoryLimits } from "./shared-directory.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));

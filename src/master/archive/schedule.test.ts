@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { type ArchiveEntry, ArchiveQueue } from "../../namespace/archive-backlog.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { ArchiveSchedule, type ScheduleLimits, scheduleLimits } from "./schedule.ts";
 
 const { settleMs, retryMinMs, retryMaxMs, recoveryMs } = scheduleLimits;

@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import type { Network } from "../../io/network.ts";
 import { archiveLevel } from "../../namespace/feature-level.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { RegisteredWorker } from "../workers/worker-registry.ts";
 import { WorkerUploads } from "./worker-uploads.ts";
 

@@ -9,7 +9,7 @@ import { digestHex } from "../../io/hash/hash.ts";
 import type { AccessChange } from "../../rpc/access-schemas.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { FakeWorker, partToken, TestMaster } from "../master.test-support.ts";
+import { FakeWorker, partToken, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 let test1: TestMaster;

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { TestMaster } from "../master.test-support.ts";
+import { TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

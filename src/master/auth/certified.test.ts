@@ -7,7 +7,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { type Issued, issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { TestMaster } from "../master.test-support.ts";
+import { TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const clock = new NodeClock();

@@ -5,7 +5,7 @@ import { rootPath } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { partToken, TestMaster } from "../master.test-support.ts";
+import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { parseInitialToken } from "./configured-access.ts";
 import { EnforcedPolicy } from "./enforced-policy.ts";
 

@@ -9,7 +9,7 @@ import { encodeCommand } from "../../namespace/command-codec.ts";
 import type { AccessChange } from "../../rpc/access-schemas.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { TestMaster } from "../master.test-support.ts";
+import { TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 let master: TestMaster;

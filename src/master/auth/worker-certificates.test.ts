@@ -11,7 +11,7 @@ import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
-import { partToken, TestMaster } from "../master.test-support.ts";
+import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { limitWorkerCertificates } from "./worker-certificates.ts";
 
 const { methods } = masterService;

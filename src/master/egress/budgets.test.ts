@@ -4,12 +4,12 @@ import type { EgressBudget } from "../../base/egress/budget.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { type Command, egressAsideMax, type SetAside } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { Namespace } from "../../namespace/namespace.ts";
-import { MemoryStore } from "../../namespace/store/memory-store.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryStore } from "../../testing/memory/memory-store.ts";
 import { EgressBudgets } from "./budgets.ts";
 import { EgressRecorder } from "./recorder.ts";
 

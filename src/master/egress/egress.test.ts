@@ -4,7 +4,7 @@ import type { EgressCount, EgressStatement } from "../../base/egress/egress.ts";
 import { hourMs } from "../../base/egress/periods.ts";
 import type { Path } from "../../base/path.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

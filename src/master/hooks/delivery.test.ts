@@ -2,9 +2,9 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { MadeUpWorld, signingSecret } from "../../testing/fixtures/hooks.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Delivery } from "./delivery.ts";
-import { MadeUpWorld, signingSecret } from "./hooks.test-support.ts";
 import { type DeliveryState, type Outbox, type OutboxMessage, outboxMessageOf } from "./outbox.ts";
 
 const hour = 3600_000;

@@ -8,7 +8,6 @@ import { TcpNetwork } from "../../io/tcp-network.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import type { NewHook } from "../../rpc/hook-schemas.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { partToken, TestMaster } from "../master.test-support.ts";
 import {
   addHook,
   hookSecret,
@@ -18,7 +17,8 @@ import {
   signingSecret,
   startHooked,
   tell,
-} from "./hooks.test-support.ts";
+} from "../../testing/fixtures/hooks.ts";
+import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { LeaderRefresh } from "./leader-refresh.ts";
 import type { StoreRefresh } from "./store-refresh.ts";
 

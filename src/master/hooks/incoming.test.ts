@@ -2,8 +2,16 @@ import assert from "node:assert/strict";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { isHeadpondError } from "../../base/errors.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import type { TestMaster } from "../master.test-support.ts";
-import { addHook, hookSecret, incomingHook, mountBucket, s3Records, startHooked, tell } from "./hooks.test-support.ts";
+import {
+  addHook,
+  hookSecret,
+  incomingHook,
+  mountBucket,
+  s3Records,
+  startHooked,
+  tell,
+} from "../../testing/fixtures/hooks.ts";
+import type { TestMaster } from "../../testing/fixtures/master.ts";
 
 describe("a store that tells what has changed", () => {
   let test: TestMaster;

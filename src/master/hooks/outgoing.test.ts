@@ -4,9 +4,9 @@ import type { Path } from "../../base/path.ts";
 import { readSigned } from "../../io/http/webhook-signature.ts";
 import type { HookStatus, NewHook } from "../../rpc/hook-schemas.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, type TestMaster } from "../master.test-support.ts";
+import { addHook, type MadeUpWorld, type Sent, signingSecret, startHooked } from "../../testing/fixtures/hooks.ts";
+import { eventually, type TestMaster } from "../../testing/fixtures/master.ts";
 import type { Notice } from "../state/notices.ts";
-import { addHook, type MadeUpWorld, type Sent, signingSecret, startHooked } from "./hooks.test-support.ts";
 
 const { methods } = masterService;
 const path = "/models/acme/tiny" as Path;

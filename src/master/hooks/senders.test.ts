@@ -6,7 +6,6 @@ import { afterEach, beforeEach, describe, it } from "node:test";
 import { exportJWK, generateKeyPair, SignJWT } from "jose";
 import { makeAuthority } from "../../io/tls/authority.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import type { TestMaster } from "../master.test-support.ts";
 import {
   addHook,
   hookSecret,
@@ -16,7 +15,8 @@ import {
   s3Records,
   startHooked,
   tell,
-} from "./hooks.test-support.ts";
+} from "../../testing/fixtures/hooks.ts";
+import type { TestMaster } from "../../testing/fixtures/master.ts";
 
 let test: TestMaster;
 let world: MadeUpWorld;

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { webhookHeaders } from "../../io/http/webhook-signature.ts";
-import type { TestMaster } from "../master.test-support.ts";
-import { addHook, incomingHook, mountBucket, signingSecret, startHooked, tell } from "./hooks.test-support.ts";
+import { addHook, incomingHook, mountBucket, signingSecret, startHooked, tell } from "../../testing/fixtures/hooks.ts";
+import type { TestMaster } from "../../testing/fixtures/master.ts";
 
 describe("a publisher that signs its messages", () => {
   let test: TestMaster;

@@ -4,7 +4,7 @@ import { Compile } from "typebox/schema";
 import type { ErrorDocument } from "../../base/errors.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 
 const json = { "content-type": "application/json" };
 

@@ -5,10 +5,10 @@ import { randomBytes } from "node:crypto";
 import { type TestContext, test } from "node:test";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { MiB } from "../../base/units.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import { addHook, incomingHook, tell } from "../../testing/fixtures/hooks.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { startMemoryGateways } from "../../testing/memory/gateways.ts";
-import { addHook, incomingHook, tell } from "../hooks/hooks.test-support.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 
 const weights = randomBytes(5 * MiB);
 const repository = "/hub/models--acme--m";

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import type { FileDescriptor } from "../../base/file.ts";
-import { u64 } from "../../base/models/weights.test-support.ts";
 import type { Path } from "../../base/path.ts";
+import { u64 } from "../../testing/fixtures/weight-files.ts";
 import { type ModelFiles, matchBaseFiles } from "./base-files.ts";
 import { modelRatio, safetensorsRatio } from "./compression-ratio.ts";
 

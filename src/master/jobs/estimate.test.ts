@@ -5,7 +5,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
-import { FakeWorker, TestMaster } from "../master.test-support.ts";
+import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import type { JobDocument } from "../state/job-document.ts";
 import { BlockMap } from "../workers/block-map.ts";
 import { type EstimateInputs, estimateLoad } from "./estimate.ts";

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import type { JobStatus } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster, type Verdict } from "../master.test-support.ts";
+import { eventually, FakeWorker, TestMaster, type Verdict } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const fileBytes = 100;

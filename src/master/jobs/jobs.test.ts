@@ -4,7 +4,13 @@ import type { JobStatus } from "../../base/cluster.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster, type Verdict } from "../master.test-support.ts";
+import {
+  eventually,
+  FakeWorker,
+  type FakeWorkerOptions,
+  TestMaster,
+  type Verdict,
+} from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);

@@ -6,11 +6,17 @@ import type { JobStatus, WorkerOrder } from "../../base/cluster.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
 import { hourMs } from "../../base/egress/periods.ts";
 import type { JobId } from "../../base/ids.ts";
-import { u64 } from "../../base/models/weights.test-support.ts";
 import { rootPath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster, type Verdict } from "../master.test-support.ts";
+import {
+  eventually,
+  FakeWorker,
+  type FakeWorkerOptions,
+  TestMaster,
+  type Verdict,
+} from "../../testing/fixtures/master.ts";
+import { u64 } from "../../testing/fixtures/weight-files.ts";
 
 const { methods } = masterService;
 const [near, far] = ["aws/us-east-1", "gcp/us-central1"];

@@ -4,7 +4,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, MountId, WorkerId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { JobSeed } from "../state/job-document.ts";
 import { TimeSlices } from "../state/time-slices.ts";
 import { BlockMap } from "../workers/block-map.ts";

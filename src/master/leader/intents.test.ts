@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { eventually, TestMaster } from "../../testing/fixtures/master.ts";
 import type { UnderStoreOperation } from "../../testing/under-stores/faulty.ts";
-import { eventually, TestMaster } from "../master.test-support.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);

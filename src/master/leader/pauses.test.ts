@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { NodeClock } from "../../io/node-clock.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, TestMaster } from "../master.test-support.ts";
+import { eventually, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const hourMs = 3_600_000;

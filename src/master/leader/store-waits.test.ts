@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { MountId } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { StoreWaits, storeWaitLimits } from "./store-waits.ts";
 
 const { briefMs, crowdedMs } = storeWaitLimits;

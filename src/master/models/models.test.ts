@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { masterService } from "../../rpc/master-service.ts";
-import { TestMaster } from "../master.test-support.ts";
+import { TestMaster } from "../../testing/fixtures/master.ts";
 import { TreeFiles } from "./tree-files.ts";
 
 const { methods } = masterService;

@@ -5,7 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Alias } from "../../base/models/aliases.ts";
 import type { Policy, VersionStatus } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const prod = "/m/chat@prod";

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Policy } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

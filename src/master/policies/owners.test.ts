@@ -5,7 +5,7 @@ import { type TestContext, test } from "node:test";
 import { leavingLabel } from "../../base/labels.ts";
 import type { Policy } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const limits = {

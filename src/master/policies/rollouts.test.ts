@@ -4,10 +4,10 @@ import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import { versionBefore } from "../../base/models/aliases.ts";
 import type { Policy } from "../../base/models/policies.ts";
-import { gguf, safetensors } from "../../base/models/weights.test-support.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { addHook, type MadeUpWorld, signingSecret, startHooked } from "../hooks/hooks.test-support.ts";
-import { eventually, FakeWorker, type TestMaster } from "../master.test-support.ts";
+import { addHook, type MadeUpWorld, signingSecret, startHooked } from "../../testing/fixtures/hooks.ts";
+import { eventually, FakeWorker, type TestMaster } from "../../testing/fixtures/master.ts";
+import { gguf, safetensors } from "../../testing/fixtures/weight-files.ts";
 
 const { methods } = masterService;
 type Files = Readonly<Record<string, Uint8Array | string>>;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { TimeSlices } from "../state/time-slices.ts";
 import type { MappedVersion } from "../workers/block-map.ts";
 import { PinSync } from "./pin-sync.ts";

@@ -4,7 +4,7 @@ import type { DrainStatus } from "../../base/cluster.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

@@ -6,7 +6,13 @@ import { fileVersionId, type WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { workersUri } from "../../base/worker-storage.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../master.test-support.ts";
+import {
+  eventually,
+  FakeWorker,
+  type FakeWorkerOptions,
+  partToken,
+  TestMaster,
+} from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 

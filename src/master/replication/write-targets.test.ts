@@ -2,9 +2,15 @@ import assert from "node:assert/strict";
 import { afterEach, beforeEach, test } from "node:test";
 import type { FileStatus } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type JobId, type WorkerId } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../master.test-support.ts";
+import {
+  eventually,
+  FakeWorker,
+  type FakeWorkerOptions,
+  partToken,
+  TestMaster,
+} from "../../testing/fixtures/master.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { RegisteredWorker } from "../workers/worker-registry.ts";
 import { WriteTargets } from "./write-targets.ts";
 

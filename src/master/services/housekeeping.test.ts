@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);

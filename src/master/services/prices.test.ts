@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, partToken, TestMaster } from "../master.test-support.ts";
+import { eventually, FakeWorker, partToken, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const toGoogle = { from: "aws/us-east-1", to: "gcp/us-central1", dollarsPerGb: 0.05 };

@@ -4,7 +4,7 @@ import type { Path } from "../../base/path.ts";
 import type { Command } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { Namespace } from "../../namespace/namespace.ts";
-import { MemoryStore } from "../../namespace/store/memory-store.ts";
+import { MemoryStore } from "../../testing/memory/memory-store.ts";
 import { EventLog } from "./events.ts";
 
 test("what was found out of a directory holds until something changes there, or nobody knows where", () => {

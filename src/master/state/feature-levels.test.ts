@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import type { JournalCluster, JournalMember } from "../../journal/journal.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { featureLevelMax } from "../../namespace/feature-level.ts";
 import { Namespace } from "../../namespace/namespace.ts";
-import { MemoryStore } from "../../namespace/store/memory-store.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryStore } from "../../testing/memory/memory-store.ts";
 import { FeatureLevels } from "./feature-levels.ts";
 
 const newer = featureLevelMax + 1;

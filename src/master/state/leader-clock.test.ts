@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { LeaderClock } from "./leader-clock.ts";
 import type { ClockVerdict } from "./machine-clocks.ts";
 

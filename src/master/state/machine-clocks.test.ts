@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { type ClockReading, judgeClocks, MachineClocks } from "./machine-clocks.ts";
 
 const hourMs = 3_600_000;

@@ -4,9 +4,9 @@ import type { WorkerOrder } from "../../base/cluster.ts";
 import { newSecretKey, SecretKeys } from "../../io/crypto/seal.ts";
 import type { SecretKeysRequest } from "../../rpc/master/administration.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { MemoryUnderStore } from "../../testing/under-stores/memory.ts";
 import { accessKeyContext } from "../auth/access.ts";
-import { eventually, FakeWorker, TestMaster } from "../master.test-support.ts";
 import { MountSecrets } from "./mount-secrets.ts";
 
 const { methods } = masterService;

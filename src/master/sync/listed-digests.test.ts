@@ -5,7 +5,7 @@ import { fileVersionId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { FakeWorker, TestMaster } from "../master.test-support.ts";
+import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const weights = new Uint8Array(5 * MiB).fill(7);

@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, TestMaster } from "../master.test-support.ts";
+import { eventually, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);

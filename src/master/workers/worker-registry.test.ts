@@ -4,7 +4,7 @@ import type { Holding, WorkerOrder } from "../../base/cluster.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { BlockMap } from "./block-map.ts";
 import { type Attach, type OrderSink, type Welcome, WorkerRegistry } from "./worker-registry.ts";
 

@@ -5,7 +5,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import { ListedWorkers } from "../../base/listed-workers.ts";
 import type { Place } from "../../base/place.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { BlockMap } from "./block-map.ts";
 import { WorkerRegistry } from "./worker-registry.ts";
 

@@ -8,9 +8,9 @@ import { type TestContext, test } from "node:test";
 import type { Path } from "../../base/path.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { code, NamespaceHarness, ok, Shell } from "../../testing/namespace-harness.ts";
+import { verifyStore } from "../../testing/verify-store.ts";
 import { encodeCommand } from "../command-codec.ts";
 import { Namespace } from "../namespace.ts";
-import { verifyStore } from "../verify.ts";
 import { LmdbStore } from "./lmdb-store.ts";
 import { Batch, rowsTable } from "./store.ts";
 

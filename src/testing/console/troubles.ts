@@ -15,15 +15,15 @@ import { GatewayCallers } from "../../gateway/gateway-callers.ts";
 import { gatewayMetrics } from "../../gateway/measured.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import type { MachineLoad } from "../../io/system/machine-load.ts";
-import { partToken } from "../../master/master.test-support.ts";
 import { workerLimits } from "../../worker/limits.ts";
 import type { Worker } from "../../worker/worker.ts";
+import { partToken } from "../fixtures/master.ts";
 import { MemoryCluster, type MemoryWorkerOptions } from "../memory/cluster.ts";
+import { FaultyDisk } from "../memory/faulty-disk.ts";
+import { MemoryDisk } from "../memory/memory-disk.ts";
 import type { FaultRule, UnderStoreFault } from "../under-stores/faulty.ts";
 
 export type Scene = {

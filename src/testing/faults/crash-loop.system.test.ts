@@ -14,12 +14,12 @@ import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { inspectJournal } from "../../journal/tools/inspect.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { LmdbStore } from "../../namespace/store/lmdb-store.ts";
-import { MemoryStore } from "../../namespace/store/memory-store.ts";
-import { verifyStore } from "../../namespace/verify.ts";
+import { MemoryStore } from "../memory/memory-store.ts";
 import { runCli, sha256, type TestCluster, withCluster, writeModel } from "../processes/cluster.ts";
 import { contentOf } from "../processes/crash-client.ts";
 import { CrashOracle } from "../processes/crash-oracle.ts";
 import { descriptorsOf, residentBytesOf } from "../processes/process-facts.ts";
+import { verifyStore } from "../verify-store.ts";
 
 const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
 const kills = Number(process.env["KILLS"] ?? 12);

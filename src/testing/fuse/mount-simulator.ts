@@ -21,7 +21,7 @@ import { Session } from "../../gateway/fuse/session.ts";
 import type { Entry, Tree } from "../../gateway/fuse/tree.ts";
 import type { SharedMemory } from "../../io/fuse/memory-file.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../memory/manual-clock.ts";
 import { type KernelReply, opcodes, SimKernel, words } from "./sim-kernel.ts";
 
 export type MountFaults = {

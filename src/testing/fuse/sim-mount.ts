@@ -21,8 +21,8 @@ import { type SpoolSpace, unmanagedSpace } from "../../gateway/fuse/write/spool.
 import { WritableFileSystem } from "../../gateway/fuse/write/writable-file-system.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
-import type { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import type { ManualClock } from "../memory/manual-clock.ts";
+import { MemoryDisk } from "../memory/memory-disk.ts";
 import { memoryOf, smallLayout } from "./mount-simulator.ts";
 import { SimKernel } from "./sim-kernel.ts";
 import type { SimNamespace } from "./sim-namespace.ts";

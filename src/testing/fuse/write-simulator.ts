@@ -8,7 +8,7 @@
 import assert from "node:assert/strict";
 import { Random } from "../../base/random.ts";
 import { readFully } from "../../io/disk/disk.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../memory/manual-clock.ts";
 import { opcodes, words } from "./sim-kernel.ts";
 import { earlyUploadsMax, SimMount, spoolPath, type WriteFaults } from "./sim-mount.ts";
 import { SimNamespace } from "./sim-namespace.ts";

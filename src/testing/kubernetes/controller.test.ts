@@ -23,13 +23,7 @@ import {
 import { type ControlledObjects, Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { nameOf, startupTaint } from "../../kubernetes/controller/nodes.ts";
-import {
-  eventually,
-  FakeWorker,
-  type FakeWorkerOptions,
-  partToken,
-  TestMaster,
-} from "../../master/master.test-support.ts";
+import { eventually, FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../fixtures/master.ts";
 
 const otherTaint = "startup-taint.cluster-autoscaler.kubernetes.io/headpond";
 

@@ -12,13 +12,11 @@ import type { Disk } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import type { SiteLinks } from "../../master/follow/make-follow.ts";
 import type { MasterLimits } from "../../master/limits.ts";
-import { eventually, partToken, TestMaster } from "../../master/master.test-support.ts";
 import type { OpenUnderStore } from "../../master/state/under-stores.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { openUnderStore } from "../../under-store/open.ts";
@@ -28,8 +26,10 @@ import type { MasterConnection } from "../../worker/masters/master-link.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
 import type { WorkerOptions } from "../../worker/options.ts";
 import { Worker } from "../../worker/worker.ts";
+import { eventually, partToken, TestMaster } from "../fixtures/master.ts";
 import { FaultyUnderStore } from "../under-stores/faulty.ts";
 import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-stores/memory.ts";
+import { MemoryDisk } from "./memory-disk.ts";
 import { Wire } from "./wire.ts";
 
 export type MemoryWorkerOptions = {

@@ -12,9 +12,9 @@ import { type UploadSpace, UploadStore } from "../../gateway/s3/uploads/store.ts
 import { HttpClient } from "../../io/http/client.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryCluster, type MemoryClusterOptions } from "./cluster.ts";
+import { MemoryDisk } from "./memory-disk.ts";
 import type { MemoryPolicy } from "./policy.ts";
 
 const unlimitedSpace: UploadSpace = {

@@ -11,7 +11,6 @@ import { KiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import type { Role } from "../../journal/journal.ts";
 import { defaultWalLimits } from "../../journal/log/wal.ts";
@@ -20,6 +19,7 @@ import type { RaftJournalLimits } from "../../journal/raft/limits.ts";
 import { RaftJournal } from "../../journal/raft/raft-journal.ts";
 import { membersOf } from "../../raft/membership.ts";
 import { ListMachine } from "../contracts/list-machine.ts";
+import { MemoryDisk } from "./memory-disk.ts";
 import { MemoryPeerNetwork, type MemoryPeers } from "./memory-peers.ts";
 import { mortalDisk } from "./mortal-disk.ts";
 

@@ -5,13 +5,13 @@ import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
-import type { TestMaster } from "../../master/master.test-support.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
 import { Worker } from "../../worker/worker.ts";
+import type { TestMaster } from "../fixtures/master.ts";
+import { MemoryDisk } from "./memory-disk.ts";
 
 export function startRelayingWorker({ master, clock, store }: TestMaster, tls: MutualTls | undefined): Promise<Worker> {
   const [network, logger, any] = [new TcpNetwork({ tls }), silentLogger, { host: "127.0.0.1", port: 0 }];

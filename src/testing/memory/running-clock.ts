@@ -3,7 +3,7 @@
  * ahead of the work, so tests with timeouts do not depend on the machine's speed or load.
  */
 
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "./manual-clock.ts";
 
 export class RunningClock extends ManualClock {
   #running = true;

@@ -9,7 +9,6 @@ import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/er
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import type { LogFields, Logger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import type { Network } from "../../io/network.ts";
 import type { Journal, JournalCluster } from "../../journal/journal.ts";
@@ -27,6 +26,7 @@ import type { Master } from "../../master/master.ts";
 import type { CommandResult } from "../../namespace/command.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
+import { MemoryDisk } from "../memory/memory-disk.ts";
 import type { MemorySharedStore } from "../memory/memory-shared-store.ts";
 import { DiskTroubles, SimDisk } from "./sim-disk.ts";
 import { SimElection, type SimElections } from "./sim-election.ts";

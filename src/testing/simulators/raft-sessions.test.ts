@@ -6,7 +6,6 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { KiB } from "../../base/units.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { defaultWalLimits } from "../../journal/log/wal.ts";
 import { formatJournal } from "../../journal/raft/format.ts";
@@ -14,8 +13,9 @@ import { RaftJournal } from "../../journal/raft/raft-journal.ts";
 import type { Command, CommandResult } from "../../namespace/command.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { Namespace } from "../../namespace/namespace.ts";
-import { MemoryStore } from "../../namespace/store/memory-store.ts";
+import { MemoryDisk } from "../memory/memory-disk.ts";
 import { MemoryPeerNetwork } from "../memory/memory-peers.ts";
+import { MemoryStore } from "../memory/memory-store.ts";
 import { quickRaft } from "../memory/raft-group.ts";
 import { RunningClock } from "../memory/running-clock.ts";
 

@@ -6,7 +6,7 @@
 
 import type { Random } from "../../base/random.ts";
 import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../../io/disk/disk.ts";
-import type { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import type { MemoryDisk } from "../memory/memory-disk.ts";
 import type { SimProcess } from "./sim-world.ts";
 
 /** Of one machine; shared by the lives of its processes. */

@@ -7,8 +7,8 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import type { Disk } from "../../io/disk/disk.ts";
-import { MemoryStore } from "../../namespace/store/memory-store.ts";
 import { Batch, inodesTable, namesTable, rowsTable, type Store, type Table } from "../../namespace/store/store.ts";
+import { MemoryStore } from "../memory/memory-store.ts";
 
 const tables: readonly Table[] = [inodesTable, namesTable, rowsTable];
 /** A copy of every so manieth commit is kept: what an older state can be. */

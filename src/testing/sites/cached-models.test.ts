@@ -8,7 +8,7 @@ import { type AccessState, connect } from "../../client/connect.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { CachedModelSpec } from "../../kubernetes/controller/cached-model.ts";
 import { applyPolicies } from "../../kubernetes/controller/model-policies.ts";
-import { TestMaster } from "../../master/master.test-support.ts";
+import { TestMaster } from "../fixtures/master.ts";
 
 test("each change of sites, siteTo or waitForSitesSeconds reaches the policy, and a bad one keeps it", async (t) => {
   const master = await TestMaster.start();

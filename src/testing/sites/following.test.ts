@@ -2,18 +2,18 @@
 
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
-import { safetensors } from "../../base/models/weights.test-support.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
-import { eventually, FakeWorker, TestMaster } from "../../master/master.test-support.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { openUnderStore } from "../../under-store/open.ts";
+import { eventually, FakeWorker, TestMaster } from "../fixtures/master.ts";
+import { safetensors } from "../fixtures/weight-files.ts";
+import { MemoryDisk } from "../memory/memory-disk.ts";
 import { startRelayingWorker } from "../memory/relaying-worker.ts";
 
 const { methods } = masterService;

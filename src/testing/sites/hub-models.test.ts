@@ -3,12 +3,12 @@
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import { safetensors } from "../../base/models/weights.test-support.ts";
 import type { Path } from "../../base/path.ts";
 import { currentPath } from "../../client/models/name-paths.ts";
 import type { CallHome } from "../../master/follow/home-follower.ts";
 import { isHubVerdict } from "../../master/hub/remote-access.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { safetensors } from "../fixtures/weight-files.ts";
 import { startFakeHub } from "../hub/fake-hub.ts";
 import { type MemoryGateways, startMemoryGateways } from "../memory/gateways.ts";
 

@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Policy } from "../../base/models/policies.ts";
-import { safetensors } from "../../base/models/weights.test-support.ts";
 import type { Path } from "../../base/path.ts";
 import { rolloutOf } from "../../client/models/rollout.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -12,6 +11,7 @@ import { TcpNetwork } from "../../io/tcp-network.ts";
 import type { CallHome } from "../../master/follow/home-follower.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { safetensors } from "../fixtures/weight-files.ts";
 import { MemoryCluster } from "../memory/cluster.ts";
 
 const { methods } = masterService;

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
 import { Metrics } from "../../io/metrics.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { RequestGate } from "./gate.ts";
 

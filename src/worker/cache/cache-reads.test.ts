@@ -5,7 +5,7 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
-import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import { readerPriority } from "../slots.ts";
 import { readGuardLimits } from "../verify/read-guard.ts";
 import type { Worker } from "../worker.ts";

@@ -6,11 +6,11 @@ import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { RecordingLogger, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { RecordingLogger, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { BlockCache } from "./block-cache.ts";
 
 const seed = Number(process.env["SEED"] ?? Date.now() % 1_000_000);
-const childPath = fileURLToPath(new URL("./kill-child.test-support.ts", import.meta.url));
+const childPath = fileURLToPath(new URL("../../testing/fixtures/filling-worker.ts", import.meta.url));
 const id = "2-1" as FileVersionId;
 
 /** Runs until `afterMs` after it began to fill, then dies as by a power switch for processes. */

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import type { WorkerOrder } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
-import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { scrubPriority } from "../verify/background-scrub.ts";
 
 const [first, second] = [1 as JobId, 2 as JobId];

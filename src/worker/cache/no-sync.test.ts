@@ -5,11 +5,11 @@ import { Random } from "../../base/random.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
+import { describeFile } from "../../testing/fixtures/descriptors.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "./block-cache.ts";
-import { describeFile } from "./descriptor.test-support.ts";
 
 const blockBytes = 128 * 1024;
 

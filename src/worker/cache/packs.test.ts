@@ -6,13 +6,13 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { askNobody, RecordingLogger } from "../cluster.test-support.ts";
+import { describeFile } from "../../testing/fixtures/descriptors.ts";
+import { askNobody, RecordingLogger } from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
-import { describeFile } from "./descriptor.test-support.ts";
 
 const seed = Number(process.env["SEED"] ?? 5);
 const clock = new NodeClock();

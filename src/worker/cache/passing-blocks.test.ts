@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { PassingBlocks, passingLimits } from "./passing-blocks.ts";
 
 const limits = { ...passingLimits, passingBlocksMax: 8 };

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 /** A worker whose cache is full of a pinned file. */

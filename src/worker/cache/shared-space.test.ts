@@ -9,9 +9,9 @@ import type { Path } from "../../base/path.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "./block-cache.ts";
 import { divideSpace, SharedSpace } from "./shared-space.ts";
 

@@ -4,8 +4,8 @@ import { readFileSync } from "node:fs";
 import { chmod, link, open, stat, truncate } from "node:fs/promises";
 import { test } from "node:test";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { workerLimits } from "../limits.ts";
 
 /** More than stays in memory. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex } from "../../base/ids.ts";
 import type { FileStat } from "../../io/disk/disk.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { ChangeDetector, type ForeignChange } from "./change-detector.ts";
 import { VerifiedBlocks } from "./verified-blocks.ts";
 

@@ -6,8 +6,8 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { WrittenFile } from "./written-file.ts";
 

@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { ClaimRelay } from "./relay.ts";
 import { ClaimView } from "./view.ts";
 import { parseRelayReply, parseRelayRequest } from "./wire.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { Liveness } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { ClaimService, claimServiceLimits } from "./service.ts";

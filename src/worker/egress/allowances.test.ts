@@ -4,7 +4,7 @@ import type { EgressBudget } from "../../base/egress/budget.ts";
 import { defaultTable, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { loadPriority } from "../slots.ts";
 import { Allowances, allowanceLimits } from "./allowances.ts";
 

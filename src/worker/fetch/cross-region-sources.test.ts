@@ -4,7 +4,7 @@ import { BlockBitmap } from "../../base/blocks.ts";
 import { type LinkPrice, type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Members } from "../peers/members.ts";
 import { CrossRegionSources, type OutsideFile } from "./cross-region-sources.ts";
 

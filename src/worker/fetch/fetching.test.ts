@@ -9,7 +9,13 @@ import { xxh64Hex } from "../../io/hash/hash.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { checksumHeader } from "../../rpc/worker-service.ts";
-import { RecordingLogger, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import {
+  RecordingLogger,
+  type TestCluster,
+  testBlockBytes,
+  testLimits,
+  withCluster,
+} from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 /** Stops at once, as a killed process does: connections break, nothing more is answered. */

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
-import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 const sizes = [1, 300, 2000, 9999, testBlockBytes];

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { untilAborted } from "../../base/until-aborted.ts";
-import { testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 
 const limits = { ...testLimits, origin: { ...testLimits.origin, stallTimeoutMs: 3_600_000, restartsMax: 2 } };
 

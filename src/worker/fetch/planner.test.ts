@@ -9,7 +9,7 @@ import { withOriginFailures } from "../../base/origin-failures.ts";
 import type { Place } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import { ClaimView } from "../claims/view.ts";

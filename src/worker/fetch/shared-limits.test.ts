@@ -3,8 +3,8 @@ import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { FaultyUnderStore } from "../../testing/under-stores/faulty.ts";
-import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { WorkerLimits } from "../limits.ts";
 import type { Worker } from "../worker.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { awaitsHeader } from "../../rpc/worker-service.ts";
-import { type TestCluster, testLimits, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 
 const limits = { ...testLimits, origin: { ...testLimits.origin, quietMs: 20, stallTimeoutMs: 100 } };
 

@@ -3,8 +3,8 @@ import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import type { DiskFile, OpenMode, OpenOptions } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import type { Worker } from "../worker.ts";
 
 /** A disk whose direct writes wait for `until`. */

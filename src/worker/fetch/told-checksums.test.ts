@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { xxh64 } from "../../io/hash/hash.ts";
-import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 
 test("a block that does not match what its store says of it is read again, and nothing of it was served", async () => {
   await withCluster(async (cluster) => {

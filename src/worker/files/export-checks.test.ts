@@ -5,12 +5,12 @@ import { type TestContext, test } from "node:test";
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { flipBit } from "../../testing/faults/cached-files.ts";
+import { addModel, Catalogue, contentOf, exported, idsOf, quick, rightContent } from "../../testing/fixtures/models.ts";
+import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { CachedFile } from "../cache/cached-file.ts";
 import { ChangeDetector } from "../cache/change-detector.ts";
-import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 import { modelFilesLimits } from "./model-files.ts";
-import { addModel, Catalogue, contentOf, exported, idsOf, quick, rightContent } from "./models.test-support.ts";
 
 const files = {
   ...modelFilesLimits,

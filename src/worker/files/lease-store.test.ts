@@ -5,8 +5,8 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { replaceFile } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { type LeaseRequest, LeaseStore } from "./lease-store.ts";
 
 const path = "/models/org/name" as Path;

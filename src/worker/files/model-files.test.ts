@@ -18,9 +18,6 @@ import type { FileVersionId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { NodeLinks } from "../../io/disk/links.ts";
 import { systemCalls } from "../../io/system/system-calls.ts";
-import { wholePages } from "../cache/pack-format.ts";
-import { withCluster } from "../cluster.test-support.ts";
-import { modelFilesLimits } from "./model-files.ts";
 import {
   addModel,
   Catalogue,
@@ -33,7 +30,10 @@ import {
   rightContent,
   sizeBytes,
   type Version,
-} from "./models.test-support.ts";
+} from "../../testing/fixtures/models.ts";
+import { withCluster } from "../../testing/fixtures/workers.ts";
+import { wholePages } from "../cache/pack-format.ts";
+import { modelFilesLimits } from "./model-files.ts";
 
 const hasLeases = (await systemCalls()) !== undefined;
 const needsLeases = { skip: !hasLeases && "needs Linux and koffi" };

@@ -7,12 +7,17 @@ import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { FileSender } from "../../io/sendfile/file-sender.ts";
+import {
+  type TestCluster,
+  type TestWorkerOptions,
+  testBlockBytes,
+  withCluster,
+} from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
 import { openUnderStore } from "../../under-store/open.ts";
-import { type TestCluster, type TestWorkerOptions, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import { loadPriority } from "../slots.ts";
 import type { Worker } from "../worker.ts";
 import type { Fill } from "./fill.ts";

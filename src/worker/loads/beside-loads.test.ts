@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { JobId } from "../../base/ids.ts";
+import { testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { coordinatorBlock } from "../claims/service.ts";
-import { testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
 test("blocks that a load fetches on some workers are not read again for readers on others", async () => {

@@ -7,8 +7,8 @@ import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerAddress } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import { coordinatorBlock } from "../claims/service.ts";
-import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 import { workerLimits } from "../limits.ts";
 import type { Worker } from "../worker.ts";
 

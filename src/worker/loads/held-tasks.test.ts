@@ -4,7 +4,7 @@ import type { WorkerOrder } from "../../base/cluster.ts";
 import type { EgressBudget } from "../../base/egress/budget.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { mountId, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { mountId, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 
 const budget: EgressBudget = {
   ...{ name: "lab", path: "/m/lab" as Path, from: "*", to: "*", per: "month", unit: "bytes", limit: 1 },

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId } from "../../base/ids.ts";
-import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import { workerLimits } from "../limits.ts";
 
 const { claims, origin } = workerLimits;

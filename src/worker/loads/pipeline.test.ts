@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { JobId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
-import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { PeerClient } from "../fetch/peer-client.ts";
 
 const readerLoads = { ...testLimits.readerLoads, bulkBytes: 16 * testBlockBytes, lingerMs: 50 };

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { claimLimits } from "../claims/table.ts";
 import { type FileRequest, type ScheduledFile, Scheduler, schedulerLimits } from "./scheduler.ts";
 

@@ -8,7 +8,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, MasterId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { KnownPrices } from "../egress/known-prices.ts";
 import { hedged } from "./hedged.ts";
 import { type MasterConnection, masterLinkLimits } from "./master-link.ts";

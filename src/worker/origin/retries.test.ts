@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
-import { type TestCluster, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, withCluster } from "../../testing/fixtures/workers.ts";
 
 /** Makes the first `count` reads fail like a store whose request gate has tried six times. Returns the reads so far. */
 function failReads(cluster: TestCluster, count: number): () => number {

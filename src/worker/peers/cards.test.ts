@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { ListedWorkers } from "../../base/listed-workers.ts";
 import type { Place } from "../../base/place.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Members } from "./members.ts";
 
 test("blocks use all network interfaces of a worker in rotation, and skip a failed one for a while", () => {

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { BlockBitmap } from "../../base/blocks.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { parsePlace } from "../../base/place.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { Holders } from "./holders.ts";
 import { Members } from "./members.ts";

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
-import { ManualClock } from "../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Pace } from "./pace.ts";
 
 const MB = 1e6;

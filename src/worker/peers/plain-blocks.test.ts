@@ -5,7 +5,7 @@ import { HttpClient } from "../../io/http/client.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
-import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 import { PlainBlocks } from "./plain-blocks.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import type { JobId } from "../../base/ids.ts";
-import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 /** `pace.test.ts` tells how a worker finds out that it is slow; here it is told. */

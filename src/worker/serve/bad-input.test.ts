@@ -5,8 +5,8 @@ import net from "node:net";
 import { test } from "node:test";
 import type { JobId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { RecordingLogger, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import { indexMagic } from "../cache/block-index.ts";
-import { RecordingLogger, testBlockBytes, withCluster } from "../cluster.test-support.ts";
 
 test("a block index of another version of the format is named, not read as one of ours, and its file comes again", async () => {
   await withCluster(async (cluster) => {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { runHeader } from "../../rpc/worker-service.ts";
-import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 
 test("a run of blocks comes in one answer, each with its checksum behind it, and ends with the file", async () => {
   await withCluster(async (cluster) => {

@@ -7,8 +7,8 @@ import type { BlockIndex } from "../../base/ids.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { FileSender } from "../../io/sendfile/file-sender.ts";
+import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
 const probe = await FileSender.open(IoThreads.none);

@@ -9,12 +9,10 @@ import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { workerService } from "../../rpc/worker-service.ts";
-import { BlockCache } from "../cache/block-cache.ts";
 import {
   askNobody,
   RecordingLogger,
@@ -22,7 +20,9 @@ import {
   testBlockBytes,
   testLimits,
   withCluster,
-} from "../cluster.test-support.ts";
+} from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
+import { BlockCache } from "../cache/block-cache.ts";
 import type { Worker } from "../worker.ts";
 
 const jobId = 5 as JobId;

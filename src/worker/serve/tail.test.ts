@@ -8,7 +8,7 @@ import type { HttpHandler } from "../../io/http/server.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { checksumHeader, tailHeader } from "../../rpc/worker-service.ts";
-import { type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 /** A peer that `worker` takes for the owner of block 0 of a new file of one block. */

@@ -6,8 +6,8 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { replaceFile } from "../../io/disk/disk.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
+import { mountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import type { Worker } from "../worker.ts";
 
 const sizeBytes = 20 * testBlockBytes + 5;

@@ -5,9 +5,9 @@ import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids
 import type { Path } from "../../base/path.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { MemoryDisk } from "../../io/memory/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { loadPriority } from "../slots.ts";

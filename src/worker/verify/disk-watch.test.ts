@@ -8,9 +8,15 @@ import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { flipBit, hasBytes } from "../../testing/faults/cached-files.ts";
+import {
+  RecordingLogger,
+  type TestCluster,
+  testBlockBytes,
+  testLimits,
+  withCluster,
+} from "../../testing/fixtures/workers.ts";
 import { CachedFile } from "../cache/cached-file.ts";
 import { ChangeDetector } from "../cache/change-detector.ts";
-import { RecordingLogger, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
 /** More than stays in memory. */

@@ -14,7 +14,7 @@ import {
   testBlockBytes,
   testLimits,
   withCluster,
-} from "../cluster.test-support.ts";
+} from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 const fileBytes = 40 * testBlockBytes + 5;

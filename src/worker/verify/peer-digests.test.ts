@@ -4,7 +4,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import { Members } from "../peers/members.ts";
 import { PeerDigests, peerDigestLimits } from "./peer-digests.ts";
 

@@ -4,7 +4,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { readerHeader } from "../../rpc/worker-service.ts";
-import { mountId, type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { mountId, type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 
 const blocks = 6;

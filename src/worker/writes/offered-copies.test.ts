@@ -10,8 +10,8 @@ import { Random } from "../../base/random.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
-import { mountId, type TestCluster, testBlockBytes, withCluster } from "../cluster.test-support.ts";
+import { mountId, type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import type { Worker } from "../worker.ts";
 
 const sizeBytes = 40 * testBlockBytes + 5;

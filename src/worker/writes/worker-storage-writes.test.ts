@@ -9,9 +9,15 @@ import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { FaultyDisk } from "../../io/memory/faulty-disk.ts";
+import {
+  keptMountId,
+  type TestCluster,
+  testBlockBytes,
+  testLimits,
+  withCluster,
+} from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { wholePages } from "../cache/pack-format.ts";
-import { keptMountId, type TestCluster, testBlockBytes, testLimits, withCluster } from "../cluster.test-support.ts";
 import type { Worker } from "../worker.ts";
 
 const sizeBytes = 20 * testBlockBytes + 5;

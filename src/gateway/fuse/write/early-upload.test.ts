@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Path } from "../../../base/path.ts";
 import type { WrittenFile } from "../../../client/write-request.ts";
-import { ManualClock } from "../../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../../io/memory/memory-disk.ts";
+import { ManualClock } from "../../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../../testing/memory/memory-disk.ts";
 import { EarlyUpload, earlyUploadLimits } from "./early-upload.ts";
 import { Spool, unmanagedSpace } from "./spool.ts";
 

@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Random } from "../../../base/random.ts";
-import { ManualClock } from "../../../io/memory/manual-clock.ts";
 import { smallLayout } from "../../../testing/fuse/mount-simulator.ts";
 import { opcodes, words } from "../../../testing/fuse/sim-kernel.ts";
 import { SimMount, type SimMountParts } from "../../../testing/fuse/sim-mount.ts";
 import { SimNamespace } from "../../../testing/fuse/sim-namespace.ts";
 import { tooLargeBytes } from "../../../testing/fuse/sim-writer.ts";
+import { ManualClock } from "../../../testing/memory/manual-clock.ts";
 import { type Caller, type OpenFile, SimVfs } from "../../../testing/mounts/sim-vfs.ts";
 import { openFlags } from "../../../testing/mounts/stage.ts";
 import { errno } from "../protocol.ts";

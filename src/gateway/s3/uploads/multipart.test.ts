@@ -4,7 +4,7 @@ import { BoundedMap } from "../../../base/bounded-map.ts";
 import type { Path } from "../../../base/path.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
 import type { HttpResponse } from "../../../io/http/response.ts";
-import { ManualClock } from "../../../io/memory/manual-clock.ts";
+import { ManualClock } from "../../../testing/memory/manual-clock.ts";
 import type { CopySource } from "../copy-source.ts";
 import { xmlDocument, xmlElement, xmlText } from "../xml-writing.ts";
 import { type MultipartParts, MultipartUploads, type UploadRequest } from "./multipart.ts";

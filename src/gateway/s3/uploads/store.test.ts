@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../io/logger.ts";
-import { ManualClock } from "../../../io/memory/manual-clock.ts";
-import { MemoryDisk } from "../../../io/memory/memory-disk.ts";
+import { ManualClock } from "../../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../../testing/memory/memory-disk.ts";
 import { S3Error } from "../s3-error.ts";
 import { type UploadPart, type UploadSpace, UploadStore } from "./store.ts";
 

@@ -3,8 +3,8 @@
  * fires a given number of times. `readSync` and `writeSync` get the faults of `read` and `write`, except delays.
  */
 
-import type { Clock } from "../clock.ts";
-import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../disk/disk.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../../io/disk/disk.ts";
 
 export type DiskOperation =
   | "open"

@@ -8,10 +8,10 @@
 
 import type { Address } from "../../base/address.ts";
 import { assert } from "../../base/assert.ts";
-import type { Clock } from "../clock.ts";
-import type { Connection, Listener, Network } from "../network.ts";
-import type { MemoryConnection } from "./connection.ts";
-import { connectionPair } from "./connection.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { Connection, Listener, Network } from "../../io/network.ts";
+import type { MemoryConnection } from "./memory-connection.ts";
+import { connectionPair } from "./memory-connection.ts";
 
 export type MemoryNetworkOptions = {
   readonly clock: Clock;

@@ -4,7 +4,7 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
-import type { Batch, Store, Table } from "./store.ts";
+import type { Batch, Store, Table } from "../../namespace/store/store.ts";
 
 type Rows = Map<string, Buffer>;
 

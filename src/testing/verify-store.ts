@@ -5,11 +5,11 @@
 
 import { isHeadpondError } from "../base/errors.ts";
 import { fileVersionId, type InodeId } from "../base/ids.ts";
-import { ByteReader } from "./bytes.ts";
-import { decodeId, idOf } from "./contents.ts";
-import { Digest, hashBytes, hashHigh, hashLow, hashRow } from "./hash.ts";
-import { type Inode, readInode } from "./inode.ts";
-import { inodesPerPage, rowHeaderBytes } from "./inode-page.ts";
+import { ByteReader } from "../namespace/bytes.ts";
+import { decodeId, idOf } from "../namespace/contents.ts";
+import { Digest, hashBytes, hashHigh, hashLow, hashRow } from "../namespace/hash.ts";
+import { type Inode, readInode } from "../namespace/inode.ts";
+import { inodesPerPage, rowHeaderBytes } from "../namespace/inode-page.ts";
 import {
   contentNamePrefix,
   contentPrefix,
@@ -17,10 +17,10 @@ import {
   keptVersionPrefix,
   keyNumber,
   pastRootPrefix,
-} from "./keys.ts";
-import { resultPrefix, sessionPrefix } from "./session-table.ts";
-import { type Header, parseHeader } from "./state.ts";
-import { inodesTable, namesTable, rowsTable, type Store } from "./store/store.ts";
+} from "../namespace/keys.ts";
+import { resultPrefix, sessionPrefix } from "../namespace/session-table.ts";
+import { type Header, parseHeader } from "../namespace/state.ts";
+import { inodesTable, namesTable, rowsTable, type Store } from "../namespace/store/store.ts";
 
 /** Problems named are at most this many: one damaged page can make thousands. */
 const problemsMax = 100;

@@ -2,7 +2,7 @@
  * A clock that only a test advances. Timers fire by due time, and in creation order on ties, so runs are repeatable.
  */
 
-import { type Clock, sleepBy, type Timer } from "../clock.ts";
+import { type Clock, sleepBy, type Timer } from "../../io/clock.ts";
 
 type Entry = { readonly dueMs: number; readonly callback: () => void };
 

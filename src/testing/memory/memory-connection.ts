@@ -1,6 +1,6 @@
 /** The two ends of a connection in a `MemoryNetwork`. Each end sends into the other's inbox, in order. */
 
-import type { Connection } from "../network.ts";
+import type { Connection } from "../../io/network.ts";
 
 export type Wire = {
   readonly windowBytes: number;

@@ -8,8 +8,8 @@
  */
 
 import type { Random } from "../../base/random.ts";
-import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../disk/disk.ts";
-import { diskError, MemoryDirectory, MemoryFileNode, NameTree } from "./names.ts";
+import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "../../io/disk/disk.ts";
+import { diskError, MemoryDirectory, MemoryFileNode, NameTree } from "./memory-disk-tree.ts";
 import { type SparseBytes, sparsePageBytes } from "./sparse-bytes.ts";
 
 const unlimitedBytes = 2 ** 50;
