@@ -39,7 +39,7 @@ export function addConfig({ program, signal }: Commands): void {
   leaf(
     config,
     "docs",
-    "Print the reference of all settings as Markdown",
+    "Print the reference of all settings as Markdown (advanced)",
     "headpond config docs > docs/configuration.md",
   ).run(signal, async (context) => {
     const text = configurationReference();

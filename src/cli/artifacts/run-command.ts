@@ -11,7 +11,7 @@ export function addRun(artifacts: Command, signal: AbortSignal): void {
   const run = leaf(
     artifacts,
     "run",
-    "Start an engine with its compile caches restored",
+    "Start an engine with its compile caches restored (advanced)",
     "headpond artifacts run /models/org/name --engine vllm-0.12 --layout tp4 -- vllm serve org/name -tp 4",
     {
       details:

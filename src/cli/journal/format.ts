@@ -12,7 +12,7 @@ import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 
 export function addFormat({ program, signal }: Commands): void {
-  leaf(program, "format", "Initialize a master's directory", "headpond format --config headpond.yaml", {
+  leaf(program, "format", "Initialize a master's directory (advanced)", "headpond format --config headpond.yaml", {
     details:
       "Run it once on each initial member of a Raft cluster, or on the first master of a ZooKeeper journal. A single master formats an empty directory at its first start, unless cluster.id is set.",
   })
