@@ -7,7 +7,7 @@ import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
 import { checkArchive } from "../base/status/archives.ts";
-import { checkCluster, worstFindings } from "../base/status/checks.ts";
+import { checkCluster, type Finding, worstFindings } from "../base/status/checks.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
 import { describeRaise } from "../client/feature-level.ts";
 import { type JoinParts, joinAsLearner, promoteWhenLevel } from "../server/join-steps.ts";
@@ -59,22 +59,36 @@ function addStatus(cluster: Command, signal: AbortSignal): void {
 function showsStatus(command: Leaf, signal: AbortSignal): void {
   command.run(signal, async (context) => {
     let shown: ClusterStatus | undefined;
+    const findings = new Map<ClusterStatus, readonly Finding[]>();
     const code = await queryClusters(context, {
-      ask: askMasters,
+      ask: async (asked) => {
+        const status = await askMasters(asked);
+        if (context.clusters() !== undefined) findings.set(status, await findingsOf(asked, status));
+        return status;
+      },
       show: (status) => showStatus((shown = status), context.output),
       rows: (status) => [status],
-      columns: overviewColumns,
+      columns: [...overviewColumns, { title: "PROBLEMS", value: (status) => summaryOf(findings.get(status) ?? []) }],
     });
     if (shown !== undefined && context.clusters() === undefined) await noteFindings(context, shown);
     return code;
   });
 }
 
+async function findingsOf(context: Context, status: ClusterStatus): Promise<Finding[]> {
+  const facts = await context.client().facts(status, { signal: context.signal, timeoutMs: askTimeoutMs });
+  return worstFindings(checkCluster(facts));
+}
+
+function summaryOf([first, ...others]: readonly Finding[]): string {
+  if (first === undefined) return "";
+  return `${first.check}: ${first.message}${others.length === 0 ? "" : `; ${others.length} more`}`;
+}
+
 /** The tables do not show everything that can be wrong, such as pods that cannot start. */
 async function noteFindings(context: Context, status: ClusterStatus): Promise<void> {
-  const facts = await context.client().facts(status, { signal: context.signal, timeoutMs: askTimeoutMs });
   const inTables = ["open-ports", "hub", "archive", "feature-level", "worker", "no-workers"];
-  const findings = worstFindings(checkCluster(facts)).filter(({ code = "" }) => !inTables.includes(code));
+  const findings = (await findingsOf(context, status)).filter(({ code = "" }) => !inTables.includes(code));
   for (const { state, check, message } of findings.slice(0, findingsShownMax)) {
     context.output.note(`${state}: ${check}: ${message}`);
   }
@@ -250,15 +264,6 @@ const overviewColumns: readonly Column<ClusterStatus>[] = [
   { title: "USED", value: ({ workers }) => formatBytes(sum(workers, "usedBytes")), align: "right" },
   { title: "CAPACITY", value: ({ workers }) => formatBytes(sum(workers, "capacityBytes")), align: "right" },
   { title: "FILES", value: ({ files }) => String(files), align: "right" },
-  {
-    title: "PROBLEMS",
-    value: (cluster) => {
-      const problems = worstFindings(checkCluster({ cluster, nowMs: 0 })).map(
-        ({ check, message }) => `${check}: ${message}`,
-      );
-      return problems.length < 2 ? (problems[0] ?? "") : `${problems[0]}; ${problems.length - 1} more`;
-    },
-  },
 ];
 
 function isReady({ reachable, notReady }: MasterStatus): boolean {

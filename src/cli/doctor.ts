@@ -1,10 +1,15 @@
 /** `doctor`: checks this machine and the cluster for common problems, and suggests fixes. */
 
-import { parseAddress } from "../base/address.ts";
+import type { X509Certificate } from "node:crypto";
+import type { TLSSocket } from "node:tls";
+import { type Address, parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { toHeadpondError } from "../base/errors.ts";
+import { Slots } from "../base/slots.ts";
 import { checkCluster, type Finding } from "../base/status/checks.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
+import { TunnelNetwork } from "../io/http/tunnel.ts";
+import { silentLogger } from "../io/logger.ts";
 import { holderOf } from "../io/tls/certificates.ts";
 import { daysLeft, fetchPeerCertificate, isOverdue } from "../io/tls/expiry.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
@@ -18,6 +23,9 @@ import type { Context } from "./core/context.ts";
 import { checkMounts } from "./fuse/check-mounts.ts";
 
 const workersNamedMax = 10;
+const handshakesAtOnce = 64;
+/** A handshake through a tunnel takes several round trips. */
+const tunnelHandshakeMs = 10_000;
 const nodeMajorMin = 24;
 const clockSkewMsMax = 500;
 /** Smaller timestamp offsets are harmless. */
@@ -43,7 +51,17 @@ export function addDoctor({ program, signal }: Commands): void {
 
 /** Runs all checks. */
 export async function diagnose(context: Context): Promise<Finding[]> {
-  return [checkNode(), checkConfig(context), ...(await checkMounts()), ...(await checkFromHere(context))];
+  return [
+    ...coded("node", [checkNode()]),
+    ...coded("configuration", [checkConfig(context)]),
+    ...coded("fuse", await checkMounts()),
+    ...coded("master", await checkFromHere(context)),
+  ];
+}
+
+/** Gives the code to the findings that have none. */
+function coded(code: string, findings: readonly Finding[]): Finding[] {
+  return findings.map((finding) => ({ code, ...finding }));
 }
 
 function checkNode(): Finding {
@@ -72,7 +90,8 @@ async function checkFromHere(context: Context): Promise<Finding[]> {
     const status = await askMasters(context);
     for (const master of status.masters) findings.push(...(await checkMaster(context, master, status.masters.length)));
     findings.push(...checkCluster(await context.client().facts(status, { signal: context.signal })));
-    findings.push(...(await checkCertificates(context, status)), ...(await checkSecrets(context, status)));
+    findings.push(...coded("certificates", await checkCertificates(context, status)));
+    findings.push(...coded("secrets", await checkSecrets(context, status)));
   } catch (error) {
     const known = toHeadpondError(error);
     findings.push({
@@ -86,11 +105,11 @@ async function checkFromHere(context: Context): Promise<Finding[]> {
 
 /** Checks the certificates that masters and workers present to this machine. */
 async function checkCertificates(context: Context, status: ClusterStatus): Promise<Finding[]> {
-  const tls = context.tls();
-  if (tls === undefined) return [];
-  const { clock } = context;
+  const fetchCertificate = certificateFetcher(context);
+  if (fetchCertificate === undefined) return [];
+  const { clock, signal } = context;
   const check = "certificates";
-  const parts = new MutualTls({ ...tls, clock });
+  const slots = new Slots({ name: "handshakes", limit: handshakesAtOnce, waitersMax: Number.POSITIVE_INFINITY });
   const nodes = [
     ...status.masters
       .filter(({ reachable }) => reachable !== false)
@@ -106,7 +125,7 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
   await Promise.all(
     nodes.map(async ({ id, address, isWorker }) => {
       try {
-        const seen = await fetchPeerCertificate(parts, parseAddress(address), askTimeoutMs);
+        const seen = await slots.run({ store: check, signal }, () => fetchCertificate(parseAddress(address)));
         if (seen === undefined) return;
         const left = daysLeft(seen, nowMs);
         first = Math.min(first, left);
@@ -118,11 +137,33 @@ async function checkCertificates(context: Context, status: ClusterStatus): Promi
       }
     }),
   );
-  if (findings.length === 0) {
+  // Through a tunnel, a cluster without TLS is no surprise.
+  if (findings.length === 0 && (Number.isFinite(first) || context.tls() !== undefined)) {
     const message = Number.isFinite(first) ? `the first expires in ${first} days` : "no node presents one: TLS is off";
     findings.push({ check, state: Number.isFinite(first) ? "ok" : "warning", message });
   }
   return [...findings, ...unrestrictedWorkers(unrestricted.toSorted())];
+}
+
+/** Undefined if this command uses neither TLS nor a tunnel. */
+function certificateFetcher(
+  context: Context,
+): ((address: Address) => Promise<X509Certificate | undefined>) | undefined {
+  const { clock } = context;
+  const [url, tls] = [context.via(), context.tls()];
+  if (url === undefined) {
+    const parts = tls && new MutualTls({ ...tls, clock });
+    return parts && ((address) => fetchPeerCertificate(parts, address, askTimeoutMs));
+  }
+  const given = context.token();
+  const token = async () => (typeof given === "function" ? await given() : given)?.trim();
+  const tunnel = new TunnelNetwork({ url, token, clock, logger: silentLogger });
+  return async (address) => {
+    const socket = await tunnel.open(address, AbortSignal.timeout(tunnelHandshakeMs));
+    const certificate = (socket as Partial<TLSSocket>).getPeerX509Certificate?.();
+    socket.destroy();
+    return certificate;
+  };
 }
 
 function unrestrictedWorkers(ids: readonly string[]): Finding[] {
@@ -195,8 +236,7 @@ async function checkMaster(context: Context, master: MasterStatus, count: number
       server.version === version
         ? { check: `${name}: version`, state: "ok", message: version }
         : { check: `${name}: version`, state: "warning", message: `${server.version}, this program ${version}` },
-      checkClock(name, skewMs),
-      ...(master.role === "leader" ? checkStamps(server) : []),
+      ...coded("clock", [checkClock(name, skewMs), ...(master.role === "leader" ? checkStamps(server) : [])]),
       server.freeBytes >= freeBytesMin
         ? { check: `${name}: disk`, state: "ok", message: `${formatBytes(server.freeBytes)} free` }
         : {

@@ -6,7 +6,17 @@ import type { ClusterFacts } from "../base/status/checks.ts";
 import type { MasterMethods } from "./master-service.ts";
 import type { ReplyOf, RequestOf } from "./method.ts";
 
-type Asked = "egressBudgets" | "policies" | "hooks" | "prices" | "why" | "kubernetesStatus" | "siteReports" | "sites";
+type Asked =
+  | "egressBudgets"
+  | "policies"
+  | "hooks"
+  | "prices"
+  | "why"
+  | "kubernetesStatus"
+  | "siteReports"
+  | "sites"
+  | "quotas"
+  | "mountHealth";
 export type AskLeader = <Name extends Asked>(
   name: Name,
   request: RequestOf<MasterMethods[Name]>,
@@ -26,7 +36,7 @@ export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: A
       return undefined;
     }
   };
-  const [budgets, policies, hooks, prices, why, kubernetes, siteReports, sites] = await Promise.all([
+  const [budgets, policies, hooks, prices, why, kubernetes, siteReports, sites, quotas] = await Promise.all([
     optional("egressBudgets", {}),
     optional("policies", {}),
     optional("hooks", {}),
@@ -35,10 +45,13 @@ export async function collectFacts(cluster: ClusterStatus, nowMs: number, ask: A
     optional("kubernetesStatus", {}),
     optional("siteReports", {}),
     optional("sites", {}),
+    optional("quotas", {}),
   ]);
+  // Any master answers this, but only the leader makes lookups. By now a client has been redirected there.
+  const health = leaderError === undefined ? await optional("mountHealth", {}) : undefined;
   return {
     ...{ cluster, nowMs, leaderError, kubernetes, siteReports, sites },
     ...{ budgets: budgets?.budgets, policies: policies?.policies, hooks: hooks?.hooks },
-    ...{ unpriced: prices?.unpriced, waits: why?.waits },
+    ...{ unpriced: prices?.unpriced, waits: why?.waits, quotas: quotas?.quotas, mounts: health?.mounts },
   };
 }

@@ -10,7 +10,7 @@ import { HeadpondError } from "../base/errors.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
-import type { Connection, Listener, Network, PeerCertificate } from "../io/network.ts";
+import type { Connection, Listener, Network } from "../io/network.ts";
 import type { Tracer } from "../io/tracing/tracer.ts";
 import { codecOf } from "./codec.ts";
 import { agree, type ClientHello, type PeerInfo, type ServerHello } from "./hello.ts";
@@ -71,8 +71,8 @@ export type RpcServerOptions<M extends Methods> = {
   readonly limits?: Partial<ServerLimits>;
   /** Answers the connections that ask for its service. They still end with this server. */
   readonly alongside?: RpcServer | undefined;
-  /** Throws to refuse a connection to this server's own service. */
-  readonly checkCertificate?: (certificate: PeerCertificate | undefined) => void;
+  /** Likewise answers the connections to this server's own service that have no client certificate. */
+  readonly withoutCertificate?: RpcServer | undefined;
 };
 
 export class RpcServer<M extends Methods = Methods> {
@@ -112,10 +112,9 @@ export class RpcServer<M extends Methods = Methods> {
       tracer: options.tracer,
       methods,
       route: (hello, certificate) => {
-        const { alongside, checkCertificate } = options;
+        const { alongside, withoutCertificate } = options;
         if (alongside !== undefined && alongside.#service.name === hello.service) return alongside.#host;
-        checkCertificate?.(certificate);
-        return this.#host;
+        return certificate === undefined && withoutCertificate !== undefined ? withoutCertificate.#host : this.#host;
       },
       welcome: (hello) => this.#welcome(hello),
       admit: (kind) => this.#admit(kind),

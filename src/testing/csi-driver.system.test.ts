@@ -227,6 +227,39 @@ test(
   },
 );
 
+test("a pod that a quota or a full cache refuses learns who protects the space", options, async () => {
+  await withNode(async (node, _hub, store) => {
+    const { run } = node.cluster;
+    for (const name of ["b", "c", "d"])
+      await writeModel(join(store, "acme", name), { "model.bin": Buffer.alloc(4.5 * MiB, name) });
+    await run("access", "on");
+    const podOf = async (namespace: string): Promise<PublishOptions> => {
+      const name = `pod:system:serviceaccount:${namespace}:default`;
+      await run("access", "grant", name, "load", "/");
+      return { namespace, token: (await run("tokens", "add", name)).stdout.trim() };
+    };
+    const [chat, search] = [await podOf("chat"), await podOf("search")];
+    const refused = (model: string, as: PublishOptions, details: RegExp) =>
+      assert.rejects(node.publish("refused", { model }, as), { code: status.RESOURCE_EXHAUSTED, details });
+    await run("quota", "set", "chat", "5MiB");
+    await node.publish("first", { model: "acme/b" }, chat);
+    const ownQuota = /team chat would exceed its quota of 5 MiB .* 4.5 MiB by a lease/;
+    await refused("acme/a", chat, ownQuota);
+    await node.publish("other", { model: "acme/a" }, search);
+    // The model is cached now, so it is the lease that is refused, and not the load.
+    await refused("acme/a", chat, ownQuota);
+    await refused("acme/c", search, /protected: 4.5 MiB by team chat, 1 MiB by team search/);
+    await node.unpublish("first");
+    await until("the lease is released", () => node.leaseCount() === 1);
+    await node.publish("second", { model: "acme/d" }, chat);
+
+    // The controller takes a deadline for a slow load, and would report no problem.
+    await node.cluster.master.process.stop("SIGKILL");
+    const stuck = node.publish("stuck", { model: "acme/c" }, { ...search, timeoutMs: 11_000 });
+    await assert.rejects(stuck, { code: status.UNAVAILABLE, details: /is not ready yet/ });
+  });
+});
+
 test("after an S3 key is rotated, new pods start without a restart or a refetch", options, async () => {
   const files = ["new/config.json", "new/model.safetensors", "old/config.json", "old/model.safetensors"];
   const objects = Object.fromEntries(files.map((name) => [name, JSON.stringify({ name })]));

@@ -2,6 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { HeadpondError } from "../base/errors.ts";
+import { checkCluster } from "../base/status/checks.ts";
 import { connect } from "../client/connect.ts";
 import { silentLogger } from "../io/logger.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
@@ -27,4 +29,21 @@ test("an update replaces a mount's options and keeps its cache, and a refused on
   await using file = await client.open("/models/acme/chat/model.safetensors");
   assert.equal(Buffer.from(await file.read({ position: 0, length: 7 })).toString(), "weights");
   assert.equal(cluster.store("/models").requests("read"), 0);
+});
+
+test("a store that refuses every request is a finding, until it answers again", async (context) => {
+  const cluster = await MemoryCluster.start({ workers: [{}], mounts: ["/models"] });
+  context.after(() => cluster.close());
+  await using client = connect({ masters: cluster.masters, logger: silentLogger });
+  const found = async () =>
+    checkCluster(await client.facts(await client.cluster())).filter(({ code }) => code === "mount");
+  const store = cluster.store("/models");
+  cluster.put("/models/acme/chat/config.json", "{}");
+  for (const operation of ["head", "list"] as const)
+    store.inject({ operation, fault: { kind: "error", error: new HeadpondError("denied", "the key is revoked") } });
+  for (const name of ["a", "b", "c"]) await assert.rejects(client.stat(`/models/${name}`), { code: "denied" });
+  assert.match((await found())[0]?.message ?? "", /all of the leader's recent requests/);
+  store.clearFaults();
+  await client.stat("/models/acme/chat/config.json");
+  assert.deepEqual(await found(), []);
 });

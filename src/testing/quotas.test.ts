@@ -9,6 +9,7 @@ import { parseAddress } from "../base/address.ts";
 import { loadConfig } from "../base/config.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
+import { checkCluster } from "../base/status/checks.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { modelCatalogue } from "../client/models/catalogue.ts";
@@ -199,6 +200,43 @@ test("a team's policies are loaded as far as its quota goes, and the others wait
     return problems.find((problem) => problem.includes("protected: 2 MiB by team chat, 1 MiB by team search"));
   });
   assert.ok((await root.free(b)).skippedPinned > 0);
+});
+
+test("a team at its quota is a finding for itself, for administrators and in the metrics", async (t) => {
+  const { cluster, root, chat, search } = await start(t);
+  const found = async (client: HeadpondClient) =>
+    checkCluster(await client.facts(await client.cluster())).flatMap(({ code, check }) =>
+      code === "quota" ? check : [],
+    );
+  await acquire(chat, a);
+  assert.deepEqual(await found(root), []);
+  await root.quotas.set("chat", "1.1MiB");
+  assert.deepEqual([await found(root), await found(chat), await found(search)], [["team chat"], ["team chat"], []]);
+  await eventually(
+    "it is a metric",
+    async () =>
+      /findings\{code="quota",state="warning"\} 1/.test(await (await fetch(`${cluster.master.http}/metrics`)).text()) ||
+      undefined,
+  );
+  await assert.rejects(root.quotas.list({ worker: "typo" as WorkerId }), { code: "not-found" });
+});
+
+test("a team sees its own waiting pods and counts the others, and a pod that has its volumes does not wait", async (t) => {
+  const { root, chat, search } = await start(t);
+  const pod = { node: worker, model: a, sinceMs: 0, cause: "loading", volumeCount: 1 };
+  for (const name of ["mounted", "half", "successor"]) await acquire(chat, a, `pod chat/${name}`);
+  await root.reportKubernetes({
+    pods: [
+      { ...pod, pod: "chat/refused", cause: "no-space" },
+      { ...pod, pod: "chat/mounted" },
+      { ...pod, pod: "chat/half", volumeCount: 2 },
+      { ...pod, pod: "chat/successor", sinceMs: Date.now() + 60_000 },
+    ],
+  });
+  const names = async (client: HeadpondClient) => (await client.kubernetesStatus()).pods.map((each) => each.pod);
+  assert.deepEqual([await names(chat), await names(search)], [["chat/refused", "chat/half", "chat/successor"], []]);
+  const findings = checkCluster(await search.facts(await search.cluster()));
+  assert.match(findings.find(({ code }) => code === "pod-stuck")?.message ?? "", /^1 pod of other teams/);
 });
 
 test("the setting is checked", () => {

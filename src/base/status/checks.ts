@@ -4,15 +4,18 @@
  * the facts. `doctor` adds what can be seen only from the machine that it runs on.
  */
 
+import type { QuotaStatus } from "../auth/quotas.ts";
 import type { ClusterStatus } from "../cluster.ts";
 import { type BudgetStatus, formatAmount } from "../egress/budget.ts";
 import { describeUnpricedMount } from "../egress/unpriced.ts";
 import { describeFeatureLevel } from "../feature-level-status.ts";
-import { formatCount, formatDuration } from "../units.ts";
+import { formatBytes, formatCount, formatDuration } from "../units.ts";
 import { checkArchive } from "./archives.ts";
-import { describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
+import { describeHidden, describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
 import { checkSiteMembership, type SiteMembership } from "./site-membership.ts";
 import { checkSiteReports, type SiteReports } from "./site-reports.ts";
+import { quotaRemedy } from "./space-remedies.ts";
+import type { MountHealth } from "./store-requests.ts";
 import { isStopped, type Wait } from "./waits.ts";
 
 export type Finding = {
@@ -49,6 +52,8 @@ export type ClusterFacts = {
   readonly hooks?: Maybe<readonly Hook[]>;
   readonly unpriced?: Maybe<readonly { readonly mount: string; readonly from: string }[]>;
   readonly waits?: Maybe<readonly Wait[]>;
+  readonly quotas?: Maybe<readonly QuotaStatus[]>;
+  readonly mounts?: Maybe<readonly MountHealth[]>;
   readonly kubernetes?: Maybe<KubernetesStatus>;
   readonly sites?: Maybe<SiteMembership>;
   readonly siteReports?: Maybe<SiteReports>;
@@ -57,6 +62,10 @@ export type ClusterFacts = {
 /** More lost workers, or more stuck pods, are one finding. */
 const namedMax = 3;
 const nodesNamedMax = 5;
+/** A team that protects this part of its quota is unlikely to fit another model. */
+const quotaFullRatio = 0.9;
+/** Fewer failed requests may be one caller's mistake. */
+const storeFailuresMin = 3;
 /** A controller that has reported may have been removed on purpose, so its silence is a warning for this long only. */
 const controllerMissedMs = 3_600_000;
 
@@ -75,6 +84,8 @@ export function checkCluster(facts: ClusterFacts): Finding[] {
     ...checkSiteReports(facts.siteReports ?? { sites: [] }),
     ...checkUpgrade(cluster),
     ...(cluster.archives ?? []).map((archive) => ({ code: "archive", ...checkArchive(archive) })),
+    ...(facts.mounts ?? []).flatMap(checkMount),
+    ...(facts.quotas ?? []).flatMap(checkQuota),
     ...budgets.map(checkBudget),
     ...policies.flatMap(({ name, problems }) => problems.map(warning("policy", `policy ${name}`))),
     ...checkWaits(waits),
@@ -142,7 +153,7 @@ function checkWorkers({ workers }: ClusterStatus): Finding[] {
 
 function checkKubernetes({ kubernetes, policies = [], nowMs }: ClusterFacts): Finding[] {
   if (kubernetes === undefined) return [];
-  const { pods, problem, silentMs, hasReported } = kubernetes;
+  const { pods, problem, silentMs, hasReported, hiddenBlockedCount = 0 } = kubernetes;
   const controller = { code: "controller", check: "controller", state: "warning" } as const;
   if (silentMs >= podLimits.silentMs) {
     // Each CachedModel is a policy with this prefix.
@@ -162,7 +173,27 @@ function checkKubernetes({ kubernetes, policies = [], nowMs }: ClusterFacts): Fi
       const finding = { code: "pod-stuck", check: "pods", state: "problem", sinceMs: first.sinceMs } as const;
       return [{ ...finding, message: `${message}${more}: ${first.detail ?? first.cause}`, ...(remedy && { remedy }) }];
     });
+  if (hiddenBlockedCount > 0) {
+    findings.push({ code: "pod-stuck", check: "pods", state: "warning", message: describeHidden(hiddenBlockedCount) });
+  }
   return problem === undefined ? findings : [...findings, { ...controller, message: problem }];
+}
+
+/** Masters and workers are judged apart, because they may have different credentials and routes. */
+function checkMount({ path, lookups, reads }: MountHealth): Finding[] {
+  const sides = [["the leader's", lookups] as const, ["the workers'", reads] as const];
+  const [who, requests] =
+    sides.find(([, { succeeded, failed }]) => succeeded === 0 && failed >= storeFailuresMin) ?? [];
+  if (requests === undefined) return [];
+  const message = `all of ${who} recent requests to its under store have failed: ${requests.lastError}`;
+  const remedy = "Check the store and the mount's credentials, which `headpond mount --update` changes.";
+  return [{ code: "mount", check: `mount ${path}`, state: "warning", message, remedy }];
+}
+
+function checkQuota({ team, worker, protectedBytes, limitBytes }: QuotaStatus): Finding[] {
+  if (limitBytes === undefined || protectedBytes < quotaFullRatio * limitBytes) return [];
+  const message = `protects ${formatBytes(protectedBytes)} on worker ${worker}, and its quota there is ${formatBytes(limitBytes)}`;
+  return [{ code: "quota", check: `team ${team}`, state: "warning", message, remedy: quotaRemedy }];
 }
 
 function checkBudget(budget: BudgetStatus): Finding {

@@ -1,6 +1,7 @@
 /** Pods that wait for a model volume, as the Kubernetes controller reports them to the leader. */
 
 import { Count, type Static, TimeMs, Type } from "../schema.ts";
+import { formatCount } from "../units.ts";
 import { overQuota, quotaRemedy } from "./space-remedies.ts";
 
 export const PendingPod = Type.Object({
@@ -15,6 +16,8 @@ export const PendingPod = Type.Object({
   cause: Type.String({ maxLength: 64 }),
   /** The kubelet's latest message about the volume. */
   detail: Type.Optional(Type.String({ maxLength: 1024 })),
+  /** Its model volumes. */
+  volumeCount: Type.Optional(Count),
 });
 export type PendingPod = Static<typeof PendingPod>;
 
@@ -31,6 +34,8 @@ export const KubernetesStatus = Type.Object({
   /** Since the last report, or since this leader was first asked. */
   silentMs: Count,
   hasReported: Type.Boolean(),
+  /** Blocked pods that the caller may not see. */
+  hiddenBlockedCount: Type.Optional(Count),
 });
 export type KubernetesStatus = Static<typeof KubernetesStatus>;
 
@@ -55,6 +60,13 @@ const podCauses: Readonly<Record<string, string | undefined>> = {
   invalid: "Correct the volume's attributes.",
   error: "Run `headpond doctor`, and read the log of the container csi on that node.",
 };
+
+/** Begins the holder of a volume's lease, and is followed by `namespace/name`. */
+export const podHolderPrefix = "pod ";
+
+export function describeHidden(count: number): string {
+  return `${formatCount(count, "pod")} of other teams cannot mount a model: details need the permission to read /`;
+}
 
 export function isBlocked({ cause }: Pick<PendingPod, "cause">): boolean {
   return cause !== "loading";

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
+import type { Finding } from "../../base/status/checks.ts";
 import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
@@ -74,13 +75,28 @@ test("one forwarded port and a token are enough for metadata and for data", asyn
     const status = JSON.parse(await ok("status", "--json")) as ClusterStatus;
     assert.equal(status.masters.filter(({ reachable }) => reachable !== false).length, 3);
     await ok("load", "/models/acme/a");
-    assert.equal((await cli("doctor")).stdout.match(/answers in/g)?.length, 3);
+    const findings = JSON.parse((await cli("doctor", "--json")).stdout) as Finding[];
+    assert.equal(findings.filter(({ message }) => message.startsWith("answers in")).length, 3);
+    assert.match(findings.find(({ code }) => code === "certificates")?.message ?? "", /expires in (89|90) days/);
+    assert.ok(findings.every(({ code }) => code !== undefined));
     await ok("fs", "cp", "/models/acme/a/model.bin", "./copy.bin");
     assert.ok(weights.equals(await readFile(join(directory, "copy.bin"))));
+    await ok("fs", "cp", "./copy.bin", "/models/upload.bin");
+    assert.ok(weights.equals(await readFile(join(directory, "store/upload.bin"))));
+    assert.match(await ok("logs", "level"), /worker +info/);
     assert.match(await ok("quota", "set", "search", "1GiB"), /chat +40% +settings\s+search +1GiB +command/);
     await assert.rejects(first.quotas.set("chat", "1GiB"), /access.quotas/);
     const metrics = await (await fetch(`http://${standby}/metrics`)).text();
     assert.match(metrics, /^headpond_master_tunnels \d$/m);
+  });
+
+  await t.test("a standby's chart and the table of several clusters know a stuck pod", async () => {
+    await first.reportKubernetes({ pods: [{ pod: "chat/a", node: "w", model: "a", sinceMs: 0, cause: "denied" }] });
+    await writeFile(
+      join(directory, "all.yaml"),
+      `clusters: { eu: { masters: ["http://${standby}"], tokenFile: token } }`,
+    );
+    assert.match((await runCli(["status", "--clusters", "all.yaml"], directory)).stdout, /eu .*pod chat.a on w cannot/);
   });
 
   await t.test("a tunnel needs a token, leads only to nodes, and never lends a certificate", async () => {

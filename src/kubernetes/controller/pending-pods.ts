@@ -55,6 +55,7 @@ export function pendingPods({ pods, events, volumes }: PodObjects, driver: strin
     const pod = {
       pod: `${metadata.namespace}/${metadata.name}`,
       node: spec.nodeName,
+      volumeCount: own.length,
       sinceMs: new Date(since).getTime(),
     };
     return wait === undefined ? [] : [{ ...pod, ...wait }];

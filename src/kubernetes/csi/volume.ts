@@ -68,6 +68,8 @@ export class Volume {
   #task: Task | undefined;
   /** What the task is doing or waiting for. */
   #status = "waiting for the masters";
+  /** The last attempt has failed, and the next has made no progress yet. */
+  #isFailing = false;
   #progressEventMs = Number.NEGATIVE_INFINITY;
   #waitingCalls = 0;
   #isMountingLazily = false;
@@ -86,7 +88,10 @@ export class Volume {
     return this.#task !== undefined;
   }
 
-  /** Throws `timeout` with the progress if `signal` fires first. The task then goes on. */
+  /**
+   * If `signal` fires first, throws `timeout` with the progress, or `unavailable` with the error that is being retried.
+   * The controller tells a slow load from a stuck pod by that. The task goes on.
+   */
   async publish(credentials: Credentials, signal: AbortSignal): Promise<void> {
     this.#credentials = credentials;
     this.#waitingCalls++;
@@ -94,7 +99,8 @@ export class Volume {
       await untilAborted(this.#start().published, signal);
     } catch (error) {
       if (error !== signal.reason) throw error;
-      throw new HeadpondError("timeout", `${this.#record.spec.model} is not ready yet: ${this.#status}`);
+      const code = this.#isFailing ? "unavailable" : "timeout";
+      throw new HeadpondError(code, `${this.#record.spec.model} is not ready yet: ${this.#status}`);
     } finally {
       this.#waitingCalls--;
     }
@@ -152,6 +158,7 @@ export class Volume {
 
   #finish(answer: () => void): void {
     this.#task = undefined;
+    this.#isFailing = false;
     this.#credentials = {};
     answer();
   }
@@ -169,6 +176,7 @@ export class Volume {
         // Each error that the kubelet gets doubles its pause, and after a success it does not call again.
         const isRetried = isTemporary(error) || isPublished === true;
         this.#status = error.message;
+        this.#isFailing = true;
         // The kubelet records the errors that it gets as events.
         if (isRetried || this.#waitingCalls === 0) {
           this.#event("Warning", isRetried ? "ModelDelayed" : "ModelFailed", `${spec.model}: ${error.message}`);
@@ -315,6 +323,7 @@ export class Volume {
     const { clock, access } = this.#deps;
     const { pod, spec } = this.#record;
     this.#status = describeProgress(job);
+    this.#isFailing = false;
     if (clock.monotonicMs() - this.#progressEventMs < volumeLimits.progressEventMs) return;
     this.#progressEventMs = clock.monotonicMs();
     const wait = await access.explain(job.id, pod && `${pod.namespace}/${pod.name}`, signal);

@@ -60,7 +60,7 @@ export class Volumes {
     return volumes;
   }
 
-  /** Idempotent. Throws `timeout` if `signal` fires first; the load then continues. */
+  /** Idempotent. Throws `timeout` or `unavailable` if `signal` fires first; the load then continues. */
   async publish(request: VolumeRequest, signal: AbortSignal): Promise<void> {
     const volume = await this.#changes.run(() => this.#volumeFor(request));
     try {

@@ -46,6 +46,7 @@ const chartRanges: ReadonlyMap<string, number> = new Map([
 const detailViews: Readonly<Record<string, string>> = {
   ...{ "no-workers": "workers", "worker-lost": "workers", "pod-stuck": "pods", controller: "pods", policy: "models" },
   ...{ archive: "mounts", hub: "mounts", unpriced: "mounts", budget: "costs", webhook: "events" },
+  ...{ mount: "mounts", quota: "teams" },
 };
 
 export const overview: View = async (visit) => {

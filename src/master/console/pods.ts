@@ -1,6 +1,14 @@
 /** The pods that wait for a model volume, and those that have one. */
 
-import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
+import {
+  describeHidden,
+  describePod,
+  isBlocked,
+  type KubernetesStatus,
+  type PendingPod,
+  podHolderPrefix,
+  podLimits,
+} from "../../base/status/pods.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { podWaitChart } from "./chart.ts";
 import { ago, badge, card, filterForm, link, paged, quiet, sentence, table, withCode } from "./components.ts";
@@ -8,8 +16,6 @@ import { type Content, html } from "./html.ts";
 import { matches, type View, type Visit } from "./view.ts";
 
 const pendingShownMax = 100;
-/** The holder of a volume's lease. */
-const holderPrefix = "pod ";
 
 export const pods: View = async (visit) => {
   const { api, context, query } = visit;
@@ -21,11 +27,11 @@ export const pods: View = async (visit) => {
   ]);
   const pending = status.pods.filter(({ pod, node, model }) => matches(term, pod, node, model));
   const volumes = leases.filter(
-    ({ holder, worker, path }) => holder.startsWith(holderPrefix) && matches(term, holder, worker, path),
+    ({ holder, worker, path }) => holder.startsWith(podHolderPrefix) && matches(term, holder, worker, path),
   );
   const { rows, pager } = paged(visit, volumes);
   const columns = [
-    { title: "Pod", cell: ({ holder }: (typeof rows)[number]) => holder.slice(holderPrefix.length) },
+    { title: "Pod", cell: ({ holder }: (typeof rows)[number]) => holder.slice(podHolderPrefix.length) },
     { title: "Worker", cell: ({ worker }: (typeof rows)[number]) => link("worker", { id: worker }, worker) },
     { title: "Model", cell: ({ path }: (typeof rows)[number]) => link("model", { path }, path) },
     { title: "Size", isNumber: true, cell: ({ bytes }: (typeof rows)[number]) => formatBytes(bytes) },
@@ -38,7 +44,7 @@ export const pods: View = async (visit) => {
     body: [
       card(
         `${formatCount(pending.length, "pod")} waiting`,
-        pendingTable(visit, pending, status.hasReported ? "No pod is waiting." : "No controller has reported pods."),
+        pendingTable(visit, pending, whyNone(status, term)),
         filterForm(visit, "Filter by pod, node or model"),
       ),
       card("Pod wait time", podWaitChart(samples, visit.nowMs)),
@@ -46,6 +52,13 @@ export const pods: View = async (visit) => {
     ],
   };
 };
+
+function whyNone({ hasReported, silentMs, hiddenBlockedCount = 0 }: KubernetesStatus, term: string): string {
+  if (!hasReported) return "No controller has reported pods.";
+  if (silentMs >= podLimits.silentMs) return "The controller has stopped reporting, so waiting pods are unknown.";
+  if (hiddenBlockedCount > 0) return `${describeHidden(hiddenBlockedCount)}.`;
+  return term === "" ? "No pod is waiting." : "No waiting pod matches.";
+}
 
 export function pendingTable(visit: Visit, pending: readonly PendingPod[], none: Content = ""): Content {
   const reason = (pod: PendingPod): Content => {

@@ -145,6 +145,9 @@ export class Quotas implements TeamSpace {
   statuses(worker?: WorkerId): QuotaStatus[] {
     const claimsOf = Map.groupBy(this.#claims(), ({ team }) => team);
     const workers = this.#deps.registry.serving().filter(({ id }) => id === (worker ?? id));
+    if (worker !== undefined && workers.length === 0) {
+      throw new HeadpondError("not-found", `no worker ${worker} is in service: see \`headpond status\``);
+    }
     return [...new Set([everyTeam, ...this.store.teams(), ...claimsOf.keys()])].sort(compareText).map((team) => {
       const limitOn = this.#limitOf(team);
       const usage = new TeamUsage(team, claimsOf.get(team) ?? [], limitOn);

@@ -10,6 +10,7 @@ import type { Handlers, RequestContext } from "../../rpc/server.ts";
 /** A scrape gets the last result and never waits. It starts new checks if that is older than this. */
 const checksAgeMs = 10_000;
 const checksTimeoutMs = 10_000;
+const unchecked: Finding = { code: "unchecked", check: "leader", state: "warning", message: "the checks failed" };
 
 /** `handlers` are those below access control. */
 export function addFindingMetrics(
@@ -27,7 +28,9 @@ export function addFindingMetrics(
         deadlineMs,
         remainingMs: () => deadlineMs - clock.monotonicMs(),
       },
-      ...{ remote: "", peer: { software: "headpond", role: "master", name: "metrics" }, certificate: undefined },
+      ...{ remote: "", peer: { software: "headpond", role: "master", name: "metrics" } },
+      // Some handlers go by the caller, and show only a node everything.
+      certificate: { name: "metrics", isPart: true },
     };
     const cluster = await handlers.clusterStatus({}, context);
     const facts = await collectFacts(
@@ -45,9 +48,8 @@ export function addFindingMetrics(
       if (!leads()) findings = [];
       else if (clock.monotonicMs() >= nextMs) {
         nextMs = Number.POSITIVE_INFINITY;
-        // A master that closes or steps down meanwhile has nothing to report.
         void check()
-          .catch(() => (findings = []))
+          .catch(() => (findings = [unchecked]))
           .then(() => (nextMs = clock.monotonicMs() + checksAgeMs));
       }
       return Array.from(Map.groupBy(findings, ({ code, state }) => `${code} ${state}`).values(), (all) => ({

@@ -1,22 +1,49 @@
 /** The Kubernetes controller's latest report. Only the leader has it, in memory. */
 
-import { type KubernetesReport, type KubernetesStatus, podLimits } from "../../base/status/pods.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
+import {
+  isBlocked,
+  type KubernetesReport,
+  type KubernetesStatus,
+  type PendingPod,
+  podHolderPrefix,
+  podLimits,
+} from "../../base/status/pods.ts";
 import type { Clock } from "../../io/clock.ts";
 
 type Heard = { readonly term: number; readonly atMs: number; readonly report: KubernetesReport | undefined };
 
+type Dependencies = {
+  readonly clock: Clock;
+  readonly term: () => number;
+  /** A worker has the name of its node. */
+  readonly leasesOn: (node: string) => readonly Pick<LeaseStatus, "holder" | "createdMs">[];
+};
+
 export class KubernetesReports {
   readonly #clock: Clock;
+  readonly #leasesOn: Dependencies["leasesOn"];
   readonly #term: () => number;
   #heard: Heard | undefined;
 
-  constructor(parts: { readonly clock: Clock; readonly term: () => number }) {
+  constructor(parts: Dependencies) {
+    this.#leasesOn = parts.leasesOn;
     this.#clock = parts.clock;
     this.#term = parts.term;
   }
 
   receive(report: KubernetesReport): void {
-    this.#heard = { term: this.#term(), atMs: this.#clock.monotonicMs(), report };
+    const pods = report.pods.filter((pod) => isBlocked(pod) || !this.#hasVolumes(pod));
+    this.#heard = { term: this.#term(), atMs: this.#clock.monotonicMs(), report: { ...report, pods } };
+  }
+
+  /** Kubernetes does not say which volumes are mounted, so the report includes pods that wait for something else. */
+  #hasVolumes({ pod, node, sinceMs, volumeCount = Number.POSITIVE_INFINITY }: PendingPod): boolean {
+    // An older lease belongs to an earlier pod of the same name.
+    const own = this.#leasesOn(node).filter(
+      ({ holder, createdMs }) => holder === podHolderPrefix + pod && createdMs >= sinceMs,
+    );
+    return own.length >= volumeCount;
   }
 
   /** Of the pods that wait now: 0 if none does, undefined without a current report. */

@@ -5,7 +5,7 @@
 
 import { noAudit } from "../../base/auth/audit.ts";
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
-import { type InodeId, type JobId } from "../../base/ids.ts";
+import { type InodeId, type JobId, type WorkerId } from "../../base/ids.ts";
 import { hubSettingsDefault, wholeHubUri } from "../../base/models/hub-settings.ts";
 import { type Path } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
@@ -250,7 +250,11 @@ export function makeServices(context: MasterContext, parts: Components) {
     access,
   });
   const { readLeases } = parts.state;
-  const kubernetes = new KubernetesReports({ clock, term: () => leadership.journal.status().term });
+  const kubernetes = new KubernetesReports({
+    clock,
+    term: () => leadership.journal.status().term,
+    leasesOn: (node) => registry.get(node as WorkerId)?.leases ?? [],
+  });
   const activity = new Activity({
     kubernetes,
     registry,

@@ -8,6 +8,7 @@ import type { TestCluster } from "../processes/cluster.ts";
 import { type StartedRole, startRole } from "../processes/role-process.ts";
 
 export type PublishOptions = {
+  readonly namespace?: string;
   readonly account?: string;
   readonly token?: string;
   readonly hubToken?: string;
@@ -56,12 +57,12 @@ export class CsiNode {
   async publish(
     pod: string,
     attributes: object,
-    { account = "default", token, hubToken, timeoutMs }: PublishOptions = {},
+    { namespace = "team", account = "default", token, hubToken, timeoutMs }: PublishOptions = {},
   ) {
     const targetPath = this.targetOf(pod);
     mkdirSync(dirname(targetPath), { recursive: true });
     const fromKubelet = {
-      ...{ "pod.name": pod, "pod.namespace": "team", "pod.uid": pod, "serviceAccount.name": account },
+      ...{ "pod.name": pod, "pod.namespace": namespace, "pod.uid": pod, "serviceAccount.name": account },
       ...(token === undefined ? {} : { "serviceAccount.tokens": JSON.stringify({ headpond: { token } }) }),
     };
     const prefixed = Object.entries(fromKubelet).map(([key, value]) => [`csi.storage.k8s.io/${key}`, value]);

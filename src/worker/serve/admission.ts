@@ -80,6 +80,12 @@ export class Admission {
     return hasSecret || certificate?.isPart === true ? request.serve(unchanged) : this.#admitClient(request);
   }
 
+  /** Whether clients need a ticket. A starting worker first waits for a master's answer. */
+  async checksTickets(): Promise<boolean> {
+    await this.#state.firstContact;
+    return this.#state.isOn;
+  }
+
   /** Whether an admitted client may also read this file. */
   mayRead(id: FileVersionId, ticket: string | undefined): boolean {
     try {

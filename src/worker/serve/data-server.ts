@@ -33,6 +33,7 @@ import type { FileRoutes } from "./file-routes.ts";
 import { type MasterRelay, relayLimits } from "./master-relay.ts";
 import type { ObjectRoutes } from "./object-routes.ts";
 import type { PeerRoutes } from "./peer-routes.ts";
+import { ticketOnlyHandlers } from "./ticket-only-handlers.ts";
 
 export type DataServerOptions = {
   readonly workerId: WorkerId;
@@ -90,9 +91,14 @@ export class DataServer {
     };
     const relaying =
       relay && new RpcServer({ service: masterService, handlers: relay.handlers, self, clock, logger, limits });
+    const handlers = ticketOnlyHandlers(options.rpc, options.admission);
+    const ticketOnly =
+      options.tls?.mode === "require"
+        ? new RpcServer({ service: workerService, handlers, self, clock, logger, limits })
+        : undefined;
     this.#rpc = new RpcServer({
       alongside: relaying as RpcServer | undefined,
-      checkCertificate: (certificate) => this.#requireCertificate(certificate),
+      withoutCertificate: ticketOnly as RpcServer | undefined,
       service: workerService,
       handlers: options.rpc,
       self,
@@ -136,7 +142,7 @@ export class DataServer {
     this.#options.spans?.close();
   }
 
-  /** Clients without a certificate may connect while access control is on, but only to read through the relay. */
+  /** Clients without a certificate may connect while access control is on, but only for the relay and with a ticket. */
   #requireCertificate(certificate: PeerCertificate | undefined): void {
     if (certificate === undefined && this.#options.tls?.mode === "require") throw whyNotTaken("", false);
   }
@@ -148,12 +154,12 @@ export class DataServer {
     const isRead = method === "GET" || method === "HEAD";
     if (empty !== "" || version !== "v1" || rest.length > 0) throw noRoute(request);
     const { headers, certificate } = request;
-    const takesTicket = isRead && (kind === relayRoute || kind === "files") && this.#options.isAccessOn();
-    if (!takesTicket) this.#requireCertificate(certificate);
+    const subject = subjectOf(request, kind, first);
+    if (subject === undefined || !this.#options.isAccessOn()) this.#requireCertificate(certificate);
     if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
     return admission.admit({
       shown: { certificate, part: headers[partHeader], ticket: headers[ticketHeader] },
-      subject: subjectOf(request, kind, first),
+      subject,
       serve: (redact, ticketHolder) => {
         // A starting worker may have learned meanwhile that access control is off, and then no ticket was checked.
         if (ticketHolder === undefined) this.#requireCertificate(certificate);

@@ -657,3 +657,48 @@ tests:
     input_series:
       - { series: "headpond_master_home_changes_failing", values: "2x50 0x20" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondHomeChangesFailing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="quota",state="warning"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: HeadpondTeamAtQuota
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A team has used 90 % of its quota on a worker. headpond quota ls names it.
+              runbook: docs/operations/troubleshooting.md#a-team-is-at-its-quota
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="hub",state="warning"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 65m, alertname: HeadpondTeamAtQuota }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="mount",state="warning"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: HeadpondMountFailing
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: All requests to an under store fail. headpond doctor names the mount and the error.
+              runbook: docs/operations/troubleshooting.md#under-stores
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="hub",state="warning"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 65m, alertname: HeadpondMountFailing }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="no-workers",state="warning"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 65m
+        alertname: HeadpondCheckFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, code: no-workers }
+            exp_annotations:
+              summary: A check has reported a problem or warning for an hour. headpond doctor has the remedy.
+              runbook: docs/operations/troubleshooting.md#a-check-fails
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="pod-stuck",state="warning"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 65m, alertname: HeadpondCheckFailing }]

@@ -286,3 +286,25 @@ groups:
         annotations:
           summary: This site cannot apply its home's changes. headpond doctor says why.
           runbook: docs/operations/troubleshooting.md#a-site-is-cut-off-or-behind
+      - alert: HeadpondTeamAtQuota
+        expr: max(headpond_master_findings{code="quota"}) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: A team has used 90 % of its quota on a worker. headpond quota ls names it.
+          runbook: docs/operations/troubleshooting.md#a-team-is-at-its-quota
+      - alert: HeadpondMountFailing
+        expr: max(headpond_master_findings{code="mount"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: All requests to an under store fail. headpond doctor names the mount and the error.
+          runbook: docs/operations/troubleshooting.md#under-stores
+      # Every finding that has no rule of its own.
+      - alert: HeadpondCheckFailing
+        expr: max by (code) (headpond_master_findings{code!~"no-leader|master-down|states|worker-lost|pod-stuck|controller|wait|policy|budget|archive|quota|mount|site|site-silent|home"}) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: A check has reported a problem or warning for an hour. headpond doctor has the remedy.
+          runbook: docs/operations/troubleshooting.md#a-check-fails

@@ -1,5 +1,7 @@
 /** Rules of the methods for logs, reports and benchmarks. */
 
+import { teamOf } from "../../../base/auth/quotas.ts";
+import { isBlocked } from "../../../base/status/pods.ts";
 import type { diagnosticsMethods } from "../../../rpc/master/diagnostics.ts";
 import { administrator, member } from "./callers.ts";
 import type { RulesOf } from "./rule.ts";
@@ -19,7 +21,15 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
     workerCertificate: "deny",
     aliases: "ignore",
     // The report names the pods and models of every team.
-    view: () => ({ show: ({ silentMs, hasReported }) => ({ pods: [], silentMs, hasReported }) }),
+    view: ({ caller, grants }) => ({
+      show: ({ pods, silentMs, hasReported }) => {
+        const team = teamOf(caller, grants);
+        const { own = [], others = [] } = Object.groupBy(pods, ({ pod }) =>
+          pod.split("/")[0] === team ? "own" : "others",
+        );
+        return { pods: own, silentMs, hasReported, hiddenBlockedCount: others.filter(isBlocked).length };
+      },
+    }),
   },
   logLevel: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   setLogLevel: { ...administrator, audit: "change", workerCertificate: "deny", aliases: "ignore" },

@@ -1,0 +1,43 @@
+/**
+ * The data port's methods for callers without a client certificate while TLS is required, such as a laptop behind a
+ * tunnel. Each needs a master's ticket, and a node's token counts for nothing.
+ */
+
+import { whyNotTaken } from "../../io/tls/reasons.ts";
+import type { Handlers, RequestContext } from "../../rpc/server.ts";
+import type { WorkerMethods } from "../../rpc/worker-service.ts";
+import type { Admission } from "./admission.ts";
+
+type Handler = (request: unknown, context: RequestContext) => unknown;
+
+/** Leases are left out: they are for processes on the worker's node, and a release needs no ticket. */
+const offered: ReadonlySet<string> = new Set<keyof WorkerMethods>([
+  "read",
+  "logLevel",
+  "setLogLevel",
+  "nodeReport",
+  "benchInspect",
+  "benchDisks",
+  "benchLink",
+  "benchOrigin",
+]);
+
+export function ticketOnlyHandlers(
+  handlers: Handlers<WorkerMethods>,
+  admission: Pick<Admission, "checksTickets">,
+): Handlers<WorkerMethods> {
+  const limited =
+    (handler: Handler): Handler =>
+    async (request, context) => {
+      if (context.peer.token !== undefined || !(await admission.checksTickets())) refuse();
+      return handler(request, context);
+    };
+  const entries = Object.entries(handlers as Record<string, Handler>);
+  return Object.fromEntries(
+    entries.map(([name, handler]) => [name, offered.has(name) ? limited(handler) : refuse]),
+  ) as Handlers<WorkerMethods>;
+}
+
+function refuse(): never {
+  throw whyNotTaken("", false);
+}
