@@ -103,7 +103,9 @@ export class Leases {
     }
     const holder = options.holder.slice(0, holderLengthMax).toWellFormed();
     const contact: Contact = { worker, key };
-    const status = await this.#retrying(options, async (call) => {
+    // With an address no master is asked, so a retry would lack a ticket too.
+    const retrying = { ...options, isRetried: options.address === undefined ? isTemporary : isUnreachable };
+    const status = await this.#retrying(retrying, async (call) => {
       const { path, address, ticket, owner, team } = await this.#prepare(options, kind, call);
       contact.address = address;
       const request = { worker, key, path, directory, kind, durationMs: Math.ceil(durationMs), holder };
@@ -206,9 +208,12 @@ export class Leases {
   }
 
   /** All lease requests are idempotent. */
-  async #retrying<T>(options: CallOptions, attempt: (call: CallOptions) => Promise<T>): Promise<T> {
+  async #retrying<T>(
+    options: CallOptions & { readonly isRetried?: (error: unknown) => boolean },
+    attempt: (call: CallOptions) => Promise<T>,
+  ): Promise<T> {
     const { clock } = this.#parts;
-    const { signal, timeoutMs = timeoutMsDefault } = options;
+    const { signal, timeoutMs = timeoutMsDefault, isRetried = isTemporary } = options;
     const untilMs = clock.monotonicMs() + timeoutMs;
     let verifying: HeadpondError | undefined;
     for (;;) {
@@ -216,7 +221,7 @@ export class Leases {
       try {
         return await attempt({ timeoutMs: Math.min(leftMs, attemptMs), ...(signal === undefined ? {} : { signal }) });
       } catch (error) {
-        if (!isTemporary(error) || signal?.aborted === true) throw error;
+        if (!isRetried(error) || signal?.aborted === true) throw error;
         const failure = toHeadpondError(error);
         // The deadline may cut the last attempt short, which says less than the worker's progress.
         if (failure.code === "unavailable") verifying = isVerifyingProblem(failure.message) ? failure : undefined;
@@ -229,6 +234,9 @@ export class Leases {
 
 /** Includes a ticket from a master whose signing key the worker has not received yet. */
 function isTemporary(error: unknown): boolean {
-  const { code, details } = toHeadpondError(error);
-  return details?.["ticket"] === true || ["unavailable", "timeout", "unknown-outcome"].includes(code);
+  return toHeadpondError(error).details?.["ticket"] === true || isUnreachable(error);
+}
+
+function isUnreachable(error: unknown): boolean {
+  return ["unavailable", "timeout", "unknown-outcome"].includes(toHeadpondError(error).code);
 }

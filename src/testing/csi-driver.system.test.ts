@@ -243,7 +243,7 @@ test("a pod that a quota or a full cache refuses learns who protects the space",
       assert.rejects(node.publish("refused", { model }, as), { code: status.RESOURCE_EXHAUSTED, details });
     await run("quota", "set", "chat", "5MiB");
     await node.publish("first", { model: "acme/b" }, chat);
-    const ownQuota = /team chat would exceed its quota of 5 MiB .* 4.5 MiB by a lease/;
+    const ownQuota = /team chat would exceed its quota of 5 MiB .*4.5 MiB by a lease/;
     await refused("acme/a", chat, ownQuota);
     await node.publish("other", { model: "acme/a" }, search);
     // The model is cached now, so it is the lease that is refused, and not the load.

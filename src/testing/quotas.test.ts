@@ -107,7 +107,9 @@ test("a lease counts against the caller's team, whatever it claims, and a shared
   assert.equal(lease?.team, undefined);
   const request = { worker, path: b, directory, holder: "pod other/x" };
   await assert.rejects(chat.leases.acquire({ ...request, team: "other" }), overQuota("chat"));
-  // As the CSI driver does it.
+  // As the CSI driver does it. Without a node's credential it must learn at once that it needs a ticket.
+  const direct = { ...request, address: cluster.workers[0]?.wire.address ?? "", timeoutMs: 3_600_000 };
+  await assert.rejects(chat.leases.acquire(direct), { code: "unauthenticated" });
   await assert.rejects(node.leases.acquire({ ...request, team: "chat" }), overQuota("chat"));
   const raw = cluster.master.connect("hp_chat_secret");
   t.after(() => raw.close());
