@@ -3,6 +3,7 @@
 import { readFile } from "node:fs/promises";
 import { text } from "node:stream/consumers";
 import { HeadpondError } from "../base/errors.ts";
+import { checkSiteReports, isCutOff, type SiteReports } from "../base/status/site-reports.ts";
 import { formatDuration, parseDurationMs } from "../base/units.ts";
 import type { HomeStatus, SiteStatus } from "../client/connect.ts";
 import { type Commands, leaf } from "./core/command.ts";
@@ -88,12 +89,18 @@ async function list(context: Context, signal: AbortSignal): Promise<void> {
     const report = reports.sites.find(({ name }) => name === site.name);
     return {
       ...site,
-      ...(report && { report: { state: report.state, ageMs: report.ageMs, workers: report.health?.workers } }),
+      ...(report && {
+        report: {
+          state: report.isCloned === true ? "cloned" : report.state,
+          ageMs: report.ageMs,
+          workers: report.health?.workers,
+        },
+      }),
     };
   });
   const nowMs = context.clock.wallMs();
-  context.output.result({ sites: rows, ...(home && { home }) }, () => {
-    if (home !== undefined) showHome(context, home);
+  context.output.result({ sites: rows, ...(home && { home: { ...home, link: reports.home } }) }, () => {
+    if (home !== undefined) showHome(context, home, reports.home);
     if (home !== undefined && rows.length === 0) return;
     context.output.list(
       rows,
@@ -118,14 +125,28 @@ function describeInvitation({ invitationExpiresMs: expiresMs }: SiteStatus, nowM
   return expiresMs <= nowMs ? "expired" : `expires in ${formatDuration(expiresMs - nowMs)}`;
 }
 
-function showHome({ output }: Context, { name, address, state, paths, problems }: HomeStatus): void {
-  output.facts([
-    ["home", address],
-    ["this site", name],
-    ["state", output.state(state)],
-    ["paths", paths.join(" ")],
-    ...problems.map((problem): [string, string] => ["problem", problem]),
-  ]);
+function showHome({ output, clock }: Context, home: HomeStatus, link?: SiteReports["home"]): void {
+  const rows = describeHome(home, link, clock.wallMs());
+  output.facts(rows.map(([name, value]) => [name, name === "state" ? output.state(value) : value]));
+}
+
+/** `link` is undefined unless the site follows its home. */
+export function describeHome(home: HomeStatus, link: SiteReports["home"], nowMs: number): [string, string][] {
+  const rows: [string, string][] = [
+    ["home", home.address],
+    ["this site", home.name],
+    ["state", home.state],
+    ["paths", home.paths.join(" ")],
+  ];
+  const problems = [...home.problems];
+  if (link !== undefined) {
+    const since = new Date(nowMs - link.silentMs).toISOString().replace(/\.\d+/, "");
+    rows.push(["link", isCutOff(link) ? `no reply since ${since}` : "connected"]);
+    for (const { state, message, remedy } of checkSiteReports({ sites: [], home: link })) {
+      if (state !== "ok") problems.push(remedy === undefined ? message : `${message}. ${remedy}`);
+    }
+  }
+  return [...rows, ...problems.map((problem): [string, string] => ["problem", problem])];
 }
 
 async function readInvitation(given: string): Promise<string> {

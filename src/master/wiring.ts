@@ -93,7 +93,11 @@ export function makeMaster(context: MasterContext) {
     term: () => leadership.journal.status().term,
   });
   const jobs = makeJobs(context, state, leader, workers, models, egress, orders, { selections, quotas });
-  const mirror = new HomeMirror({ documents: () => namespace.documents, proposer });
+  const mirror = new HomeMirror({
+    ...{ namespace, proposer },
+    documents: () => namespace.documents,
+    homeAddress: (): string | undefined => sites.membership.address,
+  });
   const aliases = new AliasStore({ documents: () => namespace.documents, proposer }, mirror);
   const automation = makeAutomation({
     namespace,
@@ -182,6 +186,7 @@ export function makeMaster(context: MasterContext) {
     ...{ automation, aliases, mirror, revisions, leadership, namespace, slices, metrics, clock, logger },
     models: models.models,
     refresh: hooks.refresh,
+    hubRoot: hubRoot ?? hubRootDefault,
     handlers: (): Handlers<MasterMethods> => services.unguarded,
     settled: () => orders.settled,
     leads: () => leadership.leads,

@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { Path } from "../base/path.ts";
 import { checkSiteMembership } from "../base/status/site-membership.ts";
+import { siteReportLimits } from "../base/status/site-reports.ts";
 import { newSecretKey, SecretKeys } from "../io/crypto/seal.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { silentLogger } from "../io/logger.ts";
@@ -11,6 +13,7 @@ import { Metrics } from "../io/metrics.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { issue, makeAuthority } from "../io/tls/authority.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
+import { sendInPages } from "../master/follow/report-pages.ts";
 import type { Application } from "../master/sites/home-store.ts";
 import { parseInvitation } from "../master/sites/invitation.ts";
 import { MountSecrets } from "../master/state/mount-secrets.ts";
@@ -118,6 +121,10 @@ test("a site joins from its settings, reads only its paths, and keeps no secret 
 
   const client = connect(token());
   await assert.rejects(client.call(methods.stat, { path: "/private" }), { code: "denied" });
+  assert.deepEqual((await client.call(methods.identify, {})).grants.map(({ path }) => path).toSorted(), [
+    "/adapters",
+    "/models",
+  ]);
   // The relay passes no changes on, and the master refuses them too.
   const direct = home.connect(token());
   t.after(() => direct.close());
@@ -267,8 +274,43 @@ test("a site gets nothing while a worker has not yet learned that access control
   await Promise.all([assert.rejects(client.call(methods.stat, { path: "/private" })), assert.rejects(listed)]);
 });
 
-test("an invitation to /, which no site could mount, is refused", async (t) => {
-  await assert.rejects((await startHome(t)).invite({ paths: ["/models", "/"] }), { message: /cannot mount \// });
+test("an invitation to a path that no site could mount is refused", async (t) => {
+  const { home, invite } = await startHome(t);
+  await home.client.call(methods.create, { path: "/adapters/file" });
+  const refusals = {
+    "/": /cannot mount \//,
+    "/modles": /\/modles, which does not exist: check the name/,
+    "/models/*": /patterns are not expanded/,
+    "/adapters/file": /which is a file/,
+  };
+  for (const [path, message] of Object.entries(refusals)) {
+    await assert.rejects(invite({ paths: ["/models", path] }), { message });
+  }
+});
+
+test("the longest report passes the relay, and copies of a site keep their tokens", async (t) => {
+  const { home, invite, connect } = await startHome(t);
+  const { name, secret } = parseInvitation(await invite());
+  const renew = async (token?: string): Promise<string> => {
+    const tokenId = token?.split("_")[1];
+    const request = { name, secret, key: "k".repeat(32), ...(tokenId && { tokenId }) };
+    return (await connect().call(methods.admitSite, request)).token;
+  };
+  const shared = await renew();
+  const original = await renew(shared);
+  await connect(await renew(shared)).call(methods.stat, { path: "/models" });
+
+  const client = connect(original);
+  const versions = Array.from({ length: siteReportLimits.versionsMax }, (_, i) => ({
+    ...{ path: `/models/acme/adapter-${i}/v1` as Path, commit: "a".repeat(40), policy: "adapters" },
+    ...{ state: "ready" as const, readyWorkers: 1, wantedWorkers: 1, aliases: ["prod"] },
+  }));
+  const health = { workers: 1, pendingModels: 0, findings: [], waits: [] };
+  const reply = await sendInPages({ health, versionsTag: "t", versions }, (page) =>
+    client.call(methods.reportSite, page),
+  );
+  const { sites } = await home.client.call(methods.siteReports, { path: "/" });
+  assert.deepEqual([reply.versionsTag, sites[0]?.versions.length], ["t", versions.length]);
 });
 
 test("a home refuses its own invitation, which stays valid", async (t) => {

@@ -39,6 +39,8 @@ export const Alias = Type.Object({
   heldAt: Type.Optional(ModelVersion),
   /** The newest last. */
   history: Type.Array(AliasSwitch),
+  /** At a site: home created it. Home changes and removes only these. */
+  isFromHome: Type.Optional(Type.Boolean()),
 });
 export type Alias = Static<typeof Alias>;
 

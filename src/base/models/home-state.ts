@@ -50,6 +50,8 @@ export const HomeEntry = Type.Object({
   paths: Type.Optional(Type.Array(PathSchema)),
   policy: Type.Optional(StoredPolicy),
   model: Type.Optional(HomeModel),
+  /** Written by a site that is cut off: the wall time of home's last reply. */
+  repliedMs: Type.Optional(Count),
 });
 export type HomeEntry = Static<typeof HomeEntry>;
 

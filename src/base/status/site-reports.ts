@@ -8,6 +8,8 @@ export const siteReportLimits = {
   /** A site whose last report is older than this counts as silent. */
   silentMs: 30_000,
   versionsMax: 20_000,
+  /** Of the versions in one request, as JSON. With the rest of a report they stay below the relay's limit. */
+  pageBytesMax: 256 * 1024,
   /** Of findings, and of waits. */
   listedMax: 50,
   textCharactersMax: 500,
@@ -65,6 +67,8 @@ export const SiteView = Type.Object({
   ageMs: Count,
   health: Type.Optional(SiteHealth),
   versions: Type.Array(ReportedVersion),
+  /** Several clusters report under this name. */
+  isCloned: Type.Optional(Type.Boolean()),
 });
 export type SiteView = Static<typeof SiteView>;
 
@@ -73,11 +77,12 @@ export const SiteReports = Type.Object({
   /** Present at a site: its connection to home. */
   home: Type.Optional(
     Type.Object({
-      /** Since home last replied to this leader. */
+      /** Since home last replied. If the link failed while no master ran, since this leader started. */
       silentMs: Count,
       error: Type.Optional(Type.String()),
-      /** Changes that could not be applied. */
+      /** Changes that could not be applied, and a report that home refuses. */
       problems: Type.Array(Type.String()),
+      isCloned: Type.Optional(Type.Boolean()),
     }),
   ),
 });
@@ -89,6 +94,10 @@ export const silentSiteRemedy = "Check the site's masters and their connection t
 export function describeSilence({ state, ageMs }: Pick<SiteView, "state" | "ageMs">): string | undefined {
   if (state === "unknown") return "has not reported to this leader yet";
   return state === "silent" ? `has sent no report for ${formatDuration(ageMs)}` : undefined;
+}
+
+export function isCutOff({ silentMs, error }: NonNullable<SiteReports["home"]>): boolean {
+  return silentMs >= siteReportLimits.silentMs || error !== undefined;
 }
 
 type SiteFinding = { code: string; check: string; state: "ok" | "warning" | "problem"; message: string };
@@ -105,20 +114,31 @@ export function checkSiteReports({ sites, home }: SiteReports): (SiteFinding & {
     if (findings.length > 0) return findings.map(({ state, message }) => ({ code: "site", check, state, message }));
     return [{ code: "site", check, state: "ok", message: `${site.state}, ${formatCount(workers, "worker")}` }];
   });
-  if (home === undefined) return ofSites;
+  const cloned = [
+    ...sites.flatMap(({ name, isCloned }) => (isCloned === true ? `site ${name}` : [])),
+    ...(home?.isCloned === true ? ["home"] : []),
+  ].map((check) => ({ ...clonedFinding, check }));
+  return [...cloned, ...ofSites, ...(home === undefined ? [] : checkHomeLink(home))];
+}
+
+const clonedFinding = {
+  code: "site-cloned",
+  state: "problem",
+  message: "several clusters use this site's credential, such as a restored copy, so home's view of it is unreliable",
+  remedy: "Run `headpond sites leave` at the copy, and invite it under a name of its own.",
+} as const;
+
+function checkHomeLink(home: NonNullable<SiteReports["home"]>): (SiteFinding & { remedy?: string })[] {
   const about = { code: "home", check: "home" };
-  if (home.silentMs < siteReportLimits.silentMs && home.error === undefined) {
+  if (!isCutOff(home)) {
     const problems = home.problems.map((message): SiteFinding => ({ ...about, state: "warning", message }));
-    return [
-      ...ofSites,
-      ...(problems.length > 0 ? problems : [{ ...about, state: "ok", message: "connected" } as const]),
-    ];
+    return problems.length > 0 ? problems : [{ ...about, state: "ok", message: "connected" }];
   }
   const state = home.silentMs < siteReportLimits.silentMs ? "warning" : "problem";
   const message = `no reply for ${formatDuration(home.silentMs)}${home.error === undefined ? "" : `: ${home.error}`}`;
   const remedy =
     "Check the connection to home. Cached models are served, with the aliases that this site last received.";
-  return [...ofSites, { ...about, state, message, remedy }];
+  return [{ ...about, state, message, remedy }];
 }
 
 /** Bounds a text, and removes the characters that could control a terminal or reorder a line. */

@@ -189,6 +189,7 @@ async function locateInCluster(
   const root = parsePath(settings.root);
   const asWritten = { path, source: "cluster", repository: parseModelPath(repository.name, root) } as const;
   let status: FileStatus | undefined;
+  let storeError: HeadpondError | undefined;
   let hasAskedHub = false;
   const noted: HubLookup | undefined = hub && {
     ...hub,
@@ -198,16 +199,23 @@ async function locateInCluster(
     },
   };
   try {
-    status = await statIfExists(client, path, call);
+    status = await statIfExists(client, path, call).catch((error: unknown) => {
+      // Only the store can deny a directory `name@v1`, but the version `name/v1` may be cached.
+      if (revision === undefined || offline || !isHeadpondError(error, "under-store")) throw error;
+      storeError = error;
+      return undefined;
+    });
     // One word may be an organisation, whose files must not be listed. Only the masters know a published `main`.
     const isPlain = status !== undefined && status.attributes[mainAttribute] === undefined;
     if (isPlain && (offline || !repository.name.includes("/"))) return asWritten;
     const limited = status === undefined ? call : { timeoutMs: listingTimeoutMs, ...call };
     const resolver = new ModelResolver({ client, rootOf: () => root, hub: status ? undefined : noted, call: limited });
     const found = await resolver.find(repository, revision ?? "main");
+    if (found === undefined && storeError !== undefined) throw storeError;
     return found === undefined ? status && asWritten : located(found, path);
   } catch (error) {
     if (hasAskedHub || call.signal?.aborted === true) throw error;
+    if (storeError !== undefined) throw storeError;
     // A directory that the caller may not see still takes the name from the Hub.
     if (status !== undefined || isHeadpondError(error, "denied")) return asWritten;
     // Not an error yet: the name may be that of an alias which is about to be set.

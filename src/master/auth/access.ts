@@ -21,7 +21,7 @@ import { expiryOf, lineageOf } from "../../base/auth/lineage.ts";
 import { teamOf } from "../../base/auth/quotas.ts";
 import type { Visibility } from "../../base/auth/redaction.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { parsePath, rootPath } from "../../base/path.ts";
+import { isWithin, parsePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { SecretKeys } from "../../io/crypto/seal.ts";
 import { digestHex, equalSecrets } from "../../io/hash/hash.ts";
@@ -56,7 +56,7 @@ export class Requester {
     this.source = source;
     this.policy = policy;
     this.expiresMs = expiresMs;
-    this.grants = policy.grants.filter((grant) => isFor(grant, caller));
+    this.grants = policy.grants.filter((grant) => isFor(grant, caller) && isInScope(grant, caller));
     const prefixes = (right: Right): string[] =>
       reachOf(caller, right, this.grants).map((path) => (path === rootPath ? "/" : `${path}/`));
     this.#prefixes = {
@@ -88,6 +88,11 @@ export class Requester {
     for (let i = 0; i < prefixes.length; i++) if (isPlainlyBelow(path, prefixes[i] as string)) return true;
     return false;
   }
+}
+
+/** A grant outside a token's scope gives it nothing, and would only reveal a path. */
+function isInScope({ path }: Grant, { within }: Caller): boolean {
+  return within?.some((limit) => isWithin(path, limit.path) || isWithin(limit.path, path)) ?? true;
 }
 
 /**

@@ -52,7 +52,9 @@ export class FollowService {
   }
 
   report(request: Request<"reportSite">, context: RequestContext): Reply<"reportSite"> {
-    return { versionsTag: this.#deps.tracker.receive(this.#deps.siteOf(context), request) };
+    const { tracker, siteOf } = this.#deps;
+    const site = siteOf(context);
+    return { versionsTag: tracker.receive(site, request), ...(tracker.isCloned(site.name) && { isCloned: true }) };
   }
 
   /** At a site that no longer has a home: returns whether there was anything to release. */

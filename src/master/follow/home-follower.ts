@@ -7,12 +7,14 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { HomeBucket, HomeEntry } from "../../base/models/home-state.ts";
 import type { SiteReports } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
+import { randomId } from "../../io/crypto/random-secret.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
-import type { HomeMirror } from "../policies/home-mirror.ts";
+import { entryKeys, type HomeMirror } from "../policies/home-mirror.ts";
 import { type Buckets, bucketsOf, tagOf } from "./buckets.ts";
 import type { MirrorApplier } from "./mirror-applier.ts";
+import { sendInPages } from "./report-pages.ts";
 import type { CheckedHealth, SiteReporter } from "./site-reporter.ts";
 
 export type FollowLimits = {
@@ -65,6 +67,9 @@ export class HomeFollower {
   #leads = false;
   #heardMs = 0;
   #error: string | undefined;
+  /** Why the last report failed, although home answers polls. */
+  #reportError: string | undefined;
+  #isCloned = false;
 
   constructor(dependencies: HomeFollowerDependencies) {
     this.#deps = dependencies;
@@ -72,10 +77,18 @@ export class HomeFollower {
 
   /** Undefined unless this cluster is a site. */
   get status(): SiteReports["home"] {
-    if (this.#deps.home() === undefined) return undefined;
-    const problems = [...this.#pending.values()].flatMap(({ error }) => error ?? []).slice(0, problemsMax);
-    const silentMs = Math.round(this.#deps.clock.monotonicMs() - this.#heardMs);
-    return { silentMs, problems, ...(this.#error && { error: this.#error }) };
+    const { home, mirror, clock } = this.#deps;
+    if (home() === undefined) return undefined;
+    const errors = [this.#reportError, ...[...this.#pending.values()].map(({ error }) => error)];
+    const problems = errors.filter((error) => error !== undefined).slice(0, problemsMax);
+    const { repliedMs = Number.POSITIVE_INFINITY } = mirror.entries.get(entryKeys.lastReply) ?? {};
+    const silentMs = Math.round(Math.max(clock.monotonicMs() - this.#heardMs, clock.wallMs() - repliedMs));
+    return {
+      silentMs,
+      problems,
+      ...(this.#error && { error: this.#error }),
+      ...(this.#isCloned && { isCloned: true }),
+    };
   }
 
   start(): void {
@@ -83,11 +96,12 @@ export class HomeFollower {
     this.#leads = true;
     this.#term = new AbortController();
     this.#heardMs = clock.monotonicMs();
-    this.#error = undefined;
     this.#pending.clear();
     mirror.entries.forget();
-    // The previous leader may have journaled a change without applying it.
-    for (const entry of mirror.entries.all()) this.#enqueue(entry);
+    const wasCutOff = mirror.entries.get(entryKeys.lastReply) !== undefined;
+    this.#error = wasCutOff ? "the link was down before this leader started" : undefined;
+    this.#reportError = undefined;
+    this.#isCloned = false;
     const { signal } = this.#term;
     this.#loops = Promise.all([this.#poll(signal), this.#apply(signal), this.#report(signal)]);
   }
@@ -138,9 +152,18 @@ export class HomeFollower {
         if (this.#error === undefined) logger.warn("could not follow home; will retry", { error });
         this.#error = error.message;
         waitMs = 0;
+        await this.#recordLastReply().catch(() => {});
         await this.#sleep(limits.retryMs, signal);
       }
     }
+  }
+
+  /** Once per outage, so that the next leader knows since when it lasts. */
+  async #recordLastReply(): Promise<void> {
+    const { mirror, clock } = this.#deps;
+    const key = entryKeys.lastReply;
+    const repliedMs = Math.round(clock.wallMs() - (clock.monotonicMs() - this.#heardMs));
+    if (mirror.paths.length > 0) await mirror.entries.change(key, (now) => now ?? { key, tag: "cut off", repliedMs });
   }
 
   async #store(buckets: readonly HomeBucket[], before: Buckets, signal: AbortSignal): Promise<void> {
@@ -167,9 +190,14 @@ export class HomeFollower {
   }
 
   async #apply(signal: AbortSignal): Promise<void> {
-    const { clock, limits } = this.#deps;
+    const { mirror, clock, limits } = this.#deps;
     const running = new Map<string, Promise<void>>();
+    let served: string | undefined;
     while (!signal.aborted) {
+      // Also at the start, because the previous leader may have journaled a change without applying it.
+      const now = mirror.paths.map((path) => `${path} ${mirror.covers(path)} ${mirror.isOwnStore(path)}`).join();
+      if (now !== served) for (const entry of mirror.entries.all()) this.#enqueue(entry);
+      served = now;
       for (const [key, pending] of this.#pending) {
         if (running.size >= appliesAtOnce) break;
         if (running.has(key) || pending.dueMs > clock.monotonicMs()) continue;
@@ -202,6 +230,7 @@ export class HomeFollower {
 
   async #report(signal: AbortSignal): Promise<void> {
     const { reporter, clock, logger, limits } = this.#deps;
+    const sender = randomId();
     let checked: CheckedHealth | undefined;
     let [checkMs, tagAtHome, pendingAtHome] = [0, "", -1];
     while (!signal.aborted) {
@@ -218,8 +247,10 @@ export class HomeFollower {
           if (checked === undefined || isDue) checked = await reporter.health(signal);
           if (isDue || versionsTag !== tagAtHome || pendingModels !== pendingAtHome) {
             const health = { ...checked, pendingModels, workers: reporter.workerCount };
-            const request = { health, versionsTag, ...(versionsTag !== tagAtHome && { versions }) };
-            tagAtHome = (await home("reportSite", request, { signal, timeoutMs: callTimeoutMs })).versionsTag;
+            const request = { health, versionsTag, sender, ...(versionsTag !== tagAtHome && { versions }) };
+            const options = { signal, timeoutMs: callTimeoutMs };
+            const reply = await sendInPages(request, (page) => home("reportSite", page, options));
+            [tagAtHome, this.#isCloned, this.#reportError] = [reply.versionsTag, reply.isCloned === true, undefined];
             pendingAtHome = pendingModels;
             if (isDue) checkMs = beganMs + limits.reportMs;
           }
@@ -227,7 +258,10 @@ export class HomeFollower {
         }
       } catch (error) {
         // The poll reports a link that is down.
-        if (!signal.aborted && this.#error === undefined) logger.warn("could not report to home", { error });
+        if (!signal.aborted && this.#error === undefined) {
+          if (this.#reportError === undefined) logger.warn("could not report to home", { error });
+          this.#reportError = `could not report to home: ${toHeadpondError(error).message}`;
+        }
       }
       await this.#sleep(restMs, signal);
     }

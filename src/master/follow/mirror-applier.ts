@@ -1,16 +1,18 @@
 /**
  * Makes a site's policies, versions and aliases match its copy of home's state. Every step is idempotent, and a new
  * leader repeats them all. An alias moves only after the site has listed its target, so a link that fails in between
- * leaves the old target in place.
+ * leaves the old target in place. It then waits for a cached copy (policies/alias-switches.ts). Paths that home does not
+ * serve, and the site's own aliases, are never changed.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
-import { type Alias, splitAlias } from "../../base/models/aliases.ts";
+import { type Alias, isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
-import { refPath, snapshotOf } from "../../base/models/hub-layout.ts";
+import { directoryOfRepository, refPath, repositoryOfDirectory, snapshotOf } from "../../base/models/hub-layout.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { mainAttribute } from "../../base/models/version-names.ts";
-import { type Path, parentPath } from "../../base/path.ts";
+import { baseName, isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
+import { PathPattern } from "../../base/path-pattern.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers } from "../../rpc/server.ts";
@@ -30,7 +32,8 @@ export type MirrorApplierDependencies = {
   readonly aliases: AliasStore;
   readonly refresh: Pick<StoreRefresh, "look">;
   readonly revisions: Pick<Revisions, "find">;
-  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "mountOf" | "statFresh">;
+  readonly leadership: Pick<Leadership, "namespace" | "proposer" | "statFresh">;
+  readonly hubRoot: Path;
   readonly handlers: () => Handlers<MasterMethods>;
   readonly clock: Clock;
 };
@@ -45,7 +48,15 @@ export class MirrorApplier {
   /** Applies what it can, then throws the first failure. */
   async applyPolicies(): Promise<void> {
     const { mirror, automation } = this.#deps;
-    const wanted = mirror.entries.all("policy ").flatMap(({ policy }) => policy ?? []);
+    const served = mirror.paths.filter((path) => mirror.covers(path));
+    const isServed = (pattern: string): boolean => {
+      const { base } = PathPattern.parse(pattern, rootPath);
+      return served.some((root) => isWithin(base, root) || isWithin(root, base));
+    };
+    const wanted = mirror.entries
+      .all("policy ")
+      .flatMap(({ policy }) => (policy === undefined ? [] : { ...policy, match: policy.match.filter(isServed) }))
+      .filter(({ match }) => match.length > 0);
     const names = new Set(wanted.map(({ name }) => mirroredName(name)));
     for (const { policy } of automation.policies.rules()) {
       if (policy.owner === homeOwner && !names.has(policy.name)) await automation.policies.remove(policy.name);
@@ -66,29 +77,61 @@ export class MirrorApplier {
     if (failure !== undefined) throw failure;
   }
 
-  /** Applies what it can, then throws the first failure. */
+  /** Applies what it can, then throws the first failure. Skips a model that home does not serve here. */
   async applyModel(model: HomeModel, signal: AbortSignal): Promise<void> {
-    const { aliases } = this.#deps;
+    const { aliases, mirror } = this.#deps;
+    if (!mirror.covers(model.path)) {
+      if (mirror.isOwnStore(model.path)) await this.removeAliases(model.path);
+      return;
+    }
     let failure: HeadpondError | undefined;
+    const listed: HomeVersion[] = [];
     const unreachable = new Set<Path>();
     if (model.isFromHub === true && model.versions.length === 0) await this.#nameCommits(model.path, model);
     for (const version of model.versions) {
-      await this.#publish(model, version, signal).catch((thrown: unknown) => {
+      try {
+        await this.#publish(model, version, signal);
+        listed.push(version);
+      } catch (thrown) {
         const error = toHeadpondError(thrown);
         failure ??= error;
         // A version that is gone or has changed at home is the same there, so its aliases still follow.
         if (!isHeadpondError(error, "not-found", "version-mismatch")) unreachable.add(version.path);
-      });
+      }
     }
     signal.throwIfAborted();
+    let refusal: HeadpondError | undefined;
     for (const alias of model.aliases) {
-      if (!unreachable.has(alias.target.path)) await aliases.mirror(alias.path, alias);
+      const { path } = alias.target;
+      try {
+        this.#requireServed(path);
+        const defers = listed.some((version) => isSameVersion(version, alias.target, model.path));
+        if (!unreachable.has(path)) await aliases.mirror(alias, { defers });
+      } catch (thrown) {
+        refusal ??= toHeadpondError(thrown);
+      }
     }
     await this.removeAliases(model.path, model.aliases);
     if (model.main !== undefined && unreachable.size === 0)
       await this.#setAttribute(model.path, mainAttribute, model.main);
     if (failure !== undefined) throw failure;
     if (model.versions.some(({ commit, listing }) => commit !== listing)) await this.#learnAccess(model.path, signal);
+    await this.#learnVacancy(model.path);
+    if (refusal !== undefined) throw refusal;
+  }
+
+  /** Looks up the directories that would hide a Hub repository, so that its bare name resolves without home. */
+  async #learnVacancy(path: Path): Promise<void> {
+    const { mirror, leadership, hubRoot } = this.#deps;
+    const repository = repositoryOfDirectory(baseName(path));
+    if (repository?.kind !== "model") return;
+    for (const name of [repository.name, directoryOfRepository(repository)]) {
+      const directory = parsePath(`${hubRoot}/${name}`);
+      if (!mirror.covers(directory)) continue;
+      await leadership.statFresh(directory).catch((error: unknown) => {
+        if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
+      });
+    }
   }
 
   /** Records whether a Hub repository is public, so that its first pod can start while home is unreachable. */
@@ -114,8 +157,8 @@ export class MirrorApplier {
   async removeAliases(series: Path, except: readonly Alias[] = []): Promise<void> {
     const { aliases } = this.#deps;
     for (const { path } of aliases.of(series)) {
-      const isOwn = splitAlias(path).series === series;
-      if (isOwn && !except.some((alias) => alias.path === path)) await aliases.mirror(path, undefined);
+      const isOfSeries = splitAlias(path).series === series;
+      if (isOfSeries && !except.some((alias) => alias.path === path)) await aliases.unmirror(path);
     }
   }
 
@@ -123,6 +166,7 @@ export class MirrorApplier {
   async #publish(model: HomeModel, { path, commit }: HomeVersion, signal: AbortSignal): Promise<void> {
     const { automation, refresh, revisions, leadership } = this.#deps;
     const { namespace } = leadership;
+    this.#requireServed(path);
     await this.#nameCommits(path, model);
     const directory = namespace.find(path);
     const known = directory === undefined ? [] : namespace.revisions(directory.inodeId);
@@ -130,7 +174,7 @@ export class MirrorApplier {
     if (!recent.some((revision) => revision.commit === commit)) {
       // In the Hub's layout, a file beside the commits says what `main` means.
       const refs = snapshotOf(path) ? [{ path: refPath(model.path, "main") as Path, isTree: false }] : [];
-      await refresh.look([{ path: this.#mounted(path), isTree: true }, ...refs]);
+      await refresh.look([{ path, isTree: true }, ...refs]);
       if ((await revisions.find(path, "main", signal)).commit !== commit) {
         const why = "it was overwritten at home before this site could list it";
         throw new HeadpondError("version-mismatch", `commit ${commit} of ${path} is unavailable: ${why}`);
@@ -146,15 +190,14 @@ export class MirrorApplier {
     const isDigest = isFromHub !== true && !snapshotOf(path) && own.every(({ commit, listing }) => commit === listing);
     const known = leadership.namespace.find(path);
     if (isDigest && known?.attributes[homeCommitsAttribute] === undefined) return;
-    const { attributes } = known ?? (await leadership.statFresh(this.#mounted(path)));
+    const { attributes } = known ?? (await leadership.statFresh(path));
     const value = isDigest ? undefined : withHomeCommits(attributes[homeCommitsAttribute], own);
     await this.#setAttribute(path, homeCommitsAttribute, value);
   }
 
-  #mounted(path: Path): Path {
-    const { leadership } = this.#deps;
-    if ((leadership.mountOf(path) ?? leadership.mountOf(parentPath(path) ?? path)) !== undefined) return path;
-    throw new HeadpondError("unavailable", `${path} is not mounted at this site yet`);
+  #requireServed(path: Path): void {
+    if (this.#deps.mirror.covers(path)) return;
+    throw new HeadpondError("unavailable", `${path} is not mounted from home at this site: see \`headpond sites\``);
   }
 
   async #setAttribute(path: Path, name: string, value: string | undefined): Promise<void> {

@@ -40,6 +40,8 @@ export type SiteReporterDependencies = {
 
 export class SiteReporter {
   readonly #deps: SiteReporterDependencies;
+  /** Of the last list, before it was cut to `versionsMax`. */
+  #versionCount = 0;
 
   constructor(dependencies: SiteReporterDependencies) {
     this.#deps = dependencies;
@@ -62,6 +64,7 @@ export class SiteReporter {
         { path, commit, state: "ready", readyWorkers, wantedWorkers: 0, aliases: this.#aliasesOf({ path, commit }) },
       ];
     });
+    this.#versionCount = driven.length + others.length;
     return [...driven, ...others].slice(0, versionsMax);
   }
 
@@ -82,7 +85,7 @@ export class SiteReporter {
     );
     const seconds = ((measured?.finishedMs ?? 0) - (measured?.startedMs ?? 0)) / 1000;
     return {
-      findings: worstFindings(checkCluster(facts))
+      findings: [...this.#overflow(), ...worstFindings(checkCluster(facts))]
         .slice(0, listedMax)
         .map(({ code = "", check, state, message }) => ({
           code,
@@ -100,6 +103,12 @@ export class SiteReporter {
       egress,
       ...(measured !== undefined && seconds > 0 && { bytesPerSecond: Math.round(measured.originBytes / seconds) }),
     };
+  }
+
+  #overflow(): Pick<ReturnType<typeof checkCluster>[number], "code" | "check" | "state" | "message">[] {
+    if (this.#versionCount <= versionsMax) return [];
+    const message = `it lists only ${versionsMax} of ${this.#versionCount} versions, and an alias that waits for one of the others never moves: let policies retain fewer`;
+    return [{ code: "site", check: "report", state: "warning", message }];
   }
 
   #rowsOf(decision: Decision): ReportedVersion[] {

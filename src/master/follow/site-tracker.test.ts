@@ -78,3 +78,22 @@ it("sends 5,000 entries in bounded replies, and then only the bucket of a change
   assert.equal(own.length, all.length);
   assert.equal(differingBuckets(bucketsOf(all.slice(1)), bucketsOf(own).tags).length, 1);
 });
+
+it("reports two clusters under one name, but not a failover, until one of them stops", () => {
+  const { time, tracker } = start();
+  const isReportedAfter = (senders: string): boolean => {
+    for (const sender of senders) tracker.receive(site, { health, versionsTag: "t", versions: [], sender });
+    return checkSiteReports({ sites: tracker.views() }).some(({ code }) => code === "site-cloned");
+  };
+  assert.equal(isReportedAfter("aababbcc"), false);
+  assert.equal(isReportedAfter("dcdc"), true);
+  time.nowMs += 60_000;
+  assert.equal(isReportedAfter("cce"), false);
+});
+
+it("takes a list of versions only when it has every page", () => {
+  const { tracker } = start();
+  const send = (first: number) =>
+    tracker.receive(site, { health, versionsTag: "t", versions: [row], page: { first, total: 3 } });
+  assert.deepEqual([0, 2, 0, 1, 1, 2].map(send), ["", "", "", "", "", "t"]);
+});

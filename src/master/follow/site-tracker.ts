@@ -3,6 +3,7 @@
  * wait. A new leader starts without reports, and counts each site's silence from the start of its term.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { drivesSite, type SiteRollout, type StoredPolicy } from "../../base/models/policies.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import {
@@ -31,7 +32,18 @@ type Heard = {
   versions: ReadonlyMap<Path, readonly ReportedVersion[]>;
   /** Whether the site had the whole desired state when it last asked. */
   hasState: boolean;
+  /** The pages so far of each sender's next list of versions. */
+  readonly incoming: BoundedMap<string, { readonly tag: string; readonly rows: ReportedVersion[] }>;
+  /** The senders of the latest reports, without repeats in a row. */
+  senders: readonly string[];
+  /** Monotonic time. */
+  clonedUntilMs: number;
 };
+type Report = RequestOf<MasterMethods["reportSite"]>;
+
+const sendersMax = 8;
+/** After a failover, a late report of the old leader makes two senders return. Only copies of a site cause more. */
+const returnsMax = 2;
 
 export type SiteTrackerDependencies = {
   /** The sites that have joined and are not revoked. */
@@ -58,8 +70,11 @@ export class SiteTracker {
   }
 
   /** Returns the tag of the versions that are now known. Drops what lies outside the site's paths. */
-  receive(site: Site, { health, versionsTag, versions }: RequestOf<MasterMethods["reportSite"]>): string {
+  receive(site: Site, report: Report): string {
+    const { health, versionsTag } = report;
     const heard = this.#of(site.name);
+    this.#noteSender(heard, report);
+    const versions = assemble(heard, report);
     // Without its versions, a report would vouch for outdated ones.
     if (versions === undefined && versionsTag !== heard.versionsTag) return heard.versionsTag;
     const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
@@ -82,6 +97,11 @@ export class SiteTracker {
     return versionsTag;
   }
 
+  /** Whether several clusters have recently reported under this name. */
+  isCloned(name: string): boolean {
+    return this.#deps.clock.monotonicMs() < this.#of(name).clonedUntilMs;
+  }
+
   /** With the versions at or below `path`, if one is given. */
   views(path?: Path): SiteView[] {
     return this.#deps.sites().map(({ name, paths }) => {
@@ -94,6 +114,7 @@ export class SiteTracker {
         ...this.#stateOf(heard),
         ...(heard.health && { health: heard.health }),
         versions,
+        ...(this.isCloned(name) && { isCloned: true }),
       };
     });
   }
@@ -170,6 +191,15 @@ export class SiteTracker {
     });
   }
 
+  #noteSender(heard: Heard, { sender = "" }: Report): void {
+    if (heard.senders.at(-1) === sender) return;
+    const returns = heard.senders.includes(sender);
+    heard.senders = [...heard.senders, sender].slice(-sendersMax);
+    if (returns && heard.senders.length - new Set(heard.senders).size > returnsMax) {
+      heard.clonedUntilMs = this.#deps.clock.monotonicMs() + siteReportLimits.silentMs;
+    }
+  }
+
   #stateOf({ atMs, health, hasState }: Heard): Pick<SiteView, "state" | "ageMs"> {
     const ageMs = Math.round(this.#deps.clock.monotonicMs() - atMs);
     if (ageMs >= siteReportLimits.silentMs) return { state: "silent", ageMs };
@@ -180,11 +210,33 @@ export class SiteTracker {
   #of(name: string): Heard {
     let heard = this.#heard.get(name);
     if (heard === undefined) {
-      heard = { atMs: this.#deps.clock.monotonicMs(), versionsTag: "", versions: new Map(), hasState: false };
+      heard = {
+        atMs: this.#deps.clock.monotonicMs(),
+        versionsTag: "",
+        versions: new Map(),
+        hasState: false,
+        incoming: new BoundedMap({ entriesMax: 2 }),
+        senders: [],
+        clonedUntilMs: Number.NEGATIVE_INFINITY,
+      };
       this.#heard.set(name, heard);
     }
     return heard;
   }
+}
+
+/** The whole list of versions, once its last page has arrived. Pages may be repeated; after a gap they are dropped. */
+function assemble({ incoming }: Heard, report: Report): readonly ReportedVersion[] | undefined {
+  const { versions, page, versionsTag: tag, sender = "" } = report;
+  if (versions === undefined || page === undefined) return versions;
+  const known = incoming.get(sender);
+  const before = known?.tag === tag ? known.rows : [];
+  incoming.delete(sender);
+  if (page.first > before.length || page.total > siteReportLimits.versionsMax) return undefined;
+  const rows = [...before.slice(0, page.first), ...versions];
+  if (rows.length >= page.total) return rows.slice(0, page.total);
+  incoming.set(sender, { tag, rows });
+  return undefined;
 }
 
 function covers({ paths }: Site, path: Path): boolean {

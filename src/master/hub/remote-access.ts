@@ -27,7 +27,8 @@ export class RemoteAccess {
   constructor(parts: Parts) {
     this.#parts = parts;
     this.#records = new HubRecords(parts);
-    this.#mirror = new HomeMirror({ documents: () => parts.namespace.documents, proposer: parts.proposer });
+    const { namespace, proposer } = parts;
+    this.#mirror = new HomeMirror({ documents: () => namespace.documents, proposer, namespace });
   }
 
   /** `ask` asks the other cluster. */

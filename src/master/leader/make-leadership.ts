@@ -1,7 +1,9 @@
 /** Builds the leader's view of the namespace and its under stores: metadata sync, intents and leadership checks. */
 
+import { hubRootDefault } from "../../base/models/model-roots.ts";
 import { type MasterContext } from "../options.ts";
 import { type StateParts } from "../state/make-state.ts";
+import { AbsentNames } from "../sync/absent-names.ts";
 import { NamespaceSyncView } from "../sync/view.ts";
 import { WorkerStorageSync } from "../sync/worker-storage-sync.ts";
 import { Intents } from "./intents.ts";
@@ -16,6 +18,7 @@ export function makeLeadership(context: MasterContext, { proposer, stores, slice
     wasKnown: (mountId, relative) => namespace.wasKnown(mountId, relative),
     proposer,
     storeOf: (mount) => stores.of(mount),
+    absentNames: new AbsentNames({ namespace, proposer, hubRoot: context.hubRoot ?? hubRootDefault }),
     slices,
     clock,
     logger,

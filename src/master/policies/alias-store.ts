@@ -29,7 +29,7 @@ export type Followed = {
   readonly path: Path;
 };
 
-type Home = Pick<HomeMirror, "covers" | "model">;
+type Home = Pick<HomeMirror, "covers" | "isOwnStore">;
 
 export class AliasStore {
   readonly #stored: StoredDocuments<Alias>;
@@ -127,6 +127,8 @@ export class AliasStore {
         version: (now?.version ?? 0) + 1,
         ...(heldAt === undefined ? {} : { heldAt }),
         history: isThere ? history : [...history, step].slice(-historyMax),
+        // After a site has left, home may take its aliases back, unless they have since been set in another store.
+        ...(now?.isFromHome === true && this.#home?.isOwnStore(to.path) === false && { isFromHome: true }),
       };
     }) as Promise<Alias>;
   }
@@ -146,8 +148,7 @@ export class AliasStore {
 
   /** Returns false if the alias did not exist. */
   async remove(path: Path): Promise<boolean> {
-    // An alias from before the cluster became a site can still be removed.
-    if (this.#home?.model(splitAlias(path).series) !== undefined) this.requireOwn(path);
+    if (this.get(path) !== undefined) this.requireOwn(path);
     let wasThere = false;
     await this.#change(path, (now) => {
       wasThere = now !== undefined;
@@ -156,18 +157,43 @@ export class AliasStore {
     return wasThere;
   }
 
-  /** Throws `denied` at a site, for an alias in home's paths. */
+  /** Whether only this site's home may set the alias. One from before the cluster became a site stays its own. */
+  isManaged(path: Path): boolean {
+    if (this.#home?.covers(splitAlias(path).series) !== true) return false;
+    const alias = this.get(path);
+    return alias === undefined || alias.isFromHome === true;
+  }
+
+  /** Throws `denied` if `isManaged`. */
   requireOwn(path: Path): void {
-    if (this.#home?.covers(splitAlias(path).series) !== true) return;
+    if (!this.isManaged(path)) return;
     throw new HeadpondError(
       "denied",
       `${path} is managed by this site's home: change it there, and every site follows`,
     );
   }
 
-  /** Stores an alias as home has it, or removes it. */
-  async mirror(path: Path, alias: Alias | undefined): Promise<void> {
-    await this.#change(path, (now) => (JSON.stringify(now) === JSON.stringify(alias) ? now : alias));
+  /**
+   * Stores an alias as home has it. With `defers`, a new target only becomes `next`. Throws `already-exists` if the
+   * site has its own alias of that name.
+   */
+  async mirror(alias: Alias, { defers }: { readonly defers: boolean }): Promise<void> {
+    const { path, target, version, history } = alias;
+    await this.#change(path, (now) => {
+      if (now !== undefined && now.isFromHome !== true) {
+        const remedy = `run \`headpond alias rm ${path}\` here to follow home's`;
+        throw new HeadpondError("already-exists", `this site has its own alias ${path}: ${remedy}`);
+      }
+      const waits = defers && now !== undefined && !isSameVersion(now.target, target, splitAlias(path).series);
+      const next = { ...target, by: history.at(-1)?.by ?? "home" };
+      const wanted = waits ? { ...now, version, next } : { ...alias, isFromHome: true };
+      return JSON.stringify(now) === JSON.stringify(wanted) ? now : wanted;
+    });
+  }
+
+  /** Removes an alias if home created it. */
+  async unmirror(path: Path): Promise<void> {
+    await this.#change(path, (now) => (now?.isFromHome === true ? undefined : now));
   }
 
   async #change(path: Path, step: (now: Alias | undefined) => Alias | undefined): Promise<Alias | undefined> {

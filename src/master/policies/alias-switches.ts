@@ -1,4 +1,7 @@
-/** Switches aliases: to the newest version of their policy, and to a user's choice once that is READY. */
+/**
+ * Switches aliases: to the newest version of their policy, to a user's choice once that is READY, and at a site to
+ * home's choice once that is cached.
+ */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -6,6 +9,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { type Alias, isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { type Area, areasOf } from "../../base/models/placement.ts";
+import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -30,7 +34,7 @@ export type AliasSwitchesDependencies = {
   readonly selections: Pick<SelectionStore, "of">;
   readonly trees: Pick<RevisionTrees, "filesOf">;
   readonly readiness: Readiness;
-  readonly mirror: Pick<HomeMirror, "covers">;
+  readonly mirror: Pick<HomeMirror, "model">;
   readonly logger: Logger;
 };
 
@@ -125,12 +129,16 @@ export class AliasSwitches {
   ): Promise<boolean> {
     const { aliases } = this.#deps;
     let isSwitched = false;
-    for (const { path, next } of aliases.all()) {
+    for (const alias of aliases.all()) {
+      const { path, next } = alias;
       if (next === undefined) continue;
       const { series } = splitAlias(path);
-      if (this.#deps.mirror.covers(series)) continue;
       const version = versionAt(decisions, next, series);
       if (version === undefined) continue;
+      if (aliases.isManaged(path)) {
+        isSwitched = (await this.#followHome(alias, version, decisions)) || isSwitched;
+        continue;
+      }
       if (
         !this.#targetsOfAlias(path, version, decisions).every((target) =>
           this.#deps.readiness.isAt(target, target.areas),
@@ -144,6 +152,28 @@ export class AliasSwitches {
       isSwitched = true;
     }
     return isSwitched;
+  }
+
+  /**
+   * One copy is enough, because the other workers can get it while the link is down. The alias does not wait for a
+   * version that can no longer be loaded, or if the site does not have the present one either.
+   */
+  async #followHome({ path, target }: Alias, next: Version, decisions: readonly Decision[]): Promise<boolean> {
+    const { aliases, mirror, readiness, selections } = this.#deps;
+    const { series } = splitAlias(path);
+    const atHome = mirror.model(series)?.aliases.find((each) => each.path === path);
+    if (atHome === undefined || !isSameVersion(atHome.target, next, series)) return false;
+    const isCached = (files: Pick<Version, "files" | "selected"> | HeadpondError): boolean =>
+      !(files instanceof HeadpondError) && readiness.readyOn(files).length > 0;
+    const hasPresent = decisions
+      .flatMap((decision) => versionAt([decision], target, series) ?? [])
+      .some((present) =>
+        [present, ...selections.of(present.path).map((each) => subsetOf(present, each))].some(isCached),
+      );
+    const targets = this.#targetsOfAlias(path, next, decisions);
+    if (hasPresent && next.isCurrent && targets.length > 0 && !targets.some(isCached)) return false;
+    await aliases.mirror(atHome, { defers: false });
+    return true;
   }
 
   aliasDemands(decisions: readonly Decision[]): PolicyDemand[] {
@@ -165,10 +195,14 @@ export class AliasSwitches {
     const { series, name } = splitAlias(alias);
     const owners = all.flatMap((decision): AliasTarget[] => {
       const { policy, spread } = decision.governing?.rule ?? {};
-      if (policy?.owner === undefined || policy.alias !== name || spread === undefined) return [];
+      if (policy?.owner === undefined || spread === undefined) return [];
+      // A site's copy of home's policy names no alias.
+      const isOfHome = policy.owner === homeOwner && this.#deps.aliases.isManaged(alias);
+      if (policy.alias !== name && !isOfHome) return [];
       const own = decision.series === series ? versionAt([decision], target, series) : undefined;
       if (own === undefined) return [];
       const areas = areasOf(spread, this.#deps.readiness.workers());
+      if (isOfHome && areas.length === 0) return [];
       return [{ name: nameOf(own), files: wantedFiles(own), selection: policy.selection, areas }];
     });
     const decisions = all.filter(({ governing }) => governing?.rule.policy.owner === undefined);

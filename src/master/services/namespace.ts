@@ -356,6 +356,11 @@ export class NamespaceService {
     const mount = leadership.mountOf(path);
     // A reader asks for a sync when the store has replaced its content. The sync would skip a path with an intent.
     await leadership.intents.idle(path, context.remainingMs());
+    if (request.isLookup === true) {
+      if (mount !== undefined) await leadership.sync.refreshPath(path, mount);
+      yield { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0, done: true };
+      return;
+    }
     if (mount !== undefined && !recursive) {
       yield* leadership.sync.sync(path, mount, false, context.signal);
       return;

@@ -89,6 +89,11 @@ export class HomeMembership {
     return { name, address, state, paths: [...joined.paths], problems };
   }
 
+  /** Home's address, also while home refuses this site. */
+  get address(): string | undefined {
+    return this.#readable().joined?.address;
+  }
+
   /** An authenticated client of home. Undefined unless this site has joined and home accepts it. */
   client(): HomeClient | undefined {
     const { joined } = this.#readable();

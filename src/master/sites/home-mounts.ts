@@ -28,15 +28,16 @@ export async function mountHome(
 /** Keeps the options that an operator has added, such as a rate limit. Never replaces a mount of another store. */
 async function mountPath(
   { leadership, secrets, mount }: HomeMountsDependencies,
-  { address, ca, serverName, token }: Membership,
+  { name, address, ca, serverName, token }: Membership,
   path: Path,
   signal: AbortSignal,
 ): Promise<void> {
   const uri = formatClusterUri({ masters: [address], directory: path });
   const existing = leadership.mounts().find((each) => each.path === path && each.uri === uri);
   const { serverName: oldName, tls: _tls, ...options } = existing === undefined ? {} : secrets.open(existing);
-  const isCurrent = options["token"] === token && options["ca"] === ca && oldName === serverName;
+  const isCurrent =
+    options["token"] === token && options["ca"] === ca && options["site"] === name && oldName === serverName;
   if (isCurrent && existing?.readOnly === true) return;
-  const wanted = { ...options, ca, token, ...(serverName && { serverName }) };
+  const wanted = { ...options, ca, token, site: name, ...(serverName && { serverName }) };
   await mount({ path, uri, options: wanted, readOnly: true, update: true }, signal);
 }

@@ -26,7 +26,7 @@ type SitesParts = SiteTokensDependencies &
   HomeStoreDependencies &
   HomeMountsDependencies &
   Omit<HomeConnectionDependencies, "guard"> &
-  Pick<SiteRegistryDependencies, "isAccessOn"> & {
+  Pick<SiteRegistryDependencies, "isAccessOn" | "leadership"> & {
     readonly settings: SiteSettings;
     readonly leads: () => boolean;
     readonly metrics: Metrics;

@@ -3,7 +3,7 @@
  * hashes of secrets. A site proves itself with a key that it chose when it joined, and gets short-lived tokens for it.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import {
@@ -20,6 +20,7 @@ import type { Network } from "../../io/network.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
+import type { Leadership } from "../leader/leadership.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
 import { formatInvitation, type Invitation, parseHomeAddress } from "./invitation.ts";
 import { type SiteTokens, siteTokenRenewalMs } from "./site-tokens.ts";
@@ -58,6 +59,7 @@ type SiteRecord = {
 
 export type SiteRegistryDependencies = StoredDocumentsParts & {
   readonly tokens: SiteTokens;
+  readonly leadership: Pick<Leadership, "statFresh">;
   /** The setting `sites.address`. */
   readonly address: string | undefined;
   readonly network: Pick<Network, "tls">;
@@ -136,6 +138,7 @@ export class SiteRegistry {
     if (paths.includes(rootPath)) {
       throw new HeadpondError("invalid", "a site cannot mount /: name the directories, such as --path /models /data");
     }
+    for (const path of request.paths) await this.#requireDirectory(parsePath(path));
     const createdMs = this.#deps.clock.wallMs();
     const invitation = { secretHash: hashOf(secret), paths, createdMs, expiresMs: createdMs + lifetimeMs };
     await this.#changing.run(() =>
@@ -179,6 +182,19 @@ export class SiteRegistry {
       const token = await this.#deps.tokens.issue(name, site.paths, tokenId);
       return { token, renewAfterMs: siteTokenRenewalMs, paths: [...site.paths], ca };
     });
+  }
+
+  /** Throws `not-found` or `not-a-directory`, because the site could not mount the path. */
+  async #requireDirectory(path: Path): Promise<void> {
+    const status = await this.#deps.leadership.statFresh(path).catch((error: unknown) => {
+      if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
+      const remedy = /[*?[{]/.test(path)
+        ? "patterns are not expanded, so name each directory or their parent"
+        : "check the name, or mount it first";
+      throw new HeadpondError("not-found", `cannot invite a site to ${path}, which does not exist: ${remedy}`);
+    });
+    if (status.kind === "directory") return;
+    throw new HeadpondError("not-a-directory", `cannot invite a site to ${path}, which is a file: name its directory`);
   }
 
   /** Makes the holder of the key the site's only member. Throws `denied`. */

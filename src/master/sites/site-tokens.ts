@@ -14,6 +14,8 @@ import type { Proposer } from "../state/proposer.ts";
 
 const siteTokenMsMax = 7 * 86_400_000;
 export const siteTokenRenewalMs = 86_400_000;
+/** Valid tokens of one site. It has more than two only if copies of it run, or replies were lost. */
+const tokensMax = 8;
 const userPrefix = "site:";
 
 export type SiteTokensDependencies = {
@@ -29,15 +31,19 @@ export class SiteTokens {
     this.#deps = dependencies;
   }
 
-  /** Returns a new token. Of the site's earlier tokens, only `keptId` stays valid. */
+  /**
+   * Returns a new token. If `keptId` is the site's latest, it alone stays valid beside that. Otherwise another cluster
+   * with the same key may be using a later one, and must not be locked out.
+   */
   async issue(site: string, paths: readonly Path[], keptId: string | undefined): Promise<string> {
     const [name, id, secret] = [userPrefix + site, `site-${randomId()}`, randomSecret()];
     // The scope keeps grants to `everyone` from widening the site's access.
     const within = paths.map((path) => ({ right: "read", path }) as const);
     const expiresMs = this.#deps.clock.wallMs() + siteTokenMsMax;
     const { ids, grants } = this.#ownedBy(name);
+    const others = ids.filter((each) => each !== keptId);
     await this.#change({
-      removeCredentials: ids.filter((each) => each !== keptId),
+      removeCredentials: ids.at(-1) === keptId ? others : others.slice(0, 2 - tokensMax),
       addCredentials: [{ id, name, groups: [], hash: digestHex("sha256", secret), within, expiresMs, madeBy: "sites" }],
       revoke: grants.filter(({ path }) => !paths.includes(path)),
       grant: within.map((limit) => ({ to: name, ...limit })),
@@ -57,10 +63,14 @@ export class SiteTokens {
     return isSite ? caller.name.slice(userPrefix.length) : undefined;
   }
 
+  /** The oldest token first. */
   #ownedBy(user: string): { readonly ids: string[]; readonly grants: { to: string; path: Path }[] } {
     const { credentials, grants } = this.#deps.access().storedPolicy;
     return {
-      ids: [...credentials.values()].filter(({ name }) => name === user).map(({ id }) => id),
+      ids: [...credentials.values()]
+        .filter(({ name }) => name === user)
+        .toSorted((a, b) => (a.expiresMs ?? 0) - (b.expiresMs ?? 0))
+        .map(({ id }) => id),
       grants: grants.filter(({ to }) => to === user).map(({ to, path }) => ({ to, path })),
     };
   }

@@ -23,6 +23,7 @@ import { isWithdrawn, type ListEntry, type UnderStore } from "../../under-store/
 import { type SyncPolicy, syncPolicy } from "../state/mount-options.ts";
 import type { Proposer } from "../state/proposer.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { AbsentNames } from "./absent-names.ts";
 import { DirectorySync, noCounts } from "./directory-sync.ts";
 import { ListedDigests } from "./listed-digests.ts";
 import { differs, rowOf } from "./listing-merge.ts";
@@ -81,6 +82,7 @@ export type MetadataSyncDependencies = {
   readonly view: SyncView;
   readonly proposer: Proposer;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
+  readonly absentNames?: AbsentNames;
   readonly slices: TimeSlices;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -378,6 +380,8 @@ export class MetadataSync {
       const listed = parent === undefined ? undefined : this.#deps.view.inode(parent);
       if (listed !== undefined && listed.syncedMs > 0) return undefined;
     }
+    // A recorded absence is known metadata too.
+    if (this.#deps.absentNames?.has(path, mount)) return this.#refresh(path, mount, () => this.#lookUp(path, mount));
     return this.#lookUp(path, mount);
   }
 
@@ -477,6 +481,7 @@ export class MetadataSync {
     if (view.mount(mount.id)?.root !== now.root) return false;
     if (entry === undefined) {
       await this.#applyAbsence(path, listingBeganVersion);
+      await this.#deps.absentNames?.add(path, mount);
       return true;
     }
     if (entry.kind === "file" && store.traits.digestsByHead) {

@@ -18,11 +18,15 @@ export const followMethods = {
     Type.Object({
       health: SiteHealth,
       versionsTag: Type.String({ maxLength: 40 }),
-      /** Absent if home has those with this tag. */
+      /** Absent if home has those with this tag. With `page`, a part of them. */
       versions: Type.Optional(Type.Array(ReportedVersion, { maxItems: siteReportLimits.versionsMax })),
+      /** The index of the first of `versions` in the whole list, and the length of that list. */
+      page: Type.Optional(Type.Object({ first: Count, total: Count })),
+      /** Random for each term of a site's leader. Two that alternate are copies of one site. */
+      sender: Type.Optional(Type.String({ maxLength: 40 })),
     }),
     /** The tag of the versions that home has now. */
-    Type.Object({ versionsTag: Type.String() }),
+    Type.Object({ versionsTag: Type.String(), isCloned: Type.Optional(Type.Boolean()) }),
   ),
   /** The last report of each site, and at a site the state of its connection to home. */
   siteReports: unary(

@@ -58,5 +58,14 @@ export const namespaceReadMethods = {
     Type.Object({ path: PathText, fromIndex: Type.Optional(Count) }),
     Type.Object({ events: Type.Array(ChangeEvent), index: Count }),
   ),
-  sync: stream("sync", Type.Object({ path: PathText, recursive: Type.Optional(Type.Boolean()) }), SyncProgress),
+  sync: stream(
+    "sync",
+    Type.Object({
+      path: PathText,
+      recursive: Type.Optional(Type.Boolean()),
+      /** Looks up this one name and lists nothing, which needs only `read`. Masters before 0.8.0 ignore it. */
+      isLookup: Type.Optional(Type.Boolean()),
+    }),
+    SyncProgress,
+  ),
 };

@@ -69,6 +69,7 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Lifetime of a site's token",
       "The site gets a new one when it reaches home",
     ],
+    ["base/status/site-reports.ts#versionsMax", "Versions in a site's report", "The rest is left out, with a finding"],
   ],
   "Policies and webhooks": [
     ["master/policies/policy-store.ts#policiesMax", "Policies", "A new one is refused"],

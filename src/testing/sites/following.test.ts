@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
+import type { Path } from "../../base/path.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
@@ -15,12 +16,14 @@ import { eventually, FakeWorker, TestMaster } from "../fixtures/master.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { MemoryDisk } from "../memory/memory-disk.ts";
 import { startRelayingWorker } from "../memory/relaying-worker.ts";
+import { MemoryUnderStore } from "../under-stores/memory.ts";
 
 const { methods } = masterService;
 const clock = new NodeClock();
 let skippedMs = 0;
 const siteClock = new NodeClock();
 siteClock.wallMs = () => clock.wallMs() + skippedMs;
+const runtime = { clock, disk: new MemoryDisk(), logger: silentLogger, metrics: new Metrics(), environment: {} };
 const chat = "/models/acme/chat";
 const prod = `${chat}@prod`;
 const limits = {
@@ -50,12 +53,15 @@ describe("a site with access control on", () => {
   let atSite: RpcClient;
   let address: string;
   let worker: FakeWorker;
+  /** The site's loads wait for it. */
+  let mayLoad = Promise.resolve();
+  const ownStore = new MemoryUnderStore({ clock });
   const opened: { close(): Promise<void> }[] = [];
   const keep = <T extends (typeof opened)[number]>(part: T): T => (opened.unshift(part), part);
 
-  const put = (key: string): void => {
-    home.memory.put(`${key}/config.json`, Buffer.from("{}"));
-    home.memory.put(`${key}/model.safetensors`, safetensors([100]));
+  const put = (key: string, store = home.memory): void => {
+    store.put(`${key}/config.json`, Buffer.from("{}"));
+    store.put(`${key}/model.safetensors`, safetensors([100]));
   };
   const invite = async (): Promise<string> => {
     const request = { name: "eu", paths: ["/models/acme"], address };
@@ -84,18 +90,19 @@ describe("a site with access control on", () => {
     address = `127.0.0.1:${keep(await startRelayingWorker(home, tls)).dataAddress.port}`;
     await eventually("home has a worker", async () => (await atHome.call(methods.workers, {})).workers.length > 0);
     const invitation = await invite();
-    const runtime = { clock, disk: new MemoryDisk(), logger: silentLogger, metrics: new Metrics(), environment: {} };
     site = keep(
       await TestMaster.start({
         limits,
         clock: siteClock,
-        openUnderStore: (uri, options) => openUnderStore(uri, options, runtime),
+        openUnderStore: async (uri, options) =>
+          uri === ownStore.uri ? ownStore : openUnderStore(uri, options, runtime),
         sites: { invitation: async () => invitation, limits: { roundMs: 50 } },
       }),
     );
     await protect(site);
     atSite = keep(site.connect("hp_root_root"));
-    worker = keep(await FakeWorker.attach(site, { id: "w1", takesChanges: true }));
+    const onLoad = () => mayLoad.then(() => ({ ok: true }));
+    worker = keep(await FakeWorker.attach(site, { id: "w1", takesChanges: true, onLoad }));
   });
   after(async () => {
     for (const part of opened) await part.close();
@@ -151,5 +158,81 @@ describe("a site with access control on", () => {
     await atSite.call(methods.joinHome, { invitation: await invite() });
     await reaches(atSite, "v3");
     assert.deepEqual(await policiesAtSite(), ["home.all"]);
+  });
+
+  it("moves an alias only when it has the version, although home does not wait for it", async () => {
+    const loads = Promise.withResolvers<void>();
+    await eventually(
+      "v3 is cached",
+      () => [...worker.held.values()].filter(({ file }) => file.path.includes("/v3/")).length === 2,
+    );
+    mayLoad = loads.promise;
+    await atHome.call(methods.setPolicy, { name: "all", match: ["/models/*/*"], to: "all", keep: 2, alias: "prod" });
+    put("acme/chat/v4");
+    await reaches(atHome, "v4");
+    await eventually("the site has tried to load v4", async () => {
+      const { jobs } = await atSite.call(methods.jobs, {});
+      return jobs.some(({ path }) => path === `${chat}/v4`);
+    });
+    const [alias] = (await atSite.call(methods.aliases, {})).aliases;
+    loads.resolve();
+    assert.equal(alias?.target.path, `${chat}/v3`);
+    await reaches(atSite, "v4");
+  });
+
+  it("keeps its own aliases, and applies nothing of home's to its own mount at an invited path", async () => {
+    const root = "/models/acme";
+    await atSite.call(methods.leaveHome, {});
+    await atHome.call(methods.revokeSite, { name: "eu", remove: true });
+    await atSite.call(methods.unmount, { path: root });
+    for (const key of ["chat/v4", "chat/v7"]) put(key, ownStore);
+    await atSite.call(methods.mount, { path: root, uri: ownStore.uri });
+    const setOwn = (name: string) => atSite.call(methods.setAlias, { path: `${chat}@${name}`, target: `${chat}/v7` });
+    for (const name of ["mine", "prod"]) await setOwn(name);
+    await atSite.call(methods.joinHome, { invitation: await invite() });
+    await eventually("the site has home's state", async () => {
+      const { sites } = await atHome.call(methods.siteReports, {});
+      return sites[0]?.state === "current" && site.namespace.documents.setting(`home/model ${chat}`) !== undefined;
+    });
+    await setOwn("new");
+    const own = ["mine", "new", "prod"].map((name) => `${chat}@${name} ${chat}/v7`).join();
+    assert.deepEqual([await aliasesAt(atSite), await policiesAtSite()], [own, []]);
+
+    await atSite.call(methods.unmount, { path: root });
+    await eventually("the conflict is reported", async () => {
+      const { home: link } = await atSite.call(methods.siteReports, {});
+      return /its own alias .*@prod.*alias rm/.test(link?.problems.join() ?? "");
+    });
+    assert.deepEqual([await aliasesAt(atSite), await policiesAtSite()], [own, ["home.all"]]);
+    await atSite.call(methods.removeAlias, { path: prod });
+    await reaches(atSite, "v4");
+    assert.match(await aliasesAt(atSite), /@mine .*@new /);
+  });
+
+  it("makes home notice a file that has changed in its store, with no right but to read", async () => {
+    const { uri } = home.memory;
+    await atHome.call(methods.mount, { path: "/models", uri, options: { sync: "1h" }, update: true });
+    const mount = site.namespace.mountWithSecrets(site.namespace.mounts()[0]?.id ?? 0) ?? assert.fail("no mount");
+    const store = keep(await openUnderStore(mount.uri, mount.options, runtime));
+    const path = "/models/acme/notes.txt" as Path;
+    home.memory.put("acme/notes.txt", Buffer.from("old"));
+    const { etag } = (await atHome.call(methods.location, { path })).file;
+    home.memory.put("acme/notes.txt", Buffer.from("newer"));
+    await assert.rejects(store.read("notes.txt", { position: 0, length: 3, etag, onChunk: () => {} }), {
+      code: "version-mismatch",
+      message: /^(?!.*could not be synced)/,
+    });
+    assert.equal(home.namespace.find(path)?.sizeBytes, 5);
+  });
+
+  it("loads a cached model after it is revoked, and says why it cannot get another", async () => {
+    const load = async (path: string) => atSite.call(methods.load, { path, to: "all" });
+    await load(`${chat}/v4`);
+    await atHome.call(methods.revokeSite, { name: "eu" });
+    await load(`${chat}/v4`);
+    await assert.rejects(load("/models/acme/other/v1"), {
+      code: "under-store",
+      message: /home refuses the site eu.*sites invite eu/,
+    });
   });
 });

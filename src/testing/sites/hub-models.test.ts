@@ -61,7 +61,7 @@ describe("Hub models at a site", () => {
     for (const path of invited.paths) {
       await site.client.mount(path, `headpond://${home.cluster.masters.join()}${path}`, {
         readOnly: true,
-        options: { sync: "1h" },
+        options: { sync: "1h", site: "eu" },
       });
     }
   });
@@ -168,6 +168,9 @@ describe("Hub models at a site", () => {
     await site.cluster.until("the worker is back", async () => (await site.client.workers()).workers.length > 0);
     await Promise.all([
       ...["/own/acme/own", "acme/plain", "acme/chat@prod", "hf://acme/named@prod"].map((name) => admit(name)),
+      ...["acme/base", "acme/named@prod", `acme/plain@${plain}`].map((name) => admit(name)),
+      // Home may have a private model of that name.
+      assert.rejects(site.client.stat("/models/acme/unseen", { timeoutMs: 4000 }), ({ code }) => code !== "not-found"),
       assert.rejects(site.client.authorize("/hub/models--acme--gated", { to: "bytes", timeoutMs: 4000 })),
     ]);
   });

@@ -141,7 +141,13 @@ describe("sites that follow a home", () => {
     cut.add("eu");
     await home.master.client.call(methods.setAlias, { path: `${chat}@prod`, target: `${chat}/v1` });
     await reaches("v1", us);
+    const link = async () => (await eu.master.client.call(methods.siteReports, {})).home;
+    await eu.until(
+      "eu notices the cut",
+      async () => ((await link())?.silentMs ?? 0) > 1000 && (await link())?.error !== undefined,
+    );
     await eu.master.restart({ samePort: true });
+    assert.ok(((await link())?.silentMs ?? 0) > 1000, "the new leader knows since when");
     assert.equal(await targetAt(eu), `${chat}/v2`);
     await eu.until("eu reports the cut", async () => {
       return (await eu.master.client.call(methods.siteReports, {})).home?.error === "the link is cut";
@@ -185,10 +191,10 @@ describe("sites that follow a home", () => {
 
   it("follows a model that is overwritten in place, and its rollback", async () => {
     const flat = "/models/acme/flat";
+    put(flat);
     await govern("flat", { match: [flat], to: "all", keep: 2, alias: "prod", waitForSitesMs: 600_000 });
     const follows = (commit: string) =>
       us.until("prod follows", async () => (await commitAt(us, flat, "prod").catch(() => "")) === commit);
-    put(flat);
     const first = await commitAt(home, flat, "main");
     await follows(first);
     home.put(`${flat}/config.json`, "{}");

@@ -20,7 +20,6 @@ test("headpond contents: a block that is gone half-way goes on with the checksum
       file: { ...file, id: `1-${++versions}` },
       holders: [{ worker: { id: "w" }, complete: true, bytes: 4 }],
     }),
-    async *sync() {},
     openVersion: () => ({
       async *borrowedStream() {
         streams++;
@@ -37,7 +36,7 @@ test("headpond contents: a block that is gone half-way goes on with the checksum
       throw new HeadpondError("compacted", "gone");
     },
   };
-  const remote = { relayAddress: async () => undefined };
+  const remote = { relayAddress: async () => undefined, async *openStream() {} };
   const contents = new HeadpondContents({ client, remote, blocks, http, clock, requestTimeoutMs: 1000 });
   try {
     const options = { position: 0, length: 4, etag: "e", onChunk: () => {}, onChecksum: () => void checksums++ };

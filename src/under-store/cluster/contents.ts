@@ -14,6 +14,7 @@ import type { HeadpondClient } from "../../client/client.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { FileLocation } from "../../rpc/master/locations.ts";
+import { masterService } from "../../rpc/master-service.ts";
 import { handOver, type ReadOptions } from "../under-store.ts";
 import type { BlockEncoding, HeadpondBlocks, Holder } from "./blocks.ts";
 import type { RemoteMasters } from "./remote.ts";
@@ -26,9 +27,9 @@ const partHoldersMax = 8;
 const holdingsTimeoutMs = 1000;
 
 export type HeadpondContentsParts = {
-  readonly client: Pick<HeadpondClient, "location" | "openVersion" | "sync">;
+  readonly client: Pick<HeadpondClient, "location" | "openVersion">;
   readonly blocks: Pick<HeadpondBlocks, "read" | "readRange">;
-  readonly remote: Pick<RemoteMasters, "relayAddress">;
+  readonly remote: Pick<RemoteMasters, "relayAddress" | "openStream">;
   /** Closed by its creator. */
   readonly http: HttpClient;
   readonly clock: Clock;
@@ -55,6 +56,7 @@ export class HeadpondContents {
     const { etag } = options;
     const progress: Progress = { doneBytes: 0, isUnchecked: false };
     let goneId: string | undefined;
+    let syncError: HeadpondError | undefined;
     for (;;) {
       const opened = await this.#open(path, etag);
       throwIfCancelled(options.signal);
@@ -69,10 +71,11 @@ export class HeadpondContents {
         if (goneId !== undefined) break;
         goneId = opened.file.id;
         // The remote masters may not have noticed yet that the file changed in their under store.
-        await this.#sync(path, options.signal);
+        syncError = await this.#sync(path, options.signal);
       }
     }
-    throw new HeadpondError("version-mismatch", `${path}: the content ${etag} is no longer available`);
+    const unsynced = syncError === undefined ? "" : `, and the path could not be synced there: ${syncError.message}`;
+    throw new HeadpondError("version-mismatch", `${path}: the content ${etag} is no longer available${unsynced}`);
   }
 
   /** The remote version with this content. Throws like `read`. */
@@ -191,14 +194,17 @@ export class HeadpondContents {
     return found.flat();
   }
 
-  async #sync(path: Path, signal: AbortSignal | undefined): Promise<void> {
-    const { client, requestTimeoutMs: timeoutMs } = this.#parts;
+  /** Returns the failure, if any. The remote masters may have noticed the change by themselves. */
+  async #sync(path: Path, signal: AbortSignal | undefined): Promise<HeadpondError | undefined> {
+    const { remote, requestTimeoutMs: timeoutMs } = this.#parts;
     const options = { timeoutMs, ...(signal === undefined ? {} : { signal }) };
     try {
-      for await (const _ of client.sync(path, options));
+      for await (const _ of remote.openStream(masterService.methods.sync, { path, isLookup: true }, options));
+      return undefined;
     } catch (error) {
       throwIfCancelled(signal);
       if (!isHeadpondError(error)) throw error;
+      return isHeadpondError(error, "not-found") ? undefined : error;
     }
   }
 }

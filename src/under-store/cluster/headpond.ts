@@ -49,6 +49,8 @@ import { type ClusterPlace, formatClusterUri } from "./uri.ts";
 
 export type HeadpondUnderStoreDependencies = {
   readonly place: ClusterPlace;
+  /** This cluster's name at the remote cluster, if that is its home. */
+  readonly site?: string | undefined;
   /** Client of the remote cluster; its `timeoutMs` bounds the search for a leader. Closed with the store. */
   readonly client: HeadpondClient;
   /** The calls that `client` makes. */
@@ -81,6 +83,7 @@ export class HeadpondUnderStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
   readonly #root: Path;
+  readonly #site: string | undefined;
   readonly #client: HeadpondClient;
   readonly #http: HttpClient;
   readonly #gate: RequestGate;
@@ -97,6 +100,7 @@ export class HeadpondUnderStore implements UnderStore {
     const { place, client, remote, random, http, gate, clock, metrics, near, requestTimeoutMs } = dependencies;
     this.uri = formatClusterUri(place);
     this.#root = place.directory;
+    this.#site = dependencies.site;
     this.#client = client;
     this.#http = http;
     this.#gate = gate;
@@ -193,7 +197,7 @@ export class HeadpondUnderStore implements UnderStore {
       });
     } catch (error) {
       throwIfCancelled(signal);
-      throw error instanceof HeadpondError ? named(error, this.uri) : unwrapCaller(error);
+      throw error instanceof HeadpondError ? named(error, this.uri, this.#site) : unwrapCaller(error);
     }
   }
 
@@ -394,7 +398,7 @@ export class HeadpondUnderStore implements UnderStore {
       if (!(thrown instanceof HeadpondError)) throw thrown;
       const error = toHeadpondError(thrown);
       this.#metrics.request({ store, operation, outcome: error.code });
-      throw named(error, store);
+      throw named(error, store, this.#site);
     }
   }
 }
@@ -422,9 +426,17 @@ function infoOf(content: Content, key: string): ObjectInfo {
   return { key, sizeBytes, etag: etagOf(content), modifiedMs, ...(digest === undefined ? {} : { digest }) };
 }
 
-/** Prefixes the URI, and turns an unreachable remote cluster into an `under-store` error. */
-function named(error: HeadpondError, uri: string): HeadpondError {
+/**
+ * Prefixes the URI, and turns an unreachable remote cluster into an `under-store` error. So it does with a home that
+ * refuses the site's token: what is cached stays usable, and no caller is told that its own token is wrong.
+ */
+function named(error: HeadpondError, uri: string, site: string | undefined): HeadpondError {
   const { code, message, retryable, outcome, details } = error;
+  if (site !== undefined && code === "unauthenticated" && details?.["hubStatus"] === undefined) {
+    const remedy = `if \`headpond sites\` says that it was revoked, run \`headpond sites invite ${site}\` at home and join again`;
+    const text = `${uri}: home refuses the site ${site}, which can serve only what it has cached: ${remedy}`;
+    return new HeadpondError("under-store", text, { cause: error, retryable: true, details: { storeSilent: true } });
+  }
   const isUnreachable = outcome === "none" && (code === "unavailable" || code === "not-leader" || code === "timeout");
   // The timeout has already passed, and no other worker would get a response either.
   const allDetails = isUnreachable ? { ...details, storeSilent: true } : details;

@@ -10,7 +10,7 @@ import type { UnderStore } from "../under-store.ts";
 import { formatClusterUri, parseClusterUri } from "./uri.ts";
 
 export const clusterScheme: Scheme = {
-  options: { tls: "text", ca: "text", serverName: "text", token: "secret", ...limitOptions },
+  options: { tls: "text", ca: "text", serverName: "text", token: "secret", site: "text", ...limitOptions },
   normalise: (uri) => formatClusterUri(parseClusterUri(uri)),
   open: openHeadpond,
 };
@@ -49,6 +49,7 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
   const { network } = remote;
   return new HeadpondUnderStore({
     place,
+    site: options.text("site"),
     remote,
     random: opening.random,
     client: connectThrough(remote, {

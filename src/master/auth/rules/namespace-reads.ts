@@ -5,7 +5,7 @@ import type { MasterMethods } from "../../../rpc/master-service.ts";
 import type { ItemOf } from "../../../rpc/method.ts";
 import type { Requester } from "../access.ts";
 import { shownMount, shownStatus } from "../partial-views.ts";
-import { member, seen, to } from "./callers.ts";
+import { member, seen } from "./callers.ts";
 import type { RulesOf } from "./rule.ts";
 
 /** After this many hidden changes, a watcher is sent the current log index. */
@@ -69,7 +69,14 @@ export const namespaceReadRules: RulesOf<typeof namespaceReadMethods> = {
       return { show };
     },
   },
-  sync: { ...to("load"), audit: "quiet", workerCertificate: "allow", aliases: "follow" },
+  sync: {
+    // Any reader causes a lookup by asking for an unknown name.
+    allows: (requester, { path, isLookup }) => requester.may(isLookup === true ? "read" : "load", path),
+    names: ({ path, isLookup }) => `${isLookup === true ? "read" : "load"} ${path}`,
+    audit: "quiet",
+    workerCertificate: "allow",
+    aliases: "follow",
+  },
 };
 
 /** A rename between a visible and a hidden path appears as a creation or a removal. */

@@ -11,7 +11,7 @@ export const siteRules: RulesOf<typeof siteMethods> = {
   sites: {
     ...member,
     audit: "quiet",
-    workerCertificate: "allow",
+    workerCertificate: "deny",
     aliases: "ignore",
     view: (requester) => ({
       show: (membership) => {
