@@ -16,6 +16,23 @@ test("a full map evicts the entry that was set or touched longest ago", () => {
   assert.deepEqual(Object.fromEntries(map), { a: 2, d: 1 });
 });
 
+test("a weight limit evicts the oldest entries, and a value above it only removes the one that it replaces", () => {
+  const map = new BoundedMap<string, number>({ entriesMax: 9, weight: { max: 10, of: (value) => value } });
+  for (const key of "abc") map.set(key, 3);
+  map.touch("a");
+  map.set("d", 7);
+  assert.deepEqual(Object.fromEntries(map), { a: 3, d: 7 });
+  map.set("d", 11);
+  assert.deepEqual(Object.fromEntries(map), { a: 3 });
+  map.set("e", 7);
+  map.delete("e");
+  map.set("f", 7);
+  assert.deepEqual(Object.fromEntries(map), { a: 3, f: 7 });
+  map.clear();
+  map.set("g", 10);
+  assert.deepEqual(Object.fromEntries(map), { g: 10 });
+});
+
 test("an entry expires counted from its last set, and reading does not extend it", () => {
   let nowMs = 0;
   const map = new BoundedMap<string, number>({ entriesMax: 9, expiry: { afterMs: 100, nowMs: () => nowMs } });

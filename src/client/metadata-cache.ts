@@ -3,6 +3,7 @@
  * request otherwise. Its users decide which responses may be repeated (outage-cache.ts).
  */
 
+import { BoundedMap } from "../base/bounded-map.ts";
 import { type HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 
@@ -37,9 +38,7 @@ export class MetadataCache {
   readonly #clock: Clock;
   readonly #limits: MetadataCacheLimits;
   readonly #reachesMasters: () => Promise<boolean>;
-  /** Least recently used first. */
-  readonly #entries = new Map<string, Entry>();
-  #weight = 0;
+  readonly #entries: BoundedMap<string, Entry>;
   /** Why the masters are considered down, and when to try them again. */
   #down: { readonly error: HeadpondError; readonly untilMs: number } | undefined;
 
@@ -52,6 +51,8 @@ export class MetadataCache {
     this.#reachesMasters = parts.reachesMasters ?? (() => Promise.resolve(false));
     this.#clock = parts.clock;
     this.#limits = { ...defaultLimits, ...parts.limits };
+    const { entriesMax, weightMax } = this.#limits;
+    this.#entries = new BoundedMap({ entriesMax, weight: { max: weightMax, of: ({ weight }) => weight } });
   }
 
   get size(): number {
@@ -91,14 +92,14 @@ export class MetadataCache {
       const value = await ask();
       this.#down = undefined;
       const mayRepeat = options.mayRepeat?.(value) ?? true;
-      if (!mayRepeat && options.needsLast !== true) this.#delete(key);
-      else this.#store(key, { value, weight: options.weigh?.(value) ?? 1, mayRepeat });
+      if (!mayRepeat && options.needsLast !== true) this.#entries.delete(key);
+      else this.#entries.set(key, { value, weight: options.weigh?.(value) ?? 1, mayRepeat });
       return value;
     } catch (error) {
       if (!isOutage(error)) {
         // A master responded, and the cached value is no longer valid.
         if (isHeadpondError(error, "not-found", "not-a-directory", "is-a-directory", "unauthenticated"))
-          this.#delete(key);
+          this.#entries.delete(key);
         throw error;
       }
       if (await this.#reachesMasters()) {
@@ -124,26 +125,7 @@ export class MetadataCache {
   }
 
   #use<T>(key: string, entry: Entry): T {
-    this.#entries.delete(key);
     this.#entries.set(key, entry);
     return entry.value as T;
-  }
-
-  #store(key: string, entry: Entry): void {
-    this.#delete(key);
-    if (entry.weight > this.#limits.weightMax) return;
-    this.#entries.set(key, entry);
-    this.#weight += entry.weight;
-    for (const oldest of this.#entries.keys()) {
-      if (this.#entries.size <= this.#limits.entriesMax && this.#weight <= this.#limits.weightMax) break;
-      this.#delete(oldest);
-    }
-  }
-
-  #delete(key: string): void {
-    const entry = this.#entries.get(key);
-    if (entry === undefined) return;
-    this.#entries.delete(key);
-    this.#weight -= entry.weight;
   }
 }

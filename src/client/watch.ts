@@ -3,6 +3,7 @@
  * master no longer retains those changes, it throws `compacted` and the caller must list the tree again.
  */
 
+import { exponentialMs } from "../base/backoff.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import type { ReadFrom } from "../base/masters.ts";
 import type { Clock } from "../io/clock.ts";
@@ -44,8 +45,7 @@ export async function* watchChanges(
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       if (next === undefined || !error.retryable || signal?.aborted === true) throw error;
-      const waitMs = Math.min(reopenMaxMs, reopenMinMs * 2 ** Math.min(failures++, 10));
-      await clock.sleep(waitMs, signal).catch(() => {});
+      await clock.sleep(exponentialMs(failures++, reopenMinMs, reopenMaxMs), signal).catch(() => {});
     }
   }
 }

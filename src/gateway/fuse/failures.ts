@@ -1,5 +1,6 @@
 /** Decides what a failure means to a program that uses the mount: wait and try again, or which error number. */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { type ErrorCode, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { type Errno, FuseError } from "./protocol.ts";
@@ -40,14 +41,14 @@ export async function retrying<T>(
 ): Promise<T> {
   const { clock, signal } = parts;
   const untilMs = clock.monotonicMs() + parts.timeoutMs;
-  for (let pauseMs = retryFirstMs; ; pauseMs = Math.min(2 * pauseMs, retryMaxMs)) {
+  for (let failures = 0; ; failures++) {
     try {
       return await step();
     } catch (error) {
       if (!isTemporary(error) || clock.monotonicMs() >= untilMs || signal.aborted) throw error;
       parts.onRetry?.(error);
     }
-    await clock.sleep(pauseMs, signal);
+    await clock.sleep(exponentialMs(failures, retryFirstMs, retryMaxMs), signal);
   }
 }
 

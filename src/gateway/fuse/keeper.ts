@@ -5,6 +5,7 @@
  */
 
 import { toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Channel, closeAll } from "../../io/fuse/channel.ts";
 import { hasOpen } from "../../io/fuse/descriptors.ts";
@@ -53,9 +54,9 @@ export class Keeper {
   #backingProblem: string | undefined;
   #sent = { credentials: "", atMs: 0 };
   /** One notification of each kind at a time, since each may block a thread of the pool. */
-  #expiring: Promise<unknown> = Promise.resolve();
-  #storing: Promise<unknown> = Promise.resolve();
-  #invalidating: Promise<unknown> = Promise.resolve();
+  readonly #expiring = new Mutex();
+  readonly #storing = new Mutex();
+  readonly #invalidating = new Mutex();
   #storeBuffer = Buffer.alloc(0);
 
   /** Takes ownership of the descriptors. */
@@ -81,7 +82,7 @@ export class Keeper {
       await clock.sleep(isClosing ? sleepMs.closing : this.#sleepMs(), signal).catch(() => {});
     }
     this.#channel?.close();
-    await Promise.all([this.#expiring, this.#storing, this.#invalidating]);
+    await Promise.all([this.#expiring.drained(), this.#storing.drained(), this.#invalidating.drained()]);
     device.close();
     file.close();
   }
@@ -155,16 +156,15 @@ export class Keeper {
         return { value: null };
       },
       expire: async ({ parent, name }) => {
-        await (this.#expiring = this.#expiring.then(() => device.writeAsync(expireEntryNotice(parent, name))));
+        await this.#expiring.run(() => device.writeAsync(expireEntryNotice(parent, name)));
         return { value: null };
       },
       invalidate: async (node) => {
-        await (this.#invalidating = this.#invalidating.then(() => device.writeAsync(invalidatePagesNotice(node))));
+        await this.#invalidating.run(() => device.writeAsync(invalidatePagesNotice(node)));
         return { value: null };
       },
       store: async (range, descriptors) => {
-        const stored = this.#storing.then(() => this.#store(range, descriptors[0] ?? -1));
-        this.#storing = stored.catch(() => {});
+        const stored = this.#storing.run(() => this.#store(range, descriptors[0] ?? -1));
         await stored.finally(() => closeAll(descriptors));
         return { value: null };
       },

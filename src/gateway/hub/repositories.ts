@@ -3,6 +3,7 @@
  * immutable commits, hides repositories from callers that may not read them, and answers with the Hub's errors.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
@@ -54,9 +55,8 @@ export class HubRepositories {
   readonly #callers: HubCallers;
   /** Directories that have been listed before. */
   readonly #found = new Set<Path>();
-  /** By directory and commit, least recently used first. */
-  readonly #commits = new Map<string, HubCommit>();
-  #weight = 0;
+  /** By directory and commit. */
+  readonly #commits: BoundedMap<string, HubCommit>;
   /** Lookups in flight. All readers of a model tend to start at once. */
   readonly #lookups = new Map<string, Lookup>();
 
@@ -79,6 +79,12 @@ export class HubRepositories {
       kernel: parsePath(roots.kernel),
     };
     this.#limits = { ...defaultLimits, ...parts.limits };
+    const max = this.#limits.entriesMax;
+    // The newest commit is cached however large it is, because its pages are requested next.
+    this.#commits = new BoundedMap({
+      entriesMax: Infinity,
+      weight: { max, of: ({ weight }) => Math.min(weight, max) },
+    });
     this.#resolver = new ModelResolver({
       client: parts.client,
       rootOf: (kind) => this.#roots[kind],
@@ -181,11 +187,7 @@ export class HubRepositories {
     const key = `${directory}@${revision}`;
     const load = (): Promise<HubCommit> => this.#load(repository, directory, revision);
     if (!commitPattern.test(revision)) return this.#join(key, load, false);
-    const known = this.#commits.get(key);
-    if (known === undefined) return this.#join(key, load, true);
-    this.#commits.delete(key);
-    this.#commits.set(key, known);
-    return known;
+    return this.#commits.touch(key) ?? this.#join(key, load, true);
   }
 
   /** Whether `file` can be read: it is the current version of its path, or a worker caches the old version. */
@@ -333,7 +335,7 @@ export class HubRepositories {
     // A directory of repositories is an organisation, not a repository.
     const isOrganisation = !repository.name.includes("/") && commit.files.every((file) => file.path.includes("/"));
     if (isOrganisation) throw repositoryNotFound(repository.name);
-    this.#cache(key, commit);
+    this.#commits.set(key, commit);
     return commit;
   }
 
@@ -375,17 +377,6 @@ export class HubRepositories {
     } catch (error) {
       if (isAbsent(error)) return undefined;
       throw error;
-    }
-  }
-
-  #cache(key: string, commit: HubCommit): void {
-    this.#commits.set(key, commit);
-    this.#weight += commit.weight;
-    for (const [oldest, { weight }] of this.#commits) {
-      // Keep the newest commit however large it is, because its pages are requested next.
-      if (this.#weight <= this.#limits.entriesMax || this.#commits.size === 1) break;
-      this.#commits.delete(oldest);
-      this.#weight -= weight;
     }
   }
 }

@@ -8,6 +8,7 @@ import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { errnoOf, errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { KiB } from "../../base/units.ts";
 import { checked, type Linux, type Watch } from "./linux.ts";
 
@@ -48,7 +49,7 @@ export class Channel<Remote extends Methods, Local extends Methods> {
   readonly #markClosed: () => void;
   #handlers: Partial<Handlers<Local>> = {};
   /** Keeps messages in order while the socket is full. */
-  #sending: Promise<void> = Promise.resolve();
+  readonly #sending = new Mutex();
   #lastId = 0;
   #isClosed = false;
 
@@ -91,7 +92,7 @@ export class Channel<Remote extends Methods, Local extends Methods> {
 
   #send(message: Message, descriptors: readonly number[]): void {
     const bytes = Buffer.from(JSON.stringify(message));
-    this.#sending = this.#sending.then(async () => {
+    void this.#sending.run(async () => {
       while (!this.#isClosed) {
         const result = bytes.length > messageBytesMax ? -1 : this.#linux.send(this.#socket, bytes, descriptors);
         if (result >= 0) return;

@@ -3,6 +3,7 @@
  * learn which master wrote it. Transient failures are retried with backoff until the signal fires.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Random } from "../../base/random.ts";
@@ -107,7 +108,7 @@ export class SharedObjects {
   async repeat<T>(attempt: () => Promise<T>, signal: AbortSignal): Promise<T> {
     const { clock, random } = this.#options;
     const { retryMinMs, retryMaxMs } = this.#options.limits;
-    for (let waitMs = retryMinMs; ; waitMs = Math.min(retryMaxMs, waitMs * 2)) {
+    for (let failures = 0; ; failures++) {
       signal.throwIfAborted();
       try {
         const result = await attempt();
@@ -118,7 +119,7 @@ export class SharedObjects {
         if (signal.aborted || !error.retryable || error.code === "no-space") throw error;
         this.#troubled(error);
       }
-      await clock.sleep(waitMs * (0.5 + random.float()), signal);
+      await clock.sleep(exponentialMs(failures, retryMinMs, retryMaxMs) * (0.5 + random.float()), signal);
     }
   }
 

@@ -4,6 +4,7 @@
  * and never skipped. Pure: it is given the entries, the time and the results, and returns steps.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { ArchiveEntry, CopyEntry, RemoveEntry } from "../../namespace/archive-backlog.ts";
 
@@ -117,7 +118,7 @@ export class ArchiveSchedule {
     const { sinceMs = nowMs, attempts = 0 } = attempt.failure ?? {};
     attempt.failure = { error, sinceMs, attempts: attempts + 1, phase: attempt.phase };
     attempt.phase = "waiting";
-    attempt.retryAtMs = nowMs + Math.min(retryMaxMs, retryMinMs * 2 ** attempts);
+    attempt.retryAtMs = nowMs + exponentialMs(attempts, retryMinMs, retryMaxMs);
   }
 
   /**

@@ -9,6 +9,7 @@
  */
 
 import { present } from "../../base/assert.ts";
+import { exponentialMs } from "../../base/backoff.ts";
 import {
   type ErrorDocument,
   errorFromDocument,
@@ -230,11 +231,8 @@ export class Intents {
     try {
       let isFresh = isFirst;
       let ending: Ending | undefined;
-      for (
-        let backoffMs = this.#limits.backoffMinMs;
-        ;
-        backoffMs = Math.min(backoffMs * 2, this.#limits.backoffMaxMs)
-      ) {
+      const { backoffMinMs, backoffMaxMs } = this.#limits;
+      for (let failures = 0; ; failures++) {
         signal.throwIfAborted();
         // A store may ignore the signal, and `stop` must not wait for it.
         ending ??= await untilAborted(this.#attempt(intent, isFresh, signal), signal);
@@ -246,7 +244,7 @@ export class Intents {
           throw new HeadpondError("unknown-outcome", `the ${intent.kind} of ${intent.path} was ended elsewhere`);
         }
         isFresh = false;
-        await this.#deps.clock.sleep(backoffMs, signal);
+        await this.#deps.clock.sleep(exponentialMs(failures, backoffMinMs, backoffMaxMs), signal);
       }
     } finally {
       release();

@@ -3,6 +3,7 @@
  * aborted when its last waiter leaves.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -20,15 +21,13 @@ type Flight<Value> = { readonly answer: Promise<Value>; readonly controller: Abo
 
 export class HubResponses<Value> {
   readonly #clock: Clock;
-  readonly #weightMax: number;
-  /** Least recently used first. Expired entries remain available to `last` until they are evicted. */
-  readonly #entries = new Map<string, Entry<Value>>();
+  /** Expired entries remain available to `last` until they are evicted. */
+  readonly #entries: BoundedMap<string, Entry<Value>>;
   readonly #flights = new Map<string, Flight<Value>>();
-  #weight = 0;
 
   constructor(clock: Clock, weightMax: number) {
     this.#clock = clock;
-    this.#weightMax = weightMax;
+    this.#entries = new BoundedMap({ entriesMax: Infinity, weight: { max: weightMax, of: ({ weight }) => weight } });
   }
 
   /** `ask` must stop when its signal fires. */
@@ -40,8 +39,7 @@ export class HubResponses<Value> {
     throwIfCancelled(signal);
     const known = this.#entries.get(key);
     if (known !== undefined && known.untilMs > this.#clock.monotonicMs()) {
-      this.#entries.delete(key);
-      this.#entries.set(key, known);
+      this.#entries.touch(key);
       return known.value;
     }
     let flight = this.#flights.get(key);
@@ -67,17 +65,15 @@ export class HubResponses<Value> {
 
   /** If `value` is given, removes the entry only if it still has that value. */
   forget(key: string, value?: Value): void {
-    const known = this.#entries.get(key);
-    if (known === undefined || (value !== undefined && known.value !== value)) return;
-    this.#entries.delete(key);
-    this.#weight -= known.weight;
+    if (value === undefined || this.#entries.get(key)?.value === value) this.#entries.delete(key);
   }
 
   #begin(key: string, ask: (signal: AbortSignal) => Promise<Answer<Value>>): Flight<Value> {
     const controller = new AbortController();
     const answer = ask(controller.signal)
       .then(({ value, ttlMs, weight = 1 }) => {
-        this.#keep(key, value, ttlMs, weight);
+        const sinceMs = this.#clock.monotonicMs();
+        this.#entries.set(key, { value, weight, sinceMs, untilMs: sinceMs + ttlMs });
         return value;
       })
       .finally(() => {
@@ -88,17 +84,5 @@ export class HubResponses<Value> {
     const flight: Flight<Value> = { answer, controller, waiters: 0 };
     this.#flights.set(key, flight);
     return flight;
-  }
-
-  #keep(key: string, value: Value, ttlMs: number, weight: number): void {
-    this.forget(key);
-    if (weight > this.#weightMax) return;
-    const sinceMs = this.#clock.monotonicMs();
-    this.#entries.set(key, { value, weight, sinceMs, untilMs: sinceMs + ttlMs });
-    this.#weight += weight;
-    for (const oldest of this.#entries.keys()) {
-      if (this.#weight <= this.#weightMax) return;
-      this.forget(oldest);
-    }
   }
 }

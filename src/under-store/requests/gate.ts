@@ -6,6 +6,7 @@
  * number of attempts in `details.attempts`, so that callers do not repeat them.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -109,7 +110,7 @@ export class RequestGate {
     const { attemptsMax, backoffMinMs, backoffMaxMs, pauseMaxMs } = this.#limits;
     const isThrottled = failure.code === "overloaded";
     const firstMs = isThrottled ? backoffMinMs : (budget?.backoffMs ?? backoffMinMs);
-    const ceilingMs = Math.min(backoffMaxMs, firstMs * 2 ** (attemptNumber - 1));
+    const ceilingMs = exponentialMs(attemptNumber - 1, firstMs, backoffMaxMs);
     const asked = failure.details?.["retryAfterMs"];
     const waitMs = typeof asked === "number" ? asked : ceilingMs * (isThrottled ? 1 : this.#random.float());
     if (isThrottled) {

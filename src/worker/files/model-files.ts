@@ -94,8 +94,7 @@ export class ModelFiles implements CacheExports {
   #notifyTimer: Timer | undefined;
   #catalogue: { readonly follower: CatalogueFollower; readonly reported: () => Promise<void> } | undefined;
   readonly #work = new Mutex();
-  /** Serializes reconciliations. Never rejects. */
-  #reconciling: Promise<void> = Promise.resolve();
+  readonly #reconciling = new Mutex();
   #changedMs = Number.NEGATIVE_INFINITY;
   #reconciledMs = Number.NEGATIVE_INFINITY;
   /** The running usage check. Never rejects. */
@@ -324,7 +323,7 @@ export class ModelFiles implements CacheExports {
     this.#timer?.clear();
     this.#notifyTimer?.clear();
     await this.#exports.checks?.close();
-    await this.#reconciling;
+    await this.#reconciling.drained();
     await this.#checking;
     await this.#work.drained();
     await this.leases.close();
@@ -344,7 +343,7 @@ export class ModelFiles implements CacheExports {
       if (nowMs - this.#changedMs < settleMs && nowMs - this.#reconciledMs < settleMsMax)
         return this.#scheduleReconcile(settleMs);
       this.#reconciledMs = nowMs;
-      this.#reconciling = this.#reconciling.then(async () => {
+      void this.#reconciling.run(async () => {
         await this.#reconcile();
         const { checkMs } = this.#deps.limits;
         const followInMs = this.#followMs - clock.monotonicMs();

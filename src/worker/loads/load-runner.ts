@@ -9,6 +9,7 @@ import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, MountId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { Mutex } from "../../base/mutex.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -130,7 +131,7 @@ export class LoadRunner {
   /** Files of running jobs, protected from eviction until the job ends. */
   readonly #kept = new Map<JobId, Set<CachedFile>>();
   /** Serializes the space reservations of orders. */
-  #reserving: Promise<void> = Promise.resolve();
+  readonly #reserving = new Mutex();
   readonly #endings = new Map<JobId, Timer>();
   /** Waiting tasks whose budget is spent. */
   readonly #held: HeldTasks<Task>;
@@ -200,7 +201,7 @@ export class LoadRunner {
       this.#waiting.set(key, task);
       tasks.push(task);
     }
-    this.#reserving = this.#reserving.then(() => this.#reserve(tasks));
+    void this.#reserving.run(() => this.#reserve(tasks));
   }
 
   /** Moves these files to the front of their loads, in this order. Files that no load is waiting for are ignored. */
@@ -239,7 +240,7 @@ export class LoadRunner {
     for (const task of this.#waiting.values()) task.trace?.end();
     this.#waiting.clear();
     this.#ready.clear();
-    await this.#reserving;
+    await this.#reserving.drained();
     for (const task of this.#active.values()) {
       task.end.come(new HeadpondError("unavailable", "the worker is stopping"));
     }

@@ -5,6 +5,7 @@
 
 import { Compile } from "typebox/schema";
 import { blockCount, blockCountMax } from "../../base/blocks.ts";
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
@@ -18,7 +19,7 @@ const checkDescriptor = Compile(FileDescriptor);
 export class Descriptors {
   readonly #cache: BlockCache;
   readonly #describe: (id: FileVersionId) => Promise<FileDescriptor>;
-  readonly #known = new Map<FileVersionId, FileDescriptor>();
+  readonly #known = new BoundedMap<FileVersionId, FileDescriptor>({ entriesMax: knownMax });
   readonly #asking = new SingleFlight<FileVersionId, FileDescriptor>();
 
   /** `describe` asks the masters: throws `not-found`, or `unavailable` when none answers. */
@@ -31,11 +32,7 @@ export class Descriptors {
   }
 
   learn(descriptor: FileDescriptor): void {
-    this.#known.delete(descriptor.id);
     this.#known.set(descriptor.id, descriptor);
-    if (this.#known.size <= knownMax) return;
-    const oldest = this.#known.keys().next().value;
-    if (oldest !== undefined) this.#known.delete(oldest);
   }
 
   /** Version ids of another cluster mean nothing any more. */

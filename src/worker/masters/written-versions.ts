@@ -5,6 +5,7 @@
  * polled with backoff: a writer completes its file right after the response, unless it has died.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
@@ -147,12 +148,8 @@ export class WrittenVersions {
     const { describe, clock, limits } = this.#deps;
     const { signal } = this.#closing;
     const endMs = clock.monotonicMs() + limits.giveUpAfterMs;
-    for (
-      let waitMs = limits.askAfterMs;
-      clock.monotonicMs() < endMs;
-      waitMs = Math.min(2 * waitMs, limits.askEveryMs)
-    ) {
-      await clock.sleep(waitMs, signal).catch(() => {});
+    for (let attempt = 0; clock.monotonicMs() < endMs; attempt++) {
+      await clock.sleep(exponentialMs(attempt, limits.askAfterMs, limits.askEveryMs), signal).catch(() => {});
       if (signal.aborted) return undefined;
       try {
         return await describe(id);

@@ -5,6 +5,7 @@
  * content.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
@@ -178,7 +179,7 @@ export class FileRepairs {
     }
     if (repair.failures === 0) logger.warn("a cached file could not be repaired yet", { id, path, error: message });
     repair.error = message;
-    clock.sleep(Math.min(limits.retryMaxMs, limits.retryMinMs * 2 ** repair.failures++), signal).then(
+    clock.sleep(exponentialMs(repair.failures++, limits.retryMinMs, limits.retryMaxMs), signal).then(
       () => this.#enqueue(repair),
       () => {},
     );
