@@ -59,9 +59,9 @@ export type ErrorDocument = {
 export type HeadpondErrorOptions = {
   readonly cause?: unknown;
   readonly outcome?: Outcome;
-  readonly details?: ErrorDetails;
+  readonly details?: ErrorDetails | undefined;
   /** Overrides the table, e.g. for a permanent under-store error. */
-  readonly retryable?: boolean;
+  readonly retryable?: boolean | undefined;
 };
 
 /** The error type of every failed call. */
@@ -104,7 +104,7 @@ export function errorFromDocument(document: unknown): HeadpondError {
   return new HeadpondError(isErrorCode(code) ? code : "internal", String(message ?? "no message"), {
     ...(typeof retryable === "boolean" ? { retryable } : {}),
     ...(outcome === "unknown" ? { outcome } : {}),
-    ...(details === undefined ? {} : { details }),
+    details,
   });
 }
 

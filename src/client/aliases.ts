@@ -1,5 +1,6 @@
 /** SDK for aliases: names that point to a model version and switch atomically for all readers. */
 
+import { defined } from "../base/defined.ts";
 import type { Alias } from "../base/models/aliases.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
@@ -40,7 +41,7 @@ export class Aliases {
     options: CallOptions & { readonly path?: string; readonly historyMax?: number } = {},
   ): Promise<readonly Alias[]> {
     const { path, historyMax } = options;
-    const request = { ...(path === undefined ? {} : { path }), ...(historyMax === undefined ? {} : { historyMax }) };
+    const request = defined({ path, historyMax });
     return (await this.#masters.call(methods.aliases, request, { ...options, readOnly: true })).aliases;
   }
 
@@ -50,10 +51,7 @@ export class Aliases {
     const request = {
       path,
       target,
-      ...(commit === undefined ? {} : { commit }),
-      ...(ifVersion === undefined ? {} : { ifVersion }),
-      ...(whenReady === undefined ? {} : { whenReady }),
-      ...(check === undefined ? {} : { check }),
+      ...defined({ commit, ifVersion, whenReady, check }),
     };
     // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.setAlias, request, { ...call, retryUnknown: true });

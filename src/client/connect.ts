@@ -245,7 +245,7 @@ function connectParts(options: ConnectOptions): ClientParts {
         addresses,
         follow: options.follow ?? true,
         onClusterReplaced: options.onClusterReplaced,
-        ...(options.onWait === undefined ? {} : { onWait: options.onWait }),
+        onWait: options.onWait,
         limits: {
           ...(options.via === undefined ? {} : tunnelLimits),
           ...(options.timeoutMs === undefined ? {} : { timeoutMs: options.timeoutMs }),

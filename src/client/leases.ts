@@ -1,5 +1,6 @@
 /** SDK for leases, which keep an exported model directory on its worker while a program uses it. */
 
+import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { holderLengthMax, type LeaseKind, type LeaseStatus, leaseDurationMaxMs } from "../base/models/leases.ts";
@@ -134,7 +135,7 @@ export class Leases {
     options: CallOptions & { readonly path?: string; readonly worker?: WorkerId } = {},
   ): Promise<readonly LeaseStatus[]> {
     const { path, worker } = options;
-    const request = { ...(path === undefined ? {} : { path }), ...(worker === undefined ? {} : { worker }) };
+    const request = defined({ path, worker });
     return (await this.#parts.masters.call(methods.leases, request, { ...options, readOnly: true })).leases;
   }
 

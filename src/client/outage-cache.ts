@@ -45,7 +45,7 @@ export class OutageCache {
       const message = `${subject} may have changed, and no master is reachable to confirm it (${error.message}): ${remedy}`;
       throw new HeadpondError("unavailable", message, {
         cause: error,
-        ...(error.details && { details: error.details }),
+        details: error.details,
       });
     });
   }

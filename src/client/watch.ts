@@ -4,6 +4,7 @@
  */
 
 import { exponentialMs } from "../base/backoff.ts";
+import { defined } from "../base/defined.ts";
 import { toHeadpondError } from "../base/errors.ts";
 import type { ReadFrom } from "../base/masters.ts";
 import type { Clock } from "../io/clock.ts";
@@ -30,7 +31,7 @@ export async function* watchChanges(
 ): AsyncGenerator<ChangeEvent, void, undefined> {
   const { masters, clock } = parts;
   const { signal, from } = options;
-  const streamOptions = { ...(signal === undefined ? {} : { signal }), ...(from === undefined ? {} : { from }) };
+  const streamOptions = defined({ signal, from });
   let next = options.fromIndex;
   let failures = 0;
   for (;;) {

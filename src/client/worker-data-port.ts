@@ -288,7 +288,7 @@ async function responseError(response: HttpClientResponse, what: string): Promis
   const failure = new HeadpondError(code, known ? error.message : `${what}: HTTP status ${response.status}`, {
     outcome: error.outcome,
     ...(known ? { retryable: error.retryable } : {}),
-    ...(details === undefined ? {} : { details }),
+    details,
   });
   return asGone(failure);
 }

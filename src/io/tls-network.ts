@@ -6,6 +6,7 @@
 import net from "node:net";
 import tls from "node:tls";
 import type { Address } from "../base/address.ts";
+import { defined } from "../base/defined.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { systemAuthorities } from "./outbound/trust.ts";
 import { TcpConnection } from "./tcp-connection.ts";
@@ -38,8 +39,7 @@ export class TlsNetwork implements Network {
       host: address.host,
       port: address.port,
       ca: ca ?? systemAuthorities(),
-      ...(certificate === undefined ? {} : { cert: certificate }),
-      ...(key === undefined ? {} : { key }),
+      ...defined({ cert: certificate, key }),
       // SNI does not allow an IP address, but it is still verified.
       ...(net.isIP(serverName) === 0 ? { servername: serverName } : {}),
       checkServerIdentity: (_name, seen) => tls.checkServerIdentity(serverName, seen),
@@ -51,9 +51,7 @@ export class TlsNetwork implements Network {
   async listen(address: Address, onConnection: (connection: Connection) => void): Promise<Listener> {
     const { ca, certificate, key, asksForCertificates = false } = this.#options;
     const server = tls.createServer({
-      ...(ca === undefined ? {} : { ca }),
-      ...(certificate === undefined ? {} : { cert: certificate }),
-      ...(key === undefined ? {} : { key }),
+      ...defined({ ca, cert: certificate, key }),
       requestCert: asksForCertificates,
       rejectUnauthorized: asksForCertificates,
       minVersion: "TLSv1.2",

@@ -31,7 +31,7 @@ test("all are found again as long as they fit, also after it has grown to hold t
   assert.ok(found > 3600, `${found} of ${made.length}`);
 });
 
-test("an object that was let go or removed is not given again, a new one in its place is", () => {
+test("an evicted or removed object is not returned again, but its replacement is", () => {
   const cache = new PathCache(4);
   const [gone, removed, back] = [directory(2), directory(3), directory(4)];
   cache.set("/gone" as Path, gone);

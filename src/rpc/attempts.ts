@@ -63,7 +63,7 @@ export class Attempts {
   final(last: HeadpondError, methodName: string): HeadpondError {
     const error = this.#isLeaderless && isAboutMasters(last.code) ? leaderless(last) : last;
     const { code, message, details } = error;
-    const rest = { cause: error, ...(details === undefined ? {} : { details }) };
+    const rest = { cause: error, details };
     if (this.#readOnly)
       return new HeadpondError(code === "unknown-outcome" ? "timeout" : code, message, { ...rest, outcome: "none" });
     if (!this.#unknown && error.outcome === "none") return error;
@@ -84,6 +84,6 @@ function leaderless({ code, message, details, retryable, outcome }: HeadpondErro
   return new HeadpondError(code, `no master leads: most of them must be up and reach each other (${message})`, {
     retryable,
     outcome,
-    ...(details === undefined ? {} : { details }),
+    details,
   });
 }

@@ -90,7 +90,7 @@ export abstract class ClientCall {
 
   /** Like `abandon`, with this call's own outcome. */
   abandonWith({ code, message, details }: HeadpondError): void {
-    const options = { outcome: this.outcome, ...(details === undefined ? {} : { details }) };
+    const options = { outcome: this.outcome, details };
     this.abandon(new HeadpondError(code, `${this.methodName}: ${message}`, options));
   }
 

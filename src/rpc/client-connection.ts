@@ -239,7 +239,7 @@ export class ClientConnection implements CallCarrier {
     for (const [i, call] of calls.entries()) {
       const outcome = outcomes[i] ?? "unknown";
       const { code, details } = error;
-      const options = { cause: error, outcome, ...(details === undefined ? {} : { details }) };
+      const options = { cause: error, outcome, details };
       call.fail(new HeadpondError(code, `${call.methodName}: ${error.message}`, options));
     }
   }

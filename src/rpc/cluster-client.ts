@@ -89,7 +89,7 @@ export type ClusterClientOptions = {
   /** Called when a configured master belongs to another cluster than the one that this client is bound to. */
   readonly onClusterReplaced?: ((error: HeadpondError) => void) | undefined;
   /** Called before each wait between attempts. The call is retried for at most `remainingMs`. */
-  readonly onWait?: (reason: HeadpondError, remainingMs: number) => void;
+  readonly onWait?: ((reason: HeadpondError, remainingMs: number) => void) | undefined;
   /** The method that streams the master list. Without it, only configured addresses and redirects are known. */
   readonly mastersMethod?: StreamMethod<object, MasterList>;
 };
@@ -419,7 +419,7 @@ function cancelled(attempts: Attempts, methodName: string, signal: AbortSignal |
 }
 
 function withoutRetry({ code, message, outcome, details }: HeadpondError): HeadpondError {
-  return new HeadpondError(code, message, { outcome, ...(details === undefined ? {} : { details }) });
+  return new HeadpondError(code, message, { outcome, details });
 }
 
 function clientClosed(): HeadpondError {

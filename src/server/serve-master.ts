@@ -10,6 +10,7 @@ import type { TokenIssuer } from "../base/auth/access.ts";
 import { exposureWarning } from "../base/auth/exposure.ts";
 import { checkIssuers, issuerWarnings } from "../base/auth/issuers.ts";
 import { type Config, withSettings } from "../base/config.ts";
+import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { ClusterId, MasterId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
@@ -269,7 +270,7 @@ async function openNamespace(config: Config, { disk, clock }: Runtime): Promise<
     directory: stateDirectory(config["master.dir"]),
     disk,
     copier: new RateLimitedCopier({ disk, clock }),
-    ...(bootId === undefined ? {} : { bootId }),
+    bootId,
   });
   return new Namespace({ store, limits: { cachedRowsBytesMax: config["master.inodeCache"] } });
 }
@@ -321,8 +322,5 @@ function reached(master: Master): { readonly rpc: string; readonly http: string 
 function definedRates(config: Config): { linkBytesPerSecond?: number; originBytesPerSecond?: number } {
   const link = config["cluster.linkRate"];
   const origin = config["cluster.originRate"];
-  return {
-    ...(link === undefined ? {} : { linkBytesPerSecond: link }),
-    ...(origin === undefined ? {} : { originBytesPerSecond: origin }),
-  };
+  return defined({ linkBytesPerSecond: link, originBytesPerSecond: origin });
 }

@@ -45,7 +45,7 @@ async function assertWhole(cluster: TestCluster): Promise<void> {
   }
 }
 
-test("a file comes through the I/O threads of three workers whole, also if one of their cards is dead", {
+test("a file comes through the I/O threads of three workers whole, also if one of their network interfaces is down", {
   timeout: 120_000,
 }, async () => {
   await withThreads(

@@ -104,7 +104,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
         );
       };
 
-      await t.test("whoever asks after the answer gets the new bytes, and the store sends none of them", async () => {
+      await t.test("a read after the response gets the new bytes, and the store sends none of them", async () => {
         for (const writer of clients) {
           const bytes = random.bytes(sizeBytes);
           await writer.write(`/models/${name}`, bytes);

@@ -54,7 +54,7 @@ test("a copy in another mount is loaded without a byte from its store, and is RE
   });
 });
 
-test("copies in one model are brought in once, and a new revision finds them", async () => {
+test("copies in one model are fetched once, and a new revision finds them", async () => {
   await withCluster({}, async (cluster, client) => {
     for (const name of ["model.safetensors", "copy.safetensors"])
       cluster.put(`/a/m/${name}`, weights, { sha256: true });

@@ -1,4 +1,4 @@
-/** What each kind of under store provides to `open.ts`, and the option and URI parsing that several share. */
+/** The interface of each kind of under store to `open.ts`, and the option and URI parsing that several share. */
 
 import { HeadpondError } from "../base/errors.ts";
 import type { Place } from "../base/place.ts";

@@ -5,6 +5,7 @@ import { hostname, userInfo } from "node:os";
 import type { Command } from "commander";
 import { formatAddress, parseMasterAddresses } from "../../base/address.ts";
 import { type LoadedConfig, loadConfig, type SettingKey, settings } from "../../base/config.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
@@ -174,8 +175,7 @@ export class Context {
       ...options,
       ...(via === undefined ? {} : { via }),
       ...(via !== undefined && follow === false && timeoutMs && { timeoutMs: Math.max(timeoutMs, tunnelTimeoutMsMin) }),
-      ...(tls === undefined ? {} : { tls }),
-      ...(token === undefined ? {} : { token }),
+      ...defined({ tls, token }),
     });
   }
 

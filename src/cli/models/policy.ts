@@ -1,6 +1,7 @@
 /** `policy`: rules that load, alias and retire published model versions. `set` shows the plan before applying it. */
 
 import type { WorkerStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
@@ -141,8 +142,7 @@ async function policyOf(
   const free = flags["free"] === true ? freeAfterMsDefault : parseDurationMs(String(flags["free"] ?? 0));
   const policy: Policy = {
     match: [...new Set(patterns.map(({ text }) => text))],
-    ...(to === undefined ? {} : { to }),
-    ...(keep === undefined ? {} : { keep }),
+    ...defined({ to, keep }),
     ...(flags["pin"] === false ? { pin: false } : {}),
     ...(flags["free"] === undefined ? {} : { freeAfterMs: free }),
     ...(flags["makeRoom"] === true ? { makeRoom: true } : {}),

@@ -1,6 +1,7 @@
 /** `audit`: searches the audit logs of all masters or, with `--dir`, of one local process such as a worker. */
 
 import { type AuditQuery, isRefusal, type RecordedEntry } from "../../base/auth/audit.ts";
+import { defined } from "../../base/defined.ts";
 import { parseDurationMs } from "../../base/units.ts";
 import { searchAudit } from "../../io/audit-log.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
@@ -24,9 +25,7 @@ export function addAudit({ program, signal }: Commands): void {
       const { caller, action: method, since, dir } = flags as Readonly<Record<string, string | undefined>>;
       const limit = parseCount(String(flags["limit"]), "--limit");
       const query: AuditQuery = {
-        ...(path === undefined ? {} : { target: path }),
-        ...(caller === undefined ? {} : { caller }),
-        ...(method === undefined ? {} : { action: method }),
+        ...defined({ target: path, caller, action: method }),
         ...(flags["refused"] === true ? { refused: true } : {}),
         ...(since === undefined ? {} : { sinceMs: Math.max(0, context.clock.wallMs() - parseDurationMs(since)) }),
       };

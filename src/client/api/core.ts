@@ -1,6 +1,7 @@
 /** The connection, session and caches that all methods of a client share. */
 
 import type { WorkerAddress } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { Place } from "../../base/place.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -13,7 +14,6 @@ import { type MetadataRead, OutageCache, type OutageMode } from "../outage-cache
 import { LeasedCache } from "../read-leases.ts";
 import type { ReadOptions } from "../read-options.ts";
 import { Session } from "../session.ts";
-import { defined } from "./request-fields.ts";
 
 /**
  * The client's dependencies, supplied by `connect`.

@@ -1,6 +1,7 @@
 /** SDK methods that open and write files, and the list of workers that they use. */
 
 import type { WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { FileLocation } from "../../rpc/master/locations.ts";
@@ -16,7 +17,6 @@ import type { WriteBody, WriteOptions, WrittenFile } from "../write-request.ts";
 import { writeFile } from "../writer.ts";
 import { type ClientCore, isMarkedImmutable, type Opened } from "./core.ts";
 import { NamespaceApi } from "./namespace.ts";
-import { defined } from "./request-fields.ts";
 
 const methods = masterService.methods;
 

@@ -1,6 +1,7 @@
 /** SDK methods for models, load jobs and drains. */
 
 import type { DrainStatus, JobStatus, LoadPlan, ModelStatus, Revision } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -13,7 +14,7 @@ import type { CallOptions } from "../master-calls.ts";
 import { Policies } from "../policies.ts";
 import { type ClientCore, isMarkedImmutable } from "./core.ts";
 import { FilesApi } from "./files.ts";
-import { type ChangeOptions, defined, requested } from "./request-fields.ts";
+import { type ChangeOptions, requested } from "./request-fields.ts";
 
 const methods = masterService.methods;
 

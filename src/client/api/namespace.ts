@@ -2,6 +2,7 @@
 
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { etagMismatch } from "../../base/content-metadata.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Attributes, FileKind, FileStatus, MountInfo, TtlAction } from "../../base/file.ts";
 import { parsePath } from "../../base/path.ts";
@@ -17,7 +18,7 @@ import { type PersistOptions, persist } from "../persist.ts";
 import { type ReadOptions, readFields, reportReadInfo } from "../read-options.ts";
 import { type WatchOptions, watchChanges } from "../watch.ts";
 import { type ClientCore, isMarkedImmutable } from "./core.ts";
-import { type ChangeOptions, defined, requested } from "./request-fields.ts";
+import { type ChangeOptions, requested } from "./request-fields.ts";
 
 const methods = masterService.methods;
 

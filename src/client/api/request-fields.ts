@@ -8,18 +8,6 @@ export type ChangeOptions = CallOptions & {
   readonly requestId?: string;
 };
 
-type Defined<T> = { [Key in keyof T]?: Exclude<T[Key], undefined> };
-
-/** Drops `undefined` fields, which the wire format cannot represent. */
-export function defined<T extends Record<string, unknown>>(fields: T): Defined<T> {
-  const result: Record<string, unknown> = {};
-  for (const name in fields) {
-    const value = fields[name];
-    if (value !== undefined) result[name] = value;
-  }
-  return result as Defined<T>;
-}
-
 export function requested(options: ChangeOptions): { requestId?: string } {
   return options.requestId === undefined ? {} : { requestId: options.requestId };
 }

@@ -69,7 +69,7 @@ test("without a server, a change that was made gets its stored reply, and a fail
   assert.deepEqual([...failedWrites(new StateTables(memory, layout)).rows.keys()], [7]);
 });
 
-test("without a server, processes that end are let go, and all other calls are left to the next server", () => {
+test("without a server, processes that end are released, and all other calls are left to the next server", () => {
   const layout = { ...smallLayout, requestsMax: 128, largeWritesMax: 2 };
   const [memory, kernel] = [newMemory(layout), new SimKernel()];
   const [killed, exiting, healthy, unknown] = [1, 2, 3, 0];

@@ -1,5 +1,6 @@
 /** JSON documents for Hub clients. They never mention Xet, which would make clients bypass the mirror. */
 
+import { defined } from "../../base/defined.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { HubCommit, HubEntry, HubFile, ListedFile } from "./commit.ts";
 import type { Repository } from "./routes.ts";
@@ -50,9 +51,7 @@ export function repositoryDocument(
   return {
     ...summaryDocument(repository),
     ...(license === undefined ? {} : { tags: [`license:${license}`], cardData: { license } }),
-    ...(gated === undefined ? {} : { gated }),
-    ...(pipelineTag === undefined ? {} : { pipeline_tag: pipelineTag }),
-    ...(libraryName === undefined ? {} : { library_name: libraryName }),
+    ...defined({ gated, pipeline_tag: pipelineTag, library_name: libraryName }),
     sha: commit.commit,
     lastModified: date,
     createdAt: date,

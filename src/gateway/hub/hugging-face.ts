@@ -93,8 +93,8 @@ export class HuggingFaceGateway {
       client,
       origin,
       callers: new HubCallers({ client, clock, timeoutMs }),
-      ...(roots === undefined ? {} : { roots }),
-      ...(limits === undefined ? {} : { limits }),
+      roots,
+      limits,
     });
     this.#limits = {
       firstBytesMs: limits?.firstBytesMs ?? firstBytesMsDefault,

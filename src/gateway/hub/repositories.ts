@@ -62,11 +62,11 @@ export class HubRepositories {
 
   constructor(parts: {
     readonly client: HeadpondClient;
-    readonly roots?: Partial<HubRoots>;
+    readonly roots?: Partial<HubRoots> | undefined;
     /** If absent, only mounted repositories exist. */
     readonly origin?: HubOrigin | undefined;
     readonly callers: HubCallers;
-    readonly limits?: Partial<HubRepositoriesLimits>;
+    readonly limits?: Partial<HubRepositoriesLimits> | undefined;
   }) {
     this.#client = parts.client;
     this.#origin = parts.origin;

@@ -1,6 +1,7 @@
 /** Writes an object. Its bytes, ETag, checksum and metadata are one commit, which also evaluates the conditions. */
 
 import { entityTagOf } from "../../base/content-metadata.ts";
+import { defined } from "../../base/defined.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -80,8 +81,7 @@ export class ObjectWriter {
           [checksumRecord]: object.checksum() ?? {},
           [partsRecord]: parts === undefined ? {} : encodeParts(parts),
         }),
-        ...(sizeBytes === undefined ? {} : { sizeBytes }),
-        ...(signal === undefined ? {} : { signal }),
+        ...defined({ sizeBytes, signal }),
       });
       return `"${etag}"`;
     } catch (error) {

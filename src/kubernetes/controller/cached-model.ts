@@ -2,6 +2,7 @@
 
 import type { V1ObjectMeta } from "@kubernetes/client-node";
 import type { Caller } from "../../base/auth/access.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatLabelTerm, type Labels, type LabelTerm } from "../../base/labels.ts";
 import type { Policy } from "../../base/models/policies.ts";
@@ -114,10 +115,7 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     match: [pattern.text],
     to: placementOf(resource.spec),
     owner: ownerOf(resource),
-    ...(keep === undefined ? {} : { keep }),
-    ...(priority === undefined ? {} : { priority }),
-    ...(alias === undefined ? {} : { alias }),
-    ...(selection === undefined ? {} : { selection }),
+    ...defined({ keep, priority, alias, selection }),
     ...(sites === undefined ? {} : { sites: [...sites] }),
     ...(siteTo === undefined ? {} : { siteTo }),
     ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),

@@ -6,6 +6,7 @@
  * A lazy volume takes the same steps, but once its load has started, the pod gets the commit through a FUSE mount.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -183,7 +184,7 @@ export class Volume {
         }
         if (!isRetried) throw error;
       }
-      await clock.sleep(Math.min(volumeLimits.retryMaxMs, volumeLimits.retryMinMs * 2 ** failures), signal);
+      await clock.sleep(exponentialMs(failures, volumeLimits.retryMinMs, volumeLimits.retryMaxMs), signal);
     }
   }
 

@@ -194,7 +194,7 @@ test("below feature level 7 the journal gets no Hub records", async (context) =>
   assert.deepEqual(cluster.master.namespace.documents.settings("hub/", 10), []);
 });
 
-test("the masters' settings replace those of whoever mounted the Hub, and pins stay", async (context) => {
+test("the masters' settings replace those of the client that mounted the Hub, and pins stay", async (context) => {
   const { hub, client, cluster } = await start(context, { clusterToken: "good" });
   const { id } = await client.mount("/hub", "hf://", {
     readOnly: true,

@@ -1,6 +1,7 @@
 /** Builds the public status of a job, and the document stored when it ends. */
 
 import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { type JobDocument, writeJobDocument } from "../state/job-document.ts";
 
@@ -31,8 +32,7 @@ export function jobStatus(
     state: document.state,
     priority: document.priority,
     createdMs: document.createdMs,
-    ...(document.startedMs === undefined ? {} : { startedMs: document.startedMs }),
-    ...(document.finishedMs === undefined ? {} : { finishedMs: document.finishedMs }),
+    ...defined({ startedMs: document.startedMs, finishedMs: document.finishedMs }),
     bytesDone: sum(({ bytesDone }) => bytesDone),
     bytesTotal: sum(({ bytesTotal }) => bytesTotal),
     uniqueBytes: plan.bytes,

@@ -87,7 +87,7 @@ describe("changes under a mount", () => {
       assert.equal(test.namespace.counters.openIntents, 0);
     });
 
-    it(`${change.name}: a crash before the store heard of it: unknown to the asker, done by the next leader`, async () => {
+    it(`${change.name}: a crash before the store received it: unknown to the client, done by the next leader`, async () => {
       await begin();
       const restore = test.store.inject({ operation: change.operation, fault: { kind: "hang" } });
       await assert.rejects(change.make(test), { code: "unknown-outcome", outcome: "unknown" });
@@ -168,7 +168,7 @@ describe("changes under a mount", () => {
     assert.deepEqual([file.sizeBytes, file.etag, file.contentVersion], [9, info.etag, made.contentVersion]);
   });
 
-  it("an empty file never takes the place of an object that somebody else has just made", async () => {
+  it("an empty file never takes the place of an object that another client has just created", async () => {
     await begin();
     assert.equal(await exists(test, "/m/d/raced"), false);
     test.memory.put("d/raced", bytes(3));

@@ -1,6 +1,7 @@
 /** RPC handlers that list, change and preview policies, and list model versions. */
 
 import type { ModelStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type {
@@ -200,12 +201,10 @@ export class PolicyService {
             bytes: bytesOf(version),
             state: stateOf(decision, version),
             isInStore: isCurrent && files.length > 0,
-            ...(publishedMs === undefined ? {} : { publishedMs }),
-            ...(readyMs === undefined ? {} : { readyMs }),
+            ...defined({ publishedMs, readyMs }),
             readyOn: automation.readiness.readyOn(version),
             aliases: names,
-            ...(policy === undefined ? {} : { policy }),
-            ...(reason === undefined ? {} : { reason }),
+            ...defined({ policy, reason }),
             ...(obstacle === undefined || alias === undefined || names.includes(alias) ? {} : { blocks: alias }),
             ...(obstacle === undefined ? {} : { cause: obstacle.cause }),
             ...(alias === undefined ? {} : { policyAlias: alias }),

@@ -1,5 +1,6 @@
 /** Runs the steps of a journal migration (docs/internals/migration.md) that the migrating client requests from each master. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JournalMoves } from "../../journal/journal.ts";
 import type { MoveMember, MoveReport, MoveSettings } from "../../journal/migration.ts";
@@ -47,12 +48,8 @@ function replyOf(report: MoveReport): ReplyOf<MasterMethods["journalMove"]> {
     report;
   return {
     ...{ id, type, generation, leads, phase, appliedIndex, copiedIndex },
-    ...(move === undefined ? {} : { move }),
-    ...(from === undefined ? {} : { from }),
-    ...(to === undefined ? {} : { to }),
-    ...(member === undefined ? {} : { member }),
+    ...defined({ move, from, to, member }),
     ...(cut === undefined ? {} : { cut: { index: cut.index, digest: cut.digest } }),
-    ...(store === undefined ? {} : { store }),
-    ...(problem === undefined ? {} : { problem }),
+    ...defined({ store, problem }),
   };
 }

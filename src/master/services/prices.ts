@@ -2,6 +2,7 @@
  * Reads and changes the price table. The leader serializes changes, so concurrent edits of different links both apply.
  */
 
+import { defined } from "../../base/defined.ts";
 import { checkDollarsPerGb, parseLocationPattern, parsePriceSource } from "../../base/egress/price-input.ts";
 import { type LinkPrice, locationOfPlace, ownNetwork, type PriceTable } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -108,8 +109,7 @@ function checked({
       };
     }),
     remove: remove.map(({ from, to }) => ({ from: parsePriceSource(from), to: parseLocationPattern(to) })),
-    ...(reset === undefined ? {} : { reset }),
-    ...(ifVersion === undefined ? {} : { ifVersion }),
+    ...defined({ reset, ifVersion }),
   };
 }
 

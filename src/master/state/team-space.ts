@@ -1,4 +1,4 @@
-/** What loads need of the teams' quotas. The implementation is in quotas/, which depends on jobs and policies. */
+/** The interface of team quotas for loads. The implementation is in quotas/, which depends on jobs and policies. */
 
 import type { Protection, SizedFile } from "../../base/auth/quotas.ts";
 import type { WorkerId } from "../../base/ids.ts";

@@ -4,6 +4,7 @@
  */
 
 import { type ClusterLink, isChainError } from "../../base/cluster-chain.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -102,8 +103,7 @@ export class UnderStores {
       const warning = await skippedNamesWarning(store, root ?? "", both);
       return {
         ...(repositoryDepth === 0 ? {} : { repositoryDepth }),
-        ...(root === undefined ? {} : { root }),
-        ...(warning === undefined ? {} : { warning }),
+        ...defined({ root, warning }),
       };
     } catch (thrown) {
       const error = toHeadpondError(thrown);
@@ -114,7 +114,7 @@ export class UnderStores {
         {
           cause: thrown,
           retryable: error.retryable,
-          ...(error.details === undefined ? {} : { details: error.details }),
+          details: error.details,
         },
       );
     } finally {

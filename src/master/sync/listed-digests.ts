@@ -103,7 +103,7 @@ export class ListedDigests {
       await this.#deps.lookUp(file.path, mount);
     } catch (thrown) {
       const { code, message, retryable, details } = toHeadpondError(thrown);
-      const options = { cause: thrown, retryable, ...(details && { details }) };
+      const options = { cause: thrown, retryable, details };
       throw new HeadpondError(code, `${message}; the file is not read without its digest`, options);
     }
     // The object was replaced or removed, so nothing can be fetched under this descriptor.

@@ -473,7 +473,7 @@ export class MetadataSync {
       throw new HeadpondError(error.code, `${where}: ${error.message}`, {
         cause: thrown,
         retryable: error.retryable,
-        ...(error.details === undefined ? {} : { details: error.details }),
+        details: error.details,
       });
     }
     this.#checked.set(path, clock.monotonicMs());

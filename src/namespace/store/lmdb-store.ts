@@ -17,7 +17,7 @@ export type LmdbStoreOptions = {
   readonly directory: string;
   readonly disk: StoreDisk;
   /** Names the running boot of the machine (Linux: /proc/sys/kernel/random/boot_id). Absent: crashes of the machine are not noticed. */
-  readonly bootId?: string;
+  readonly bootId?: string | undefined;
   /** Copies the file of a backup (io/disk/rate-limited-copy.ts). Absent: LMDB does, as fast as the disk lets it, which others notice. */
   readonly copier?: StoreCopier;
 };

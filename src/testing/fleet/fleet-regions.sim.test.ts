@@ -56,7 +56,7 @@ test("a region that is cut off holds up nobody else, and goes on when it is back
   }
 });
 
-test("two workers beside thirty bring in their region's bytes as fast, and hold up nobody", async () => {
+test("two workers beside thirty fetch their region's bytes as fast, and delay no other worker", async () => {
   for (const regionWorkers of [
     [2, 30],
     [30, 2],

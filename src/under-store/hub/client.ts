@@ -35,7 +35,7 @@ export type HubClientDependencies = {
   /** Without a trailing slash. */
   readonly endpoint: string;
   /** The mount's token. */
-  readonly token?: string;
+  readonly token?: string | undefined;
   /** Reloads the token after the Hub rejects it, in case it was rotated. */
   readonly renewToken: () => Promise<string | undefined>;
   /** Domains besides the Hub's own that redirects may lead to, over https. */

@@ -39,7 +39,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
   const page = pageOf(refusal);
   const said = `${status}${message === "" ? "" : `: ${message}`}`;
   const make = (ours: HeadpondError["code"], text: string, retryable?: boolean): HeadpondError =>
-    new HeadpondError(ours, `${what}${text}`, { details, ...(retryable === undefined ? {} : { retryable }) });
+    new HeadpondError(ours, `${what}${text}`, { details, retryable });
   if (status === 429 || (status === 503 && headers["retry-after"] !== undefined)) {
     const pauseMs = rateLimitPauseMs(headers) ?? retryAfterMs(headers, refusal.wallMs);
     const more = pauseMs === undefined ? {} : { retryAfterMs: pauseMs };

@@ -33,7 +33,7 @@ async function openHub(opening: Opening): Promise<UnderStore> {
   const gate = (budget: string): RequestGate => requestGate(opening, formatHubUri(place), `${endpoint} ${budget}`);
   const client = new HubClient({
     endpoint,
-    ...(token === undefined ? {} : { token }),
+    token,
     redirectHosts:
       options
         .text("redirectHosts")

@@ -97,7 +97,7 @@ class S3Objects implements ObjectProtocol {
       gate,
       logger,
       partSizeBytes: partSizeBytes ?? partSizeBytesDefault,
-      ...(copySizeBytesMax === undefined ? {} : { copySizeBytesMax }),
+      copySizeBytesMax,
     });
     this.#bucket = settings.bucket;
     this.#requestTimeoutMs = settings.requestTimeoutMs;

@@ -1,5 +1,6 @@
 /** The URI and the options of `s3://` mounts. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { withAuthority } from "../../io/outbound/settings.ts";
@@ -78,8 +79,7 @@ export async function readS3Settings(
   return {
     bucket,
     prefix,
-    ...(region === undefined ? {} : { region }),
-    ...(endpoint === undefined ? {} : { endpoint }),
+    ...defined({ region, endpoint }),
     ...(options.text("pathStyle") === undefined ? {} : { pathStyle: options.boolean("pathStyle", true) }),
     ...(first === undefined ? {} : { credentials: async () => (await current()) ?? first }),
     anonymous: options.boolean("anonymous", false),

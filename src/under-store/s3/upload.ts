@@ -35,7 +35,7 @@ export type S3UploadDependencies = {
   readonly logger: Logger;
   readonly partSizeBytes: number;
   /** Larger objects are copied in parts. */
-  readonly copySizeBytesMax?: number;
+  readonly copySizeBytesMax?: number | undefined;
 };
 
 /** Unique id of a write, stored in the object's metadata. */

@@ -27,7 +27,7 @@ function waitsForNone(file: DiskFile, hasPacks: boolean): DiskFile {
 }
 
 for (const hasPacks of [true, false]) {
-  test(`no file is written or read on the worker's own thread, ${hasPacks ? "with" : "without"} packs`, async () => {
+  test(`no file is written or read on the worker's main thread, ${hasPacks ? "with" : "without"} packs`, async () => {
     const disk = new MemoryDisk();
     const open = disk.open.bind(disk);
     disk.open = async (...given) => waitsForNone(await open(...given), hasPacks);

@@ -7,6 +7,7 @@
  */
 
 import type { SizedFile, TeamLease } from "../../base/auth/quotas.ts";
+import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { type LeaseKind, type LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
@@ -297,8 +298,7 @@ export function leaseStatus(lease: Lease, worker: WorkerId): LeaseStatus {
   return {
     ...{ id, worker, path, commit: tree.commit, directory, bytes, kind, holder, createdMs },
     ...(kind === "timed" ? { expiresMs: createdMs + durationMs } : {}),
-    ...(owner === undefined ? {} : { owner }),
-    ...(team === undefined ? {} : { team }),
+    ...defined({ owner, team }),
   };
 }
 

@@ -15,6 +15,7 @@
 
 import { distinctBytes } from "../../base/auth/quotas.ts";
 import type { ShownModel } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
@@ -226,8 +227,7 @@ export class ModelFiles implements CacheExports {
           path,
           commit: record.commit,
           directory: trees.pathOf(record),
-          ...(use === undefined ? {} : { inUse: use }),
-          ...(record.subset === undefined ? {} : { subset: record.subset }),
+          ...defined({ inUse: use, subset: record.subset }),
         })),
       )
       .slice(0, shownModelsMax);

@@ -112,12 +112,12 @@ export type MasterLinkDependencies = {
   /** The known number of workers, all of which lose a master at the same moment. */
   readonly fleetSize: () => number;
   readonly onOrder: (link: MasterLink, order: WorkerOrder) => Promise<void>;
-  readonly onAccess?: (update: AccessUpdates | undefined) => void;
+  readonly onAccess?: ((update: AccessUpdates | undefined) => void) | undefined;
   /** An attempt to attach has failed. `isRefusal`: the master's access control rejected this worker. */
-  readonly onFailure?: (master: string, isRefusal: boolean) => void;
-  readonly onPrices?: (table: PriceTable) => void;
+  readonly onFailure?: ((master: string, isRefusal: boolean) => void) | undefined;
+  readonly onPrices?: ((table: PriceTable) => void) | undefined;
   /** Receives the leader's tag for the state of all aliases. */
-  readonly onAliases?: (tag: string) => void;
+  readonly onAliases?: ((tag: string) => void) | undefined;
   /** Attaching failed, or the link was lost. */
   readonly onDetached: () => void;
 };

@@ -233,10 +233,10 @@ export class MasterLinks {
       limits,
       fleetSize: () => this.#workers.list.workers.length,
       onOrder: (from, order) => this.#onOrder(from, order),
-      ...(onAccess === undefined ? {} : { onAccess }),
-      ...(onFailure === undefined ? {} : { onFailure }),
-      ...(onPrices === undefined ? {} : { onPrices }),
-      ...(onAliases === undefined ? {} : { onAliases }),
+      onAccess,
+      onFailure,
+      onPrices,
+      onAliases,
       onDetached: () => this.#onDetached(master.name),
     });
     this.#links.set(master.name, link);

@@ -6,6 +6,7 @@
  */
 
 import type { BoundedMap } from "../../../base/bounded-map.ts";
+import { defined } from "../../../base/defined.ts";
 import { isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { Path } from "../../../base/path.ts";
 import type { XmlNode } from "../../../base/xml.ts";
@@ -77,7 +78,7 @@ export class MultipartUploads {
     if (isDraining() && (await relay.passToAny(request, response))) return;
     const id = locator.newId();
     const [sums, algorithm] = [checksumTypeOf(request.headers), checksumAlgorithmOf(request.headers)];
-    const checksum = { ...(sums === undefined ? {} : { sums }), ...(algorithm === undefined ? {} : { algorithm }) };
+    const checksum = defined({ sums, algorithm });
     await this.#store.create(id, { bucket, key, notes, startedMs: clock.wallMs(), ...checksum });
     if (algorithm !== undefined) {
       response.set({ "x-amz-checksum-algorithm": algorithm.toUpperCase(), "x-amz-checksum-type": sums ?? "COMPOSITE" });
