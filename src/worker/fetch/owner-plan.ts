@@ -129,12 +129,16 @@ async function* fromOwner(run: OwnedRun, deps: OwnerPlanDependencies, owner: Pee
 
 /** As the block's owner or its stand-in: goes outside the region, unless a peer has or is about to get the block. */
 async function* asOwner(run: OwnedRun, deps: OwnerPlanDependencies, failed: Set<WorkerId>, isUrgent: boolean): Plan {
-  const { isOriginOnly, holders, members, signal } = deps;
+  const { isOriginOnly, holders, members, chains, signal } = deps;
   const { fill } = run.current;
   if (!isOriginOnly(fill.file)) {
+    const earlier = chains.fetchedBy(fill.file.id, fill.block);
     const workers = await holders.find(fill.file, fill.block, isUrgent);
     const skips = (worker: WorkerId): boolean => failed.has(worker) || members.isSuspected(worker);
     if ((yield* fromHolders(workers, { isOwn: true }, skips)) || (yield* fromLoad(run, deps))) return;
+    // A handover during these lookups found no origin read to end.
+    const other = chains.fetchedBy(fill.file.id, fill.block);
+    if (other !== undefined && other !== earlier && (yield* fromSuccessor(other, deps))) return;
   }
   const attempt = new AbortController();
   let successor: WorkerId | undefined;

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
-import type { JobId } from "../../base/ids.ts";
+import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
+import { Holders } from "./holders.ts";
 
 /** `pace.test.ts` tells how a worker finds out that it is slow; here it is told. */
 function makeSlow(worker: Worker): void {
@@ -39,6 +40,25 @@ test("a worker that becomes slow hands over its fetches, and only bytes in fligh
     assert.ok(before > 0 && slow.status().originBytes <= before + underWay);
     assert.ok((await cluster.getBytes(slow, file.id)).equals(bytes));
     assert.ok(cluster.origin.originBytes() <= file.sizeBytes + underWay);
+  });
+});
+
+test("an owner that hands a block over while it looks for holders does not read the under store too", async (t) => {
+  await withCluster(async (cluster) => {
+    const workers = await cluster.addWorkers(2);
+    const { file, bytes } = cluster.addFile(testBlockBytes);
+    const order = workers[0]?.members.order(file.id, 0 as BlockIndex) ?? [];
+    const [owner = assert.fail(), other = assert.fail()] = order.map((id) => workers.find((each) => each.id === id));
+    const lookup = Promise.withResolvers<[]>();
+    const find = t.mock.method(Holders.prototype, "find", async () => []);
+    find.mock.mockImplementationOnce(() => lookup.promise);
+    makeSlow(owner);
+    const reading = cluster.getBytes(owner, file.id);
+    await cluster.until("the owner looks for holders", () => find.mock.callCount() > 0);
+    assert.ok((await cluster.getBytes(other, file.id)).equals(bytes));
+    lookup.resolve([]);
+    assert.ok((await reading).equals(bytes));
+    assert.equal(cluster.origin.originBytes(), file.sizeBytes);
   });
 });
 
