@@ -212,6 +212,8 @@ async function* fromRegion(
       endWait();
     }
     if (failure === undefined || failure === cycle || signal.aborted) return failure;
+    // The region is not away, and passing it over would spend the rest of the budget on plain bytes from the store.
+    if (isOverBudget(failure)) return failure;
     upstream = undefined;
     if (fill.filledBytes !== filledBytes) lastProgressMs = clock.monotonicMs();
     if (failure === askAgain) {

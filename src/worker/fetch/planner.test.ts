@@ -206,6 +206,13 @@ test("a holder in another region that has dropped a block does not rule out the 
   assert.deepEqual([attempts, isEastAway], [["h1 0", "h2 0"], false]);
 });
 
+test("a region is not passed over because a budget has refused a read from it", async () => {
+  const spent = new HeadpondError("denied", "the budget is spent", { details: { budget: "all" } });
+  const { attempts, isEastAway, error } = await fetched({ owners: ["self"], outside, respond: () => spent });
+  assert.deepEqual([attempts, isEastAway], [["h1 0", "origin 0"], false]);
+  assert.match(String(error), /the budget is spent/);
+});
+
 test("a load tries all sources again while its under store is briefly unavailable", async () => {
   const respond = (source: string, attempt: number) => {
     if (source !== "origin") return notHeld;
