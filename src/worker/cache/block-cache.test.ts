@@ -444,3 +444,17 @@ test("an index that another release wrote is left alone, with its data", async (
   assert.equal((await disk.stat(file.directory.dataPath(file.id))).sizeBytes, file.descriptor.sizeBytes);
   assert.ok(await disk.stat(index.path));
 });
+
+test("a change of the index leaves no descriptor open while the data file is closed", async (t) => {
+  const disk = new MemoryDisk();
+  const cache = await open(disk);
+  const file = await cache.open(describe(1, 20));
+  await commitAll(file);
+  await file.closeHandles();
+  const opened = t.mock.method(disk, "open");
+  file.setPinned(true);
+  await file.flush();
+  const index = await (opened.mock.calls[0]?.result ?? assert.fail());
+  await assert.rejects(index.datasync(), { code: "EBADF" });
+  await cache.close();
+});

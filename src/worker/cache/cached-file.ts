@@ -553,6 +553,8 @@ export class CachedFile {
     try {
       if (!this.isPacked) {
         await this.#index.change(this.#state, async () => (this.isGone ? [] : await prepare()));
+        // Otherwise it is closed together with the data file.
+        if (!this.hasOpenHandles) await this.#index.close();
       } else if (!this.isGone && (await prepare()).length > 0) {
         // It may just have left its pack.
         await this.#pack.place?.mark(this.packMarks);
