@@ -407,7 +407,7 @@ export class CacheDirectory implements Tenant {
     const checked = this.#full;
     // Quotas do not show in the free space, and the call may fail: retry anyway, and let the next write decide.
     const freeBytes = await this.disk.space(this.path).then(
-      (space) => space.freeBytes,
+      (space) => (space.totalBytes === 0 ? fullFreeBytes : space.freeBytes),
       () => fullFreeBytes,
     );
     if (this.#full === checked) this.#setFull(freeBytes < fullFreeBytes);

@@ -192,3 +192,12 @@ test("a disk that fills up between two checks makes the cache evict, and fills c
   assert.ok(held(cache).length > 3);
   await cache.close();
 });
+
+test("on a file system that reports no size, the configured capacity applies", async (t) => {
+  const machine = new Machine();
+  t.mock.method(machine.disk, "space", async () => ({ freeBytes: 0, totalBytes: 0 }));
+  const cache = await machine.cache("a", 2 * MiB);
+  const [first, second] = [await machine.fill(cache, 2 * MiB), await machine.fill(cache, MiB)];
+  assert.deepEqual([cache.get(first), cache.get(second)?.isComplete], [undefined, true]);
+  await cache.close();
+});

@@ -51,7 +51,11 @@ export class SharedSpace {
     const sharing = [...this.#tenants].flatMap(([other, its]) => (its === device ? [other] : []));
     const reserveBytes = reserveBytesOf(this.#reserve, totalBytes);
     const heldBytes = sharing.reduce((sum, { diskBytes }) => sum + diskBytes, 0);
-    const spaceBytes = Math.max(0, Math.floor(freeBytes + heldBytes - reserveBytes));
+    // Some file systems, such as ramfs, report no size. Only the configured capacities limit those.
+    const spaceBytes =
+      totalBytes === 0
+        ? sharing.reduce((sum, { givenBytes = 0 }) => sum + givenBytes, 0)
+        : Math.max(0, Math.floor(freeBytes + heldBytes - reserveBytes));
     const shares = divideSpace(
       spaceBytes,
       sharing.map(({ givenBytes }) => givenBytes),
