@@ -107,13 +107,13 @@ async function metric({ httpAddress: { host, port } }: Worker, name: string): Pr
   return samples.reduce((sum, line) => sum + Number(line.split(" ").at(-1)), 0);
 }
 
-/** Routes the receiver's block requests through a proxy, which once calls `fault` when so many bytes have passed. */
+/** Routes the receiver's block requests through a proxy, which once calls `fault` when so many bytes have passed. Returns a function that counts them. */
 async function withFault(
   t: TestContext,
   [sender, receiver]: readonly [Worker, Worker],
   afterBytes: number,
   fault: (chunk: Buffer, socket: Socket) => void,
-): Promise<void> {
+): Promise<() => number> {
   let passed = 0;
   const server = createServer((socket) => {
     const upstream = connect(sender.dataAddress);
@@ -133,6 +133,7 @@ async function withFault(
   t.after(() => server.close());
   const { port } = server.address() as { readonly port: number };
   t.mock.method(receiver.members, "blockAddress", () => `127.0.0.1:${port}`);
+  return () => passed;
 }
 
 inRegions(
@@ -264,6 +265,34 @@ inRegions("a base that is damaged everywhere but in its middle is not offered", 
   );
   await regions.load(regions.file(safetensorsFile(afterStep(random, tensors, 1))), both, [base]);
   assert.equal(await metric(receiver, "unusable_bases_total"), 0);
+});
+
+for (const moment of ["before", "after"] as const) {
+  inRegions(`a base whose disk hangs ${moment} it is offered costs only the saving`, async (regions, t) => {
+    const encoding = { ...testLimits.encoding, baseWaitMs: 50 };
+    const both = [
+      await regions.worker("home"),
+      await regions.worker("far", { limits: { ...limits, encoding } }),
+    ] as const;
+    const base = regions.file(safetensorsFile(tensors));
+    await regions.load(base, both);
+    const cached = both[1].cache.get(base.id) ?? assert.fail();
+    const hanging = t.mock.method(cached, "withSource", () => new Promise(() => {}));
+    if (moment === "after") t.mock.method(cached, "readBlock", async () => new Uint8Array(0));
+    assertWithin(await regions.load(regions.file(safetensorsFile(next)), both, [base]), 0.6, 0.72);
+    assert.ok(hanging.mock.callCount() > 0);
+  });
+}
+
+inRegions("the meter counts every byte of the responses that carry a delta", async (regions, t) => {
+  const both = [await regions.worker("home"), await regions.worker("far", { threads })] as const;
+  const [base, file] = [regions.file(safetensorsFile(tensors)), regions.file(safetensorsFile(next))];
+  await regions.load(base, both);
+  await regions.load(file, [both[0]]);
+  const linkBytes = await withFault(t, both, Number.POSITIVE_INFINITY, () => {});
+  const share = await regions.load(file, [both[1]], [base]);
+  assertWithin(share, 0.005, 0.03);
+  assert.equal(Math.round(share * file.sizeBytes), linkBytes());
 });
 
 for (const fault of ["cut", "altered"] as const) {

@@ -51,6 +51,8 @@ export class HttpClientResponse {
   onIdle: () => void = () => {};
   /** Reports bytes that were received or in flight but not delivered, because the body was aborted. */
   onLost: ((bytes: number) => void) | undefined;
+  /** Bytes of the head, the chunk sizes and the trailers. Final once the body has ended. */
+  framingBytes = 0;
   #trailers: Readonly<Record<string, string>> = {};
 
   constructor(head: Pick<ResponseHead, "status" | "headers">, source: BodySource) {

@@ -43,6 +43,8 @@ export class HttpExchange {
   #done = false;
   /** Body bytes currently being delivered, which the parser has not accounted for yet. */
   #givenBytes = 0;
+  /** Parsed bytes that were not body bytes. */
+  #framingBytes = 0;
   #timer: Timer | undefined;
   #lastProgressMs: number;
   /** Whether any bytes were received. If not, a failure may just be a stale pooled connection. */
@@ -147,6 +149,8 @@ export class HttpExchange {
     this.#progress();
     try {
       const used = this.#parser.feed(bytes);
+      this.#framingBytes += used;
+      if (this.#response !== undefined) this.#response.framingBytes = this.#framingBytes;
       if (this.#parser.ended && used < bytes.length) this.#keepAlive = false;
       // The connection may have been released, and then handles any surplus bytes itself.
       return this.#done ? bytes.length : used;
@@ -214,6 +218,7 @@ export class HttpExchange {
     this.#givenBytes = bytes.length;
     const taken = this.#response?.deliver(bytes) ?? 0;
     this.#givenBytes = 0;
+    this.#framingBytes -= taken;
     // The reader aborted the body during this delivery.
     if (this.#done && taken < bytes.length) this.#response?.onLost?.(bytes.length - taken);
     return taken;

@@ -22,7 +22,11 @@ export type ExchangeUpdate =
   /** Bytes that were received or in flight, but not delivered. */
   | { readonly kind: "lost"; readonly bytes: number };
 
-export type ExchangeResult = { readonly trailers: Fields; readonly outcome?: ReceiveOutcome };
+export type ExchangeResult = {
+  readonly trailers: Fields;
+  readonly framingBytes: number;
+  readonly outcome?: ReceiveOutcome;
+};
 
 type Command = "next-piece" | ReceiveOrder;
 
@@ -41,15 +45,16 @@ export async function serveExchange(
   receive: typeof receiveRun,
 ): Promise<ExchangeResult> {
   response.onLost = (bytes) => call.notify({ kind: "lost", bytes });
+  const ending = (): ExchangeResult => ({ trailers: response.trailers, framingBytes: response.framingBytes });
   try {
     let command = (await call.ask({ kind: "head", status: response.status, headers: response.headers })) as Command;
     for (let buffer: Uint8Array | undefined; command === "next-piece"; ) {
       buffer ??= new Uint8Array(pieceBytes);
       const piece = buffer.slice(0, await response.readSome(buffer));
-      if (piece.length === 0) return { trailers: response.trailers };
+      if (piece.length === 0) return ending();
       command = (await call.ask({ kind: "piece", piece }, [piece.buffer])) as Command;
     }
-    return { outcome: await receive(response, command, call), trailers: response.trailers };
+    return { outcome: await receive(response, command, call), ...ending() };
   } finally {
     response.destroy();
   }
@@ -81,7 +86,10 @@ export class ThreadExchange {
     signal?.addEventListener("abort", onAbort, { once: true });
     this.result = start({ signal: this.#aborter.signal, onUpdate: (update) => this.#handle(update) });
     void this.result
-      .then(({ trailers }) => this.#response?.finish(undefined, trailers))
+      .then(({ trailers, framingBytes }) => {
+        if (this.#response !== undefined) this.#response.framingBytes = framingBytes;
+        this.#response?.finish(undefined, trailers);
+      })
       .catch((error: unknown) => {
         if (this.#piece.length > 0) this.#response?.onLost?.(this.#piece.length);
         this.#head.reject(error);

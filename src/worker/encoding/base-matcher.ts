@@ -13,16 +13,14 @@ import {
   type Tensor,
   tensorsOf,
 } from "../../base/codec/tensor-matches.ts";
-import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Clock } from "../../io/clock.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Priority } from "../slots.ts";
-import type { EncodingLimits } from "./limits.ts";
+import { type Deadlines, withDeadline } from "./limits.ts";
 
 type FetchOptions = { readonly priority: Priority; readonly signal?: AbortSignal };
 
@@ -39,9 +37,7 @@ export type BlockReads = {
   ): Promise<void>;
 };
 
-export type BaseMatcherDependencies = {
-  readonly clock: Clock;
-  readonly limits: EncodingLimits;
+export type BaseMatcherDependencies = Deadlines & {
   readonly cache: Pick<BlockCache, "get" | "reads">;
   readonly fetcher: BlockReads;
   readonly describe: (id: FileVersionId) => Promise<FileDescriptor>;
@@ -167,22 +163,6 @@ export async function readRange(
     await fetcher.readPiece(file, block, Math.max(0, -start), part, options);
   }
   return target;
-}
-
-/** Runs `work` with a signal that fires after `baseWaitMs`. */
-export async function withDeadline<T>(
-  { clock, limits }: Pick<BaseMatcherDependencies, "clock" | "limits">,
-  work: (signal: AbortSignal) => Promise<T>,
-): Promise<T> {
-  const late = new AbortController();
-  const timer = clock.timer(limits.baseWaitMs, () =>
-    late.abort(new HeadpondError("timeout", `the bytes to encode did not arrive within ${limits.baseWaitMs} ms`)),
-  );
-  try {
-    return await work(late.signal);
-  } finally {
-    timer.clear();
-  }
 }
 
 function blocksOf({ descriptor }: CachedFile, position: number, length: number): BlockIndex[] {

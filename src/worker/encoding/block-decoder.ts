@@ -14,6 +14,7 @@ import { malformed } from "../../base/codec/streams.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { KiB } from "../../base/units.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import { readFully } from "../../io/disk/disk.ts";
 import { decodeOperation } from "../../io/frame-operations.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
@@ -21,9 +22,9 @@ import type { IoThreads } from "../../io/io-threads.ts";
 import type { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { refOf } from "../../io/system/shared-buffers.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { frameBuffers } from "./limits.ts";
+import { type Deadlines, frameBuffers, withDeadline } from "./limits.ts";
 
-export type BlockDecoderDependencies = {
+export type BlockDecoderDependencies = Deadlines & {
   readonly threads: IoThreads;
   readonly onUnusableBase: (base: CachedFile) => void;
   /** A response has ended, also if it failed. */
@@ -37,7 +38,7 @@ export type BlockDecode = {
   readonly bases: readonly CachedFile[];
   /** Takes the next plain bytes, which are valid until it returns or its promise resolves. */
   readonly onChunk: (bytes: Uint8Array) => void | Promise<void>;
-  /** Counts bytes on the wire as they arrive. */
+  /** Counts bytes on the wire as they arrive, and those of the HTTP framing at the end. */
   readonly onWireBytes: (bytes: number) => void;
   /** Called with the wire bytes of each frame. A returned promise pauses the transfer. */
   readonly pace: (bytes: number) => Promise<void> | undefined;
@@ -52,6 +53,8 @@ export class UnusableBase extends HeadpondError {
   }
 }
 
+type BaseRange = { readonly base: CachedFile; readonly position: number; readonly bytes: Uint8Array };
+
 /** A response may exceed twice its plain size by this much, which allows for hours of wait frames. */
 const surplusBytesMax = 128 * KiB;
 
@@ -65,12 +68,15 @@ export class BlockDecoder {
   }
 
   /** Delivers `lengthBytes` and returns the block's xxh64. Throws `corrupt`, `UnusableBase` or the response's error. */
-  async decode(response: Pick<HttpClientResponse, "readInto">, order: BlockDecode): Promise<Uint8Array> {
+  async decode(
+    response: Pick<HttpClientResponse, "readInto" | "framingBytes">,
+    order: BlockDecode,
+  ): Promise<Uint8Array> {
     const { lengthBytes, onChunk, pace } = order;
     const buffer = Buffer.allocUnsafe(Math.max(frameHeadBytes, Math.min(frameBytesMax, lengthBytes)));
     let wireBytes = 0;
     let plainBytes = 0;
-    const count = ({ length }: Uint8Array): void => {
+    const count = ({ length }: { readonly length: number }): void => {
       wireBytes += length;
       order.onWireBytes(length);
     };
@@ -90,6 +96,7 @@ export class BlockDecoder {
           const checksum = Uint8Array.from(payload);
           if (plainBytes < lengthBytes) throw malformed("the response is shorter than the block");
           if ((await response.readInto(buffer.subarray(0, 1), count)) > 0) throw malformed("bytes follow the last one");
+          count({ length: response.framingBytes });
           return checksum;
         }
         if (head.kind === "planes" || head.kind === "delta") await this.#expand(head.kind, head, buffer, order.bases);
@@ -103,35 +110,46 @@ export class BlockDecoder {
     }
   }
 
-  /** Replaces the payload in `bytes` with the plain bytes. No shared buffer is held while the network is awaited. */
+  /** Replaces the payload in `bytes` with the plain bytes. No shared buffer is held while the network or a disk is awaited. */
   async #expand(
     kind: "planes" | "delta",
     { plainBytes, payloadBytes }: FrameHead,
     bytes: Uint8Array,
     bases: readonly CachedFile[],
   ): Promise<void> {
+    const earlier =
+      kind === "delta" ? await this.#readBase(bytes.subarray(0, payloadBytes), plainBytes, bases) : undefined;
     const buffer = await this.#buffers.take();
     try {
       const target = buffer.subarray(0, plainBytes);
       const payload = buffer.subarray(frameBytesMax, frameBytesMax + payloadBytes);
       payload.set(bytes.subarray(0, payloadBytes));
-      const decode = (): Promise<boolean> =>
-        this.#deps.threads.run(decodeOperation, { kind, payload: refOf(payload), target: refOf(target) });
-      if (kind === "planes") await decode();
-      else {
-        const { base: index, basePosition } = basePositionOf(payload);
-        const base = bases[index];
-        if (base === undefined || basePosition + plainBytes > base.descriptor.sizeBytes) {
-          throw malformed("its base is not in the files that were offered");
-        }
-        // The frame has a checksum of these bytes, so the base's blocks need not be verified first.
-        const read = await base.withSource((source) => readFully(source, target, basePosition)).catch(() => 0);
-        if (read < plainBytes || !(await decode())) throw this.#unusable(base, basePosition, plainBytes);
-      }
+      if (earlier !== undefined) target.set(earlier.bytes);
+      const isDecoded = await this.#deps.threads.run(decodeOperation, {
+        kind,
+        payload: refOf(payload),
+        target: refOf(target),
+      });
+      if (!isDecoded && earlier !== undefined) throw this.#unusable(earlier.base, earlier.position, plainBytes);
       bytes.set(target);
     } finally {
       this.#buffers.give(buffer);
     }
+  }
+
+  /** The bytes that a delta refers to. Its frame has their checksum, so the base's blocks need not be verified first. */
+  async #readBase(payload: Uint8Array, length: number, bases: readonly CachedFile[]): Promise<BaseRange> {
+    const { base: index, basePosition: position } = basePositionOf(payload);
+    const base = bases[index];
+    if (base === undefined || position + length > base.descriptor.sizeBytes) {
+      throw malformed("its base is not in the files that were offered");
+    }
+    // Not a pooled buffer: a read that is abandoned may still write into it.
+    const bytes = Buffer.allocUnsafe(length);
+    const reading = base.withSource((source) => readFully(source, bytes, position));
+    const read = await withDeadline(this.#deps, (signal) => untilAborted(reading, signal)).catch(() => 0);
+    if (read < length) throw this.#unusable(base, position, length);
+    return { base, position, bytes };
   }
 
   #unusable(base: CachedFile, position: number, length: number): UnusableBase {

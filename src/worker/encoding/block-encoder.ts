@@ -18,8 +18,8 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Priority } from "../slots.ts";
-import { BaseMatcher, type BaseMatcherDependencies, type Bases, readRange, withDeadline } from "./base-matcher.ts";
-import { frameBuffers } from "./limits.ts";
+import { BaseMatcher, type BaseMatcherDependencies, type Bases, readRange } from "./base-matcher.ts";
+import { frameBuffers, withDeadline } from "./limits.ts";
 import type { EncodingMetrics } from "./metrics.ts";
 
 export type BlockEncoderDependencies = BaseMatcherDependencies & {

@@ -7,8 +7,10 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import type { WorkerOrder } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId, JobId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import { type Deadlines, withDeadline } from "./limits.ts";
 
 /** Complete files, which are not evicted before `release`. */
 export type Offer = { readonly bases: readonly CachedFile[]; readonly release: () => void };
@@ -22,12 +24,14 @@ const sampleBlocksMax = 8;
 
 export class OfferedBases {
   readonly #cache: Pick<BlockCache, "get">;
+  readonly #deadlines: Deadlines;
   readonly #byJob = new Map<JobId, Map<FileVersionId, readonly FileVersionId[]>>();
-  /** Whether each base is usable, until a load ends. */
+  /** Whether each base is usable, until the last load that names it ends. */
   readonly #checks = new BoundedMap<FileVersionId, Promise<boolean>>({ entriesMax: checksMax });
 
-  constructor(cache: Pick<BlockCache, "get">) {
+  constructor({ cache, clock, limits }: Deadlines & { readonly cache: Pick<BlockCache, "get"> }) {
     this.#cache = cache;
+    this.#deadlines = { clock, limits };
   }
 
   begin({ jobId, bases = [] }: LoadOrder): void {
@@ -41,16 +45,16 @@ export class OfferedBases {
   }
 
   end(jobId: JobId): void {
-    if (this.#byJob.delete(jobId)) this.#checks.clear();
+    if (!this.#byJob.delete(jobId)) return;
+    const named = new Set([...this.#byJob.values()].flatMap((files) => [...files.values()].flat()));
+    for (const [id] of [...this.#checks]) if (!named.has(id)) this.#checks.delete(id);
   }
 
   async offer(id: FileVersionId): Promise<Offer> {
     const named = [...this.#byJob.values()].find((files) => files.has(id))?.get(id) ?? [];
-    const intact: CachedFile[] = [];
-    for (const base of named.flatMap((each) => this.#cache.get(each) ?? [])) {
-      if (isIntact(base) && (await this.#check(base))) intact.push(base);
-    }
-    const bases = intact.filter(isIntact);
+    const cached = named.flatMap((each) => this.#cache.get(each) ?? []).filter(isIntact);
+    const isUsable = await Promise.all(cached.map((base) => this.#check(base)));
+    const bases = cached.filter((base, i) => isUsable[i] === true && isIntact(base));
     for (const base of bases) base.acquire();
     return { bases, release: () => bases.forEach((base) => base.release()) };
   }
@@ -62,7 +66,7 @@ export class OfferedBases {
 
   /**
    * Reads a few blocks before the first offer. That reveals a widely damaged file, for which every request in flight
-   * would be paid twice.
+   * would be paid twice. A base on a disk that hangs fails the check too.
    */
   #check(base: CachedFile): Promise<boolean> {
     const sample = async (): Promise<boolean> => {
@@ -73,7 +77,9 @@ export class OfferedBases {
       }
       return true;
     };
-    const check = this.#checks.get(base.id) ?? sample().catch(() => false);
+    const check =
+      this.#checks.get(base.id) ??
+      withDeadline(this.#deadlines, (signal) => untilAborted(sample(), signal)).catch(() => false);
     this.#checks.set(base.id, check);
     return check;
   }

@@ -13,9 +13,12 @@ import type { OriginParts } from "../origin/make-origin.ts";
 import type { PeeringParts } from "./make-peering.ts";
 
 export function makeDecoding(context: WorkerContext, { egress }: OriginParts) {
-  const { cache, threads, prices, metrics, logger } = context;
-  const bases = new OfferedBases(cache);
+  const { cache, threads, prices, metrics, logger, clock } = context;
+  const limits = context.limits.encoding;
+  const bases = new OfferedBases({ cache, clock, limits });
   const decoder = new BlockDecoder({
+    clock,
+    limits,
     threads,
     onUnusableBase: (base) => {
       bases.reject(base);

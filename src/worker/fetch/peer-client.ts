@@ -197,7 +197,8 @@ export class PeerClient {
       };
       const response = (await this.#plain?.request(request.worker, asked)) ?? (await this.#http.request(asked));
       watch.noteBytes();
-      if (response.status !== 200) throw await refusal(response);
+      // Beside a delta of a few percent, even redirects are a visible part of the traffic.
+      if (response.status !== 200) throw await refusal(response, request.bases && request.onBytes);
       response.onLost = request.onBytes;
       const onBytes = (bytes: number): void => {
         watch.noteBytes();
@@ -475,8 +476,10 @@ function described(descriptor: FileDescriptor): string {
   return getOrCreate(descriptions, descriptor, () => Buffer.from(JSON.stringify(descriptor)).toString("base64url"));
 }
 
-async function refusal(response: HttpClientResponse): Promise<HeadpondError> {
-  const text = await response.text(64 * 1024);
+/** `onBytes` counts the whole response. */
+async function refusal(response: HttpClientResponse, onBytes?: (bytes: number) => void): Promise<HeadpondError> {
+  const text = (await response.bytes(64 * 1024, onBytes)).toString("utf8");
+  onBytes?.(response.framingBytes);
   let document: unknown;
   try {
     document = JSON.parse(text);
