@@ -6,6 +6,7 @@ import { UnpricedLink } from "./egress/egress.ts";
 import { FileDescriptor } from "./file.ts";
 import { MasterList } from "./masters.ts";
 import { LeaseIdSchema, LeaseStatus } from "./models/leases.ts";
+import { PlannedBase } from "./models/planned-base.ts";
 import { FileSelection } from "./models/selection-schema.ts";
 import {
   BlockIndexSchema,
@@ -369,8 +370,7 @@ export const LoadPlan = Type.Object({
       ),
     }),
   ),
-  /** The base of a load between regions or clusters, and the number of files that can arrive as deltas against it. */
-  base: Type.Optional(Type.Object({ path: PathSchema, files: Count })),
+  base: Type.Optional(PlannedBase),
 });
 export type LoadPlan = Static<typeof LoadPlan>;
 

@@ -186,7 +186,12 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       jobs.watch(request.id, request.intervalMs ?? watchIntervalMsDefault, context.signal),
     ),
     cancelJob: current((request) => jobs.cancel(request.id)),
-    retryJob: leader((request, context) => jobs.retry(request.id, context.signal, quotas.teamOf(context))),
+    retryJob: leader((request, context) =>
+      jobs.retry(request.id, context.signal, {
+        team: quotas.teamOf(context),
+        mayRead: (path) => access.mayRead(context, path),
+      }),
+    ),
     drain: settled((request) =>
       request.cancel === true ? replication.undrain(request.worker) : replication.drain(request.worker),
     ),

@@ -15,15 +15,15 @@ export function csvOf({ rows }: EgressStatement, by: readonly EgressGrouping[]):
     "savedDollars",
     "encodingSavedBytes",
     "encodingSavedDollars",
+    "localBytes",
   ] as const;
-  const cell = (row: Row, name: (typeof names)[number] | (typeof sums)[number]): string => {
-    const value = row[name] ?? (name.startsWith("encodingSaved") ? 0 : "");
-    if (typeof value === "number") return String(value);
+  const cell = (row: Row, name: (typeof names)[number]): string => {
+    const value = row[name] ?? "";
     return quoted(name === "period" ? value.replace(/^(.*)T(\d\d)Z$/, "$1 $2:00") : value);
   };
   const lines = [
     [...names, ...sums].join(","),
-    ...rows.map((row) => [...names, ...sums].map((name) => cell(row, name)).join(",")),
+    ...rows.map((row) => [...names.map((name) => cell(row, name)), ...sums.map((name) => row[name] ?? 0)].join(",")),
   ];
   return `\ufeff${lines.join("\r\n")}\r\n`;
 }

@@ -115,8 +115,15 @@ export const EgressSums = Type.Object({
   encodingSavedBytes: Type.Optional(Sum),
   /** Its price, which is part of `savedDollars`. */
   encodingSavedDollars: Type.Optional(Type.Number()),
+  /** The part of `bytes` that workers read free of charge from a store in their own region. Absent if 0. Since 0.8.0. */
+  localBytes: Type.Optional(Sum),
 });
 export type EgressSums = Static<typeof EgressSums>;
+
+/** The bytes that have left their location. */
+export function movedBytes({ bytes, localBytes = 0 }: EgressSums): number {
+  return bytes - localBytes;
+}
 
 /** Traffic over a link whose price is not known. */
 export const UnpricedLink = Type.Object({ from: Type.String(), to: Type.String(), bytes: Sum });

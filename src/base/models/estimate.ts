@@ -1,6 +1,7 @@
 /** The answer to "how soon, and at what cost, can this model be READY there?". */
 
 import { Count, oneOf, PathSchema, PlaceSchema, type Static, Type, WorkerIdSchema } from "../schema.ts";
+import { PlannedBase } from "./planned-base.ts";
 
 const forecast = {
   /** Until READY. Absent if the model cannot be loaded there. */
@@ -37,5 +38,6 @@ export const LoadEstimate = Type.Object({
   regions: Type.Array(Type.Object({ region: Type.String(), workers: Count, ready: Count, ...forecast, ...saving })),
   /** If `replicas` was given: the workers where that many can be READY soonest. Fewer if no more can take the model. */
   replicas: Type.Optional(Type.Object({ wanted: Count, workers: Type.Array(WorkerIdSchema), ...forecast, ...saving })),
+  base: Type.Optional(PlannedBase),
 });
 export type LoadEstimate = Static<typeof LoadEstimate>;

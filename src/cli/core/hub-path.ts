@@ -4,6 +4,7 @@ import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
+import { describeBase } from "../../base/models/planned-base.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
 import { type NamedPattern, pathFor, pathOfBase, patternOfName } from "../../client/models/name-paths.ts";
@@ -65,8 +66,9 @@ export const baseHelp = "Between regions, send only the differences from this mo
 export async function baseOfFlag(context: Context, word: unknown): Promise<{ readonly base?: Path }> {
   if (typeof word !== "string") return {};
   const base = await pathOfBase(context.client(), word, resolveOptions(context, true));
-  if (base === undefined) context.output.note(`the base ${word} is not known in this cluster: continuing without it`);
-  return base === undefined ? {} : { base };
+  if (base !== undefined) return { base };
+  context.output.note(`the base ${describeBase({ path: word, files: 0, unused: "not-found" })}`);
+  return {};
 }
 
 /** Parses `--match`. */

@@ -14,8 +14,8 @@ function csvRows(rows: EgressStatement["rows"], by: Parameters<typeof csvOf>[1])
 
 test("a spreadsheet gets names whole, times that it knows, and no formula", () => {
   assert.deepEqual(csvRows([{ ...sums, period: "2026-12-22T14Z", startMs: 0 }], ["hour"]), [
-    "period,bytes,dollars,copyBytes,copyDollars,savedDollars,encodingSavedBytes,encodingSavedDollars",
-    "2026-12-22 14:00,1500000000,0.135,0,0,-0.135,0,0",
+    "period,bytes,dollars,copyBytes,copyDollars,savedDollars,encodingSavedBytes,encodingSavedDollars,localBytes",
+    "2026-12-22 14:00,1500000000,0.135,0,0,-0.135,0,0,0",
   ]);
   const [, named, formula] = csvRows(
     [

@@ -7,6 +7,7 @@ import {
   type EgressStatement,
   type EgressSums,
   egressGroupings,
+  movedBytes,
 } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
@@ -131,7 +132,8 @@ function groupColumns(by: readonly EgressGrouping[]): readonly Column<Row>[] {
 }
 
 const sumColumns: readonly Column<EgressSums>[] = [
-  { title: "MOVED", value: ({ bytes }) => formatBytes(bytes), align: "right" },
+  { title: "MOVED", value: (sums) => formatBytes(movedBytes(sums)), align: "right" },
+  { title: "LOCAL READS", value: ({ localBytes = 0 }) => formatBytes(localBytes), align: "right" },
   { title: "COST", value: ({ dollars }) => money(dollars), align: "right" },
   { title: "COPIES", value: ({ copyBytes }) => formatBytes(copyBytes), align: "right" },
   { title: "WOULD HAVE COST", value: ({ copyDollars }) => money(copyDollars), align: "right" },
@@ -143,7 +145,8 @@ const encodingColumns: readonly Column<EgressSums>[] = [
 ];
 
 function money(dollars: number): string {
-  return dollars < 0 ? `-${formatDollars(-dollars)}` : formatDollars(dollars);
+  const text = formatDollars(Math.abs(dollars));
+  return dollars < 0 && text !== formatDollars(0) ? `-${text}` : text;
 }
 
 function showStatement(output: Output, statement: EgressStatement, by: readonly EgressGrouping[]): void {
@@ -160,7 +163,7 @@ function showStatement(output: Output, statement: EgressStatement, by: readonly 
   const saved = total.savedDollars > 0 ? `, ${money(total.savedDollars)} saved` : "";
   output.facts([
     ["time", time],
-    ["moved", `${formatBytes(total.bytes)} for ${money(total.dollars)}`],
+    ["moved", `${formatBytes(movedBytes(total))} for ${money(total.dollars)}`],
     ...encodingFacts(total),
     ["copies on machines", `${formatBytes(total.copyBytes)}, from the store ${money(total.copyDollars)}${saved}`],
   ]);

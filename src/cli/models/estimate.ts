@@ -3,6 +3,7 @@
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LoadEstimate, WorkerEstimate } from "../../base/models/estimate.ts";
+import { describeBase } from "../../base/models/planned-base.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { pathFor, selectionOfNames } from "../../client/models/name-paths.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -61,8 +62,10 @@ export function addEstimate({ program, signal }: Commands): void {
   });
 }
 
-function show({ output }: Context, { path, bytes, regions, workers, replicas }: LoadEstimate, isAll: boolean): void {
+function show({ output }: Context, estimate: LoadEstimate, isAll: boolean): void {
+  const { path, bytes, regions, workers, replicas, base } = estimate;
   output.line(`${path}: ${formatBytes(bytes)}`);
+  if (base !== undefined) output.line(`base ${describeBase(base)}`);
   output.line();
   output.table(regions, [
     { title: "REGION", value: ({ region }) => region },

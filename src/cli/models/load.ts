@@ -13,6 +13,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
+import { describeBase } from "../../base/models/planned-base.ts";
 import { describeSelection, isImpliedPattern } from "../../base/models/selection.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import type { ModelDirectory } from "../../client/connect.ts";
@@ -100,6 +101,7 @@ export function addLoad({ program, signal }: Commands): void {
       const extras = wanted === undefined ? [] : await loadSets(context, path, wanted, options);
       const job = load.started;
       if (!context.output.json && !wantsPath) showPlan(context, load.plan);
+      else if (load.plan.base?.unused !== undefined) context.output.note(`the base ${describeBase(load.plan.base)}`);
       if (flags["detach"] === true) {
         context.output.message(job, `job ${job.id}: headpond jobs watch ${job.id}`);
         return 0;
@@ -266,13 +268,7 @@ function encodingFacts({ encoding, base }: LoadPlan): (readonly [string, string]
   if (encoding !== undefined && encoding.wireBytes < encoding.plainBytes) {
     facts.push(["encoded", `about ${describeWireTraffic(encoding)}`]);
   }
-  if (base !== undefined) {
-    const use = `${formatCount(base.files, "file")} as deltas, far smaller if few weights changed`;
-    facts.push([
-      "base",
-      `${base.path}: ${base.files === 0 ? "not used, no matching safetensors file is cached" : use}`,
-    ]);
-  }
+  if (base !== undefined) facts.push(["base", describeBase(base)]);
   if (encoding?.entryWorker !== undefined) {
     facts.push(["entry worker", `${encoding.entryWorker} reads the origin, and keeps an evictable copy`]);
   }

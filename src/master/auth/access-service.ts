@@ -53,6 +53,11 @@ export class AccessService {
       : learnt.then(() => access.identify(request, context));
   }
 
+  mayRead(context: RequestContext, path: string): boolean {
+    const { access } = this.#deps;
+    return !access.policy.isOn || access.requesterOf(context).may("read", path);
+  }
+
   state(context: RequestContext): Reply<"access"> {
     const { access } = this.#deps;
     const { isOn, version, grants, credentials } = access.policy;

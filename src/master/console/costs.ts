@@ -2,7 +2,7 @@
 
 import { type BudgetStatus, formatAmount } from "../../base/egress/budget.ts";
 import { csvOf } from "../../base/egress/csv.ts";
-import type { EgressGrouping, EgressStatement } from "../../base/egress/egress.ts";
+import { type EgressGrouping, type EgressStatement, movedBytes } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { formatBytes } from "../../base/units.ts";
 import { actionLink, badge, bar, card, orReason, quiet, type Tone, table, tiles } from "./components.ts";
@@ -39,7 +39,7 @@ export const costs: View = async (visit) => {
             html`<p class="banner">No price is known for ${formatBytes(bytes)} from ${from} to ${to}, so the totals leave it out.</p>`,
         ),
         tiles(
-          ["Paid", formatDollars(total.dollars), `for ${formatBytes(total.bytes)}`],
+          ["Paid", formatDollars(total.dollars), `for ${formatBytes(movedBytes(total))}`],
           ["Direct reads would cost", formatDollars(total.copyDollars), `for ${formatBytes(total.copyBytes)}`],
           ["Saved", formatDollars(Math.max(0, total.savedDollars))],
           [
@@ -74,13 +74,13 @@ export async function costsCsv({ api, context }: Visit): Promise<string> {
 }
 
 function costTable(title: string, all: readonly Row[], name: (row: Row) => Content): Html {
-  const rows = all.filter(({ bytes }) => bytes > 0).slice(0, rowsShownMax);
+  const rows = all.filter((row) => movedBytes(row) > 0).slice(0, rowsShownMax);
   return table(
     `Cost by ${title.toLowerCase()}`,
     rows,
     [
       { title, cell: name },
-      { title: "Moved", cell: ({ bytes }) => formatBytes(bytes), isNumber: true },
+      { title: "Moved", cell: (row) => formatBytes(movedBytes(row)), isNumber: true },
       { title: "Paid", cell: ({ dollars }) => formatDollars(dollars), isNumber: true },
     ],
     "Nothing has moved between locations.",

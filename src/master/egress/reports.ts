@@ -30,7 +30,7 @@ export const statementRowsMax = 10_000;
 /** Periods without traffic are listed too, unless the range has more periods than this. */
 const emptyPeriodsMax = 100;
 
-type Sums = { -readonly [K in keyof EgressAmounts]-?: number } & { uploadMicroDollars: number };
+type Sums = { -readonly [K in keyof EgressAmounts]-?: number } & { uploadMicroDollars: number; localBytes: number };
 type Group = { readonly names: Omit<EgressStatement["rows"][number], keyof EgressSums>; readonly sums: Sums };
 
 export function egressStatement(
@@ -150,6 +150,7 @@ function noSums(): Sums {
     copyBytes: 0,
     copyMicroDollars: 0,
     uploadMicroDollars: 0,
+    localBytes: 0,
     encodingSavedBytes: 0,
     encodingSavedMicroDollars: 0,
   };
@@ -159,6 +160,8 @@ function addTo(sums: Sums, row: LedgerRow): void {
   for (const name of egressAmountNames) sums[name] += row[name];
   for (const name of encodingAmountNames) sums[name] += row[name] ?? 0;
   if (row.way === "upload") sums.uploadMicroDollars += row.microDollars;
+  const isLocal = row.way === "store" && row.from === row.to && row.from !== otherSubjects;
+  if (isLocal && row.microDollars === 0) sums.localBytes += row.bytes;
 }
 
 function shown(sums: Sums): EgressSums {
@@ -172,5 +175,6 @@ function shown(sums: Sums): EgressSums {
     // Uploads cost the same with or without the cache.
     savedDollars: (copyMicroDollars - (microDollars - uploadMicroDollars)) / 1e6,
     ...(encodingSavedBytes === 0 ? {} : { encodingSavedBytes, encodingSavedDollars }),
+    ...(sums.localBytes === 0 ? {} : { localBytes: sums.localBytes }),
   };
 }

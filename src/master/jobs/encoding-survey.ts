@@ -6,6 +6,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
+import type { UnusedBase } from "../../base/models/planned-base.ts";
 import { indexesAmong } from "../../base/models/uploads.ts";
 import { parseModelJson } from "../../base/models/weight-headers.ts";
 import { type Path, relativePath } from "../../base/path.ts";
@@ -39,6 +40,8 @@ export type Survey = {
   readonly ratio: number;
   /** The base files of each file that has any, best first. */
   readonly bases: ReadonlyMap<FileDescriptor, readonly FileDescriptor[]>;
+  /** Why a base was named but no file has one. */
+  readonly unused?: UnusedBase;
 };
 
 type Surveyed = {
@@ -70,7 +73,10 @@ export class EncodingSurvey {
         base === undefined ? undefined : this.#bases(path, files, base, signal),
       ]);
       abort?.throwIfAborted();
-      return { ratio: modelRatio(files, sampledRatio), bases: bases ?? new Map() };
+      const ratio = modelRatio(files, sampledRatio);
+      return typeof bases === "string"
+        ? { ratio, bases: new Map(), unused: bases }
+        : { ratio, bases: bases ?? new Map() };
     } finally {
       timer.clear();
     }
@@ -96,19 +102,28 @@ export class EncodingSurvey {
     files: readonly FileDescriptor[],
     base: BaseModel,
     signal: AbortSignal,
-  ): Promise<Survey["bases"] | undefined> {
+  ): Promise<Survey["bases"] | UnusedBase> {
     const { filesOfBase, blockMap } = this.#deps;
-    if (files.length > matchedFilesMax) return undefined;
-    const baseFiles = (await this.#attempt(base.path, filesOfBase(base, matchedFilesMax, signal), signal)) ?? [];
+    if (files.length > matchedFilesMax) return "not-read";
+    const listing = filesOfBase(base, matchedFilesMax, signal).catch((error: unknown) => {
+      if (isHeadpondError(error, "not-found")) return [];
+      throw error;
+    });
+    const baseFiles = await this.#attempt(base.path, listing, signal);
+    if (baseFiles === undefined) return "not-read";
+    if (baseFiles.length === 0) return "not-found";
+    const weights = baseFiles.filter((file) => isSafetensors(file.path));
+    if (weights.length === 0) return "no-match";
     const isCached = ({ inodeId, contentVersion }: FileDescriptor): boolean =>
       [...blockMap.holders(inodeId, contentVersion)].length > 0;
-    if (!baseFiles.some((file) => isSafetensors(file.path) && isCached(file))) return undefined;
+    if (!weights.some(isCached)) return "not-cached";
     const models = await Promise.all([
       this.#withIndexes(path, files, signal),
       this.#withIndexes(base.path, baseFiles, signal),
     ]);
     const matches = Array.from(matchBaseFiles(...models), ([file, bases]) => [file, bases.filter(isCached)] as const);
-    return new Map(matches.filter(([, bases]) => bases.length > 0));
+    const cached = new Map(matches.filter(([, bases]) => bases.length > 0));
+    return cached.size > 0 ? cached : matches.length > 0 ? "not-cached" : "no-match";
   }
 
   async #withIndexes(path: Path, files: readonly FileDescriptor[], signal: AbortSignal): Promise<ModelFiles> {

@@ -71,17 +71,16 @@ function estimateWorker(candidate: Candidate, priced: PricedLoad, inputs: Estima
   const { measured, rates, origin, queuedBytes } = inputs;
   const about = { worker: id, place, missingBytes };
   if (missingBytes === 0) return { ...about, source: "cached", basis: "measured", seconds: 0, dollars: 0 };
-  const source = domainMissingBytes === 0 ? "peers" : priced.originBytes > 0 ? "origin" : "remote";
+  const { entryDomain } = priced;
+  const directBytes = entryDomain === undefined ? priced.originBytes : 0;
+  const source = domainMissingBytes === 0 ? "peers" : directBytes > 0 ? "origin" : "remote";
   const link = firstRate(measured.link(id, domain), rates.linkBytesPerSecond, measured.linkFloor(domain));
-  const store = firstRate(measured.outside(origin, domain), rates.originBytesPerSecond);
+  const store = firstRate(measured.outside(origin, entryDomain ?? domain), rates.originBytesPerSecond);
   const legs = [
     timeOf(missingBytes + queuedBytes(id), link),
     timeOf(priced.originBytes, store),
     timeOf(priced.originBytes, firstRate(undefined, rates.originBudgetBytesPerSecond ?? Number.POSITIVE_INFINITY)),
-    timeOf(
-      Math.max(0, domainMissingBytes - priced.originBytes),
-      firstRate(measured.outside("remote", domain), undefined),
-    ),
+    timeOf(Math.max(0, domainMissingBytes - directBytes), firstRate(measured.outside("remote", domain), undefined)),
     { seconds: priced.slowest?.seconds ?? 0, basis: "configured" as const },
   ];
   const { seconds, basis } = legs.reduce((slowest, leg) => (leg.seconds > slowest.seconds ? leg : slowest));

@@ -116,6 +116,9 @@ export type JobsDependencies = JobPlannerDependencies & {
   readonly runLimits?: Partial<JobRunLimits>;
 };
 
+/** The caller of a retry, who need not have started the job. */
+type Retrier = Charged & { readonly mayRead?: (path: Path) => boolean };
+
 export class Jobs {
   readonly spans: LoadSpans;
   readonly #deps: JobsDependencies;
@@ -443,11 +446,13 @@ export class Jobs {
   }
 
   /** Restarts a job: syncs the path again and orders only the incomplete files. It is charged to the team that retries. */
-  async retry(id: JobId, signal?: AbortSignal, team?: string): Promise<JobStatus> {
+  async retry(id: JobId, signal?: AbortSignal, { team, mayRead }: Retrier = {}): Promise<JobStatus> {
     const before = this.status(id);
     if (this.#running.has(id) || this.#planning.has(id) || before.state === "succeeded") return before;
-    const { team: _earlier, ...stored } = this.#document(id);
-    const old = team === undefined ? stored : { ...stored, team };
+    const { team: _earlier, base, ...stored } = this.#document(id);
+    // The size of a delta would tell the caller how much the model has in common with the base.
+    const usesBase = base !== undefined && mayRead?.(base.path) !== false;
+    const old = { ...stored, ...(team === undefined ? {} : { team }), ...(usesBase ? { base } : {}) };
     await this.#planner.plan(old, signal, async (planned, files) => {
       const { proposer } = this.#deps;
       const timeMs = proposer.nowMs();

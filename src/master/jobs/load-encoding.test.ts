@@ -3,11 +3,12 @@
 import assert from "node:assert/strict";
 import { afterEach, test } from "node:test";
 import type { JobStatus, WorkerOrder } from "../../base/cluster.ts";
-import type { EgressCount } from "../../base/egress/egress.ts";
+import { type EgressCount, movedBytes } from "../../base/egress/egress.ts";
 import { hourMs } from "../../base/egress/periods.ts";
 import type { JobId } from "../../base/ids.ts";
 import { rootPath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import {
   eventually,
@@ -109,7 +110,8 @@ test("a plan names the saving that it misses, until a worker beside the store ca
   assert.equal(((encoding?.wireBytes ?? 0) / (encoding?.plainBytes ?? 0)).toFixed(2), "0.67");
   assert.equal(encoding?.savedDollars, direct.encoding?.missed?.dollars);
   assert.equal(egress?.dollars, direct.egress?.dollars, "the price stays the upper bound");
-  const { regions } = await master.client.call(methods.estimate, toFar);
+  const { regions, workers: estimates } = await master.client.call(methods.estimate, toFar);
+  assert.equal(estimates[0]?.source, "remote");
   assert.equal(regions[0]?.savedDollars, encoding?.savedDollars);
 
   const budget = { name: "all", path: rootPath, from: "*", to: "*", unit: "bytes", per: "month", hard: true } as const;
@@ -144,7 +146,7 @@ test("a new leader keeps a load's base, its entry worker and its traffic", async
   await ended((await master.client.call(methods.load, toFar)).job.id);
   const next = { ...toFar, path: "/m/chat/v2" };
   const missing = await master.client.call(methods.planLoad, { ...next, base: "/m/absent" });
-  assert.deepEqual([missing.base, missing.problems], [{ path: "/m/absent", files: 0 }, []]);
+  assert.deepEqual([missing.base, missing.problems], [{ path: "/m/absent", files: 0, unused: "not-found" }, []]);
   const { job, plan } = await master.client.call(methods.load, { ...next, base: toFar.path });
   assert.deepEqual(plan.base, { path: toFar.path, files: 1 });
   assert.ok((plan.encoding?.wireBytes ?? 0) < (missing.encoding?.wireBytes ?? 0));
@@ -163,6 +165,70 @@ test("a new leader keeps a load's base, its entry worker and its traffic", async
   }
   const { encoding } = await master.client.call(methods.job, { id: job.id });
   assert.deepEqual(encoding, { plainBytes: 300, wireBytes: 200, savedDollars: 10 / 1e6 });
+});
+
+test("a plan and an estimate say why a base is not used", async () => {
+  await begin();
+  publish("chat/v2", 2);
+  await attach("far");
+  await attach("entry");
+  const unused = async (base: string, to = toFar.to) => {
+    const request = { path: "/m/chat/v2", to, base };
+    const plan = await master.client.call(methods.planLoad, request);
+    assert.deepEqual((await master.client.call(methods.estimate, request)).base, plan.base);
+    return plan.base?.unused;
+  };
+  await master.client.call(methods.planLoad, toFar);
+  assert.equal(await unused("/m/chat/v0"), "not-found");
+  assert.equal(await unused("/m/chat/v1"), "not-cached");
+  assert.equal(await unused("/m/chat/v1/config.json"), "no-match");
+  await ended((await master.client.call(methods.load, toFar)).job.id);
+  assert.equal(await unused("/m/chat/v1"), undefined);
+});
+
+test("a user who may not read a base can neither name it nor use it by retrying another user's job", async (t) => {
+  await begin();
+  publish("chat/v2", 2);
+  const failure = { ok: false, code: "no-space", message: "full" } as const;
+  const onLoad = ({ path }: { readonly path: string }) => (path.includes("/v2/") ? failure : { ok: true });
+  const target = await attach("far", { onLoad, takesChanges: true });
+  await attach("entry", { takesChanges: true });
+  await ended((await master.client.call(methods.load, toFar)).job.id);
+  const next = { ...toFar, path: "/m/chat/v2", base: toFar.path };
+  const { id } = (await master.client.call(methods.load, next)).job;
+  await ended(id);
+  await master.client.call(methods.changeAccess, {
+    isOn: true,
+    addCredentials: ["root", "ann"].map((name) => ({ id: name, name, hash: digestHex("sha256", name) })),
+    grant: [
+      { to: "root", right: "admin", path: "/" },
+      { to: "ann", right: "load", path: next.path },
+    ],
+  });
+  const [root, ann] = [master.connect("hp_root_root"), master.connect("hp_ann_ann")];
+  t.after(() => Promise.all([root.close(), ann.close()]));
+  for (const base of [next.base, "/m/absent"]) {
+    await assert.rejects(ann.call(methods.planLoad, { ...next, base }), { code: "denied" });
+    await assert.rejects(ann.call(methods.estimate, { ...next, base }), { code: "denied" });
+    await assert.rejects(ann.call(methods.load, { ...next, base }), { code: "denied" });
+  }
+  const basesOfRetry = async (caller: typeof root): Promise<number | undefined> => {
+    target.orders.length = 0;
+    await caller.call(methods.retryJob, { id });
+    await eventually("it fails again", async () => (await root.call(methods.job, { id })).finishedMs);
+    return loadsOf(target)[0]?.bases?.length;
+  };
+  assert.equal(await basesOfRetry(root), 1);
+  assert.equal(await basesOfRetry(ann), undefined);
+});
+
+test("the report sets an entry worker's free read apart from the bytes between locations", async () => {
+  await begin();
+  const [target, entry] = [await attach("far"), await attach("entry")];
+  await report(entry, 1, { to: near, way: "store", bytes: 300, microDollars: 0 });
+  await report(target, 1, saving);
+  const { total } = await master.client.call(methods.egress, {});
+  assert.deepEqual([total.bytes, total.localBytes, movedBytes(total)], [500, 300, 200]);
 });
 
 for (const [kind, directory, match] of [

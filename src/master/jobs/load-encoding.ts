@@ -56,7 +56,7 @@ export function planEncoding(inputs: EncodingInputs): EncodedLoad {
   if (routed.encoded.savedBytes <= direct.encoded.savedBytes) return described(direct);
   // A budget in bytes may also count the entry worker's free read of the store.
   if (exceededCount(routed) > exceededCount(direct)) return without("budget");
-  return described(routed, { entryWorker: entry.id });
+  return described({ ...routed, entryDomain: entry.domain }, { entryWorker: entry.id });
 }
 
 function wireRatioOf({ ratio, targets, live }: EncodingInputs): WireRatio {

@@ -44,6 +44,8 @@ export type PricedLoad = {
   readonly egress?: NonNullable<LoadPlan["egress"]>;
   readonly unpriced: UnpricedLink[];
   readonly originBytes: number;
+  /** Set if an entry worker in this domain reads the store for the targets. */
+  readonly entryDomain?: PriceLocation;
   /** The links that carry encoded blocks. */
   readonly encoded: Saving & { readonly plainBytes: number };
   /** What encoding would save on the paid links from the store in `region`. Of several stores, the most expensive. */

@@ -10,6 +10,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
+import type { PlannedBase } from "../../base/models/planned-base.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { parsePlaceSelector } from "../../base/place.ts";
@@ -141,7 +142,8 @@ export class JobPlanner {
     const { plan, files, planner, rates } = await this.#plan(wanted, signal);
     if (plan.files === 0 || plan.workers.length === 0) planner.refuseProblems(plan);
     const queuedBytes = (worker: WorkerId): number => given.queuedBytes(worker, files);
-    return { path: plan.path, bytes: plan.bytes, ...estimateLoad({ ...given, planner, rates, queuedBytes }) };
+    const { path, bytes, base } = plan;
+    return { path, bytes, ...estimateLoad({ ...given, planner, rates, queuedBytes }), ...(base && { base }) };
   }
 
   /**
@@ -257,7 +259,7 @@ export class JobPlanner {
     const plan = {
       ...planner.finish(this.#deps.files.leftOutBelow(path)),
       ...savings,
-      ...(base === undefined || survey === undefined ? {} : { base: { path: base.path, files: survey.bases.size } }),
+      ...(base === undefined ? {} : { base: plannedBase(base, survey) }),
     };
     if (accept !== undefined) {
       planner.refuseProblems(plan);
@@ -321,6 +323,11 @@ export class JobPlanner {
     }
     return bytes;
   }
+}
+
+function plannedBase({ path }: BaseModel, survey: Survey | undefined): PlannedBase {
+  if (survey === undefined) return { path, files: 0, unused: "not-encoded" };
+  return { path, files: survey.bases.size, ...(survey.unused === undefined ? {} : { unused: survey.unused }) };
 }
 
 function baseFilesOf(survey: Survey | undefined): Pick<JobDocument, "baseFiles"> {
