@@ -118,8 +118,10 @@ export const MountInfo = withHeldPosition(
     /** Without secrets. */
     uri: Type.String(),
     readOnly: Type.Boolean(),
-    /** Secret values are redacted. */
+    /** Without those that have a secret value. */
     options: Type.Record(Type.String(), Type.String()),
+    /** The names of those, if there are any. */
+    secretOptions: Type.Optional(Type.Array(Type.String())),
     /** The store's location for pricing, e.g. `aws/us-east-1` or `internet`. */
     spot: Type.Optional(Type.String()),
     /** The currently mounted directory, for stores whose root is switched atomically. */

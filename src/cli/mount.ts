@@ -58,9 +58,6 @@ async function readSecrets(names: readonly string[]): Promise<Readonly<Record<st
   }
 }
 
-/** How the masters show a secret that is not a reference. */
-const hidden = "***";
-
 async function findMount(context: Context, path: string, uri: string): Promise<MountInfo | undefined> {
   const wanted = (await import("../under-store/open.ts")).normaliseUnderStoreUri(uri);
   const mounts = await context.client().mounts({ signal: context.signal });
@@ -69,12 +66,17 @@ async function findMount(context: Context, path: string, uri: string): Promise<M
 
 /** Names the options that differ, without their values. Empty if none is known to. */
 function describeChanges(present: MountInfo, wanted: Pick<MountInfo, "options" | "readOnly">): string {
+  const { secretOptions = [] } = present;
   const changes = Object.keys({ ...present.options, ...wanted.options }).flatMap((name) => {
+    if (secretOptions.includes(name)) return [];
     const [before, after] = [present.options[name], wanted.options[name]];
     if (after === undefined) return `${name} removed`;
     if (before === undefined) return `${name} added`;
-    return before === after || before === hidden ? [] : `${name} changed`;
+    return before === after ? [] : `${name} changed`;
   });
+  changes.push(
+    ...secretOptions.filter((name) => !Object.hasOwn(wanted.options, name)).map((name) => `${name} removed`),
+  );
   // A mount of one Hub repository is read-only in any case.
   const isSameMode = present.readOnly === wanted.readOnly || present.root !== undefined;
   return [...changes, ...(isSameMode ? [] : [wanted.readOnly ? "writes refused" : "writes allowed"])].join(", ");
@@ -114,7 +116,7 @@ export function addMount({ program, signal }: Commands): void {
         },
       };
       const changes = present && describeChanges(present, wanted);
-      const hasHiddenOptions = Object.values(present?.options ?? {}).includes(hidden);
+      const hasHiddenOptions = present?.secretOptions !== undefined;
       // Without a request, so that an upgrade which changes nothing does not depend on the store.
       if (present !== undefined && changes === "" && !hasHiddenOptions) return unchanged(present);
       let mount: MountInfo;

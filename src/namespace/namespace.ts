@@ -613,7 +613,8 @@ function withoutSecrets(mount: MountRow): MountInfo {
   const options = Object.fromEntries(
     Object.entries(mount.options).filter(([key]) => !mount.secretOptions.includes(key)),
   );
-  return { id, path, uri, readOnly, options, ...(root === undefined ? {} : { root }) };
+  const secrets = mount.secretOptions.length === 0 ? {} : { secretOptions: [...mount.secretOptions] };
+  return { id, path, uri, readOnly, options, ...secrets, ...(root === undefined ? {} : { root }) };
 }
 
 /** Whether a directory above `path` is among `paths`. */

@@ -19,7 +19,7 @@ export function shownStatus(status: FileStatus, requester: Requester): FileStatu
 /** The store behind a mount is shown only to callers that may read the whole mount. */
 export function shownMount(mount: MountInfo, requester: Requester): MountInfo {
   if (requester.may("read", mount.path)) return mount;
-  const { root: _root, ...rest } = mount;
+  const { root: _root, secretOptions: _secretOptions, ...rest } = mount;
   return { ...rest, uri: redactUri(mount.uri), options: {} };
 }
 
