@@ -244,9 +244,10 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
 
   test("keep every job off the GPU nodes, which may have another architecture, and let a slow backup end", async () => {
     const text = await template({ mounts: [{ path: "/m", uri: "s3://b" }], backup: { uri: "s3://c" } });
-    const jobs = parseAllDocuments(text)
-      .map((document) => document.toJS())
-      .filter((object) => /Job$/.test(object?.kind ?? ""));
+    const jobs = [];
+    for (const document of parseAllDocuments(text)) {
+      if (["Job", "CronJob"].includes(String(document.get("kind")))) jobs.push(document.toJS());
+    }
     for (const { metadata, spec } of jobs) {
       const { affinity } = (spec.jobTemplate?.spec ?? spec).template.spec;
       assert.ok(affinity?.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution, metadata.name);
