@@ -120,14 +120,14 @@ export const MountInfo = withHeldPosition(
     readOnly: Type.Boolean(),
     /** Without those that have a secret value. */
     options: Type.Record(Type.String(), Type.String()),
-    /** The names of those, if there are any. */
-    secretOptions: Type.Optional(Type.Array(Type.String())),
     /** The store's location for pricing, e.g. `aws/us-east-1` or `internet`. */
     spot: Type.Optional(Type.String()),
     /** The currently mounted directory, for stores whose root is switched atomically. */
     root: Type.Optional(Type.String()),
     /** Only in the reply to `mount`: the mount works, but probably not as intended. */
     warning: Type.Optional(Type.String()),
+    /** The names of the options that have a secret value, if there are any. */
+    secretOptions: Type.Optional(Type.Array(Type.String())),
   }),
   4,
   { object: "options", string: "root" },
