@@ -52,15 +52,6 @@ export async function until(what: string, holds: () => boolean | Promise<boolean
   for (const endMs = Date.now() + waitMs; !(await holds()); await sleep(250)) assert.ok(Date.now() < endMs, what);
 }
 
-/** The one line of the README's shell blocks that matches, without its comment. */
-export function readmeCommand(pattern: RegExp): string {
-  const readme = readFileSync(new URL("../../../README.md", import.meta.url), "utf8");
-  const lines = [...readme.matchAll(/```sh\n([^`]*)```/g)].flatMap(([, block = ""]) => block.split("\n"));
-  const [line = "", ...others] = lines.filter((each) => pattern.test(each));
-  assert.ok(line !== "" && others.length === 0, `the README has one command that matches ${pattern}`);
-  return line.replace(/\s+#.*/, "");
-}
-
 /** The visible files of a directory, by name. */
 export function filesOf(directory: string): Record<string, Buffer> {
   const names = readdirSync(directory).filter((name) => !name.startsWith("."));

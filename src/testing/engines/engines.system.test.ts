@@ -10,8 +10,9 @@ import { type TestContext, test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { writeModel } from "../processes/cluster.ts";
-import { cacheBytes, type EngineNode, filesOf, readmeCommand, until, withEngineNode } from "./engine-node.ts";
+import { cacheBytes, type EngineNode, filesOf, until, withEngineNode } from "./engine-node.ts";
 import { findLlamaCpp, findPythonEngines, type Installed } from "./install.ts";
+import { readmeCommand } from "./readme-commands.ts";
 
 const python = await findPythonEngines();
 const llama = await findLlamaCpp();
@@ -83,7 +84,7 @@ engineTest(
       "README.md": "# Smol",
       "smol-Q4_K_M.gguf": { hugeBytes: 100 * MiB },
     });
-    const command = `${readmeCommand(/llama-server/)} --threads 1 --ctx-size 256`;
+    const command = `${readmeCommand("llamaCpp")} --threads 1 --ctx-size 256`;
     const engine = await node.start(command);
     assert.match(await engine.complete(name), /Paris/);
     const parts = Object.entries(files).filter(([file]) => file.includes("Q8_0"));
@@ -103,7 +104,7 @@ engineTest(
 
 engineTest("transformers answers from one of four formats", python, async (node, model, t) => {
   const readBytes = publishInFourFormats(node, model);
-  const engine = await node.start(readmeCommand(/transformers serve/));
+  const engine = await node.start(readmeCommand("transformers"));
   assert.match(await engine.complete(name), /Paris/);
   assertOneCopy(node, readBytes, t);
 });
@@ -122,8 +123,8 @@ engineTest(
     await client.policies.set("sql", { match: ["/models/acme/sql"], to: "all", alias: "prod", freeAfterMs: 0 });
     await publish(1);
     // With space for one adapter, vLLM reads each from disk again for every request.
-    const adapters = "--enable-lora --max-loras 1 --max-cpu-loras 1 --max-lora-rank 8 --lora-modules sql=acme/sql@prod";
-    const engine = await node.start(`${readmeCommand(/run .*32B -- vllm serve/)} ${smallVllm} ${adapters}`);
+    const adapters = "--max-loras 1 --max-cpu-loras 1 --max-lora-rank 8";
+    const engine = await node.start(`${readmeCommand("vllm")} ${smallVllm} ${adapters}`);
     await writeModel(join(store, "acme/chat"), adapter(100));
     const loaded = await fetch(`${engine.url}/v1/load_lora_adapter`, {
       method: "POST",
@@ -191,7 +192,7 @@ engineTest(
 
 engineTest("vLLM answers through the Hub mirror", python, async (node, model) => {
   publishInFourFormats(node, model);
-  const engine = await node.start(`${readmeCommand(/HF_ENDPOINT=.* vllm serve/)} ${smallVllm}`);
+  const engine = await node.start(`${readmeCommand("mirror")} ${smallVllm}`);
   assert.match(await engine.complete(name), /Paris/);
   const [cached] = await node.client.models();
   assert.ok((cached?.places[0]?.bytes ?? 0) > 250 * MiB, "the weights came through the worker");
