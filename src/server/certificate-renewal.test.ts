@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { formatAddress } from "../base/address.ts";
@@ -12,6 +11,7 @@ import { issue, makeAuthority } from "../io/tls/authority.ts";
 import { MutualTls } from "../io/tls/mutual-tls.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { TestMaster } from "../testing/fixtures/master.ts";
+import { temporaryDirectory } from "../testing/fixtures/temporary-directory.ts";
 import { CertificateRenewal, certificateSigner } from "./certificate-renewal.ts";
 
 class ShiftedClock extends NodeClock {
@@ -26,8 +26,7 @@ const dayMs = 86_400_000;
 
 /** A master without the CA key, and a joined worker whose certificate is `ageDays` into its 30 days. */
 async function start(context: TestContext, ageDays: number) {
-  const directory = mkdtempSync(join(tmpdir(), "headpond-renewal-"));
-  context.after(() => rmSync(directory, { recursive: true }));
+  const directory = temporaryDirectory("renewal");
   const [ca, certificate] = [join(directory, "ca.pem"), join(directory, "machine.pem")];
   const [clock, masterClock] = [new ShiftedClock(), new ShiftedClock()];
   const nowMs = clock.wallMs();

@@ -2,20 +2,19 @@
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { mkdir, mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { mkdir, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { HttpClient } from "../../io/http/client.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
+import { temporaryDirectory } from "../../testing/fixtures/temporary-directory.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
 import { freePorts, startConfiguredRole } from "../../testing/processes/role-process.ts";
 
 test("with TLS, a worker without a master serves no client, and a restored master needs its certificate", async (t) => {
-  const directory = await mkdtemp(join(tmpdir(), "headpond-remembered-"));
-  t.after(() => rm(directory, { recursive: true, force: true }));
+  const directory = temporaryDirectory("remembered");
   const nowMs = Date.now();
   const authority = await makeAuthority("test", nowMs, 5);
   const identity = async (use: "part" | "client") => {
