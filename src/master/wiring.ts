@@ -233,8 +233,8 @@ export function makeMaster(context: MasterContext) {
   const admin = new Admin({
     id,
     handlers: forwarding.wrap(handlers),
-    // Only the leader knows the errors of archives and under stores.
-    consoleHandlers: forwarding.wrap(handlers, ["clusterStatus", "mountHealth"]),
+    // Only the leader knows the errors of archives and under stores, and how long pods have waited.
+    consoleHandlers: forwarding.wrap(handlers, ["clusterStatus", "mountHealth", "activity"]),
     hooks: hooks.incoming,
     openModelLayer: context.openModelLayer,
     metrics,

@@ -14,6 +14,7 @@ import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { formatMaster } from "../../server/master-directory.ts";
+import { eventually } from "../../testing/fixtures/master.ts";
 import { runCli, writeModel } from "../../testing/processes/cluster.ts";
 import { freePorts, startConfiguredRole } from "../../testing/processes/role-process.ts";
 
@@ -97,6 +98,9 @@ test("one forwarded port and a token are enough for metadata and for data", asyn
       `clusters: { eu: { masters: ["http://${standby}"], tokenFile: token } }`,
     );
     assert.match((await runCli(["status", "--clusters", "all.yaml"], directory)).stdout, /eu .*pod chat.a on w cannot/);
+    const headers = { authorization: `Bearer ${token}`, accept: "text/html" };
+    const page = async () => (await fetch(`http://${standby}/pods`, { headers })).text();
+    await eventually("the chart has a sample", async () => /Longest wait for a volume/.test(await page()) || undefined);
   });
 
   await t.test("a tunnel needs a token, leads only to nodes, and never lends a certificate", async () => {
