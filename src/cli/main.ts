@@ -4,6 +4,7 @@ import { CommanderError } from "commander";
 import { HeadpondError } from "../base/errors.ts";
 import { explainSystemError } from "../base/system-errors.ts";
 import { hideSecretsOfProcess } from "./core/shown-arguments.ts";
+import { refuseVersionValue } from "./core/unknown-command.ts";
 import { buildProgram } from "./program.ts";
 
 const usageExitCode = 2;
@@ -21,6 +22,7 @@ async function main(argv: readonly string[]): Promise<void> {
   process.stdout.on("error", exitOnOutputError);
   try {
     const program = await buildProgram(abort.signal, argv[2]);
+    refuseVersionValue(program, argv.slice(2));
     await program.parseAsync(argv.map((word) => likeFind(argv, word)));
   } catch (error) {
     if (!(error instanceof CommanderError)) throw error;

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { closeSync, existsSync, openSync } from "node:fs";
 import { mkdir, symlink } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../base/units.ts";
@@ -19,6 +20,13 @@ test("a client that is given a master's HTTP or journal port is told which one i
     assert.match(await listAt(http), /speaks HTTP: use the RPC port \(master\.rpc.* as http:/);
     assert.match(await listAt(journal), /journal port: use the RPC port \(master\.rpc/);
   });
+});
+
+test("--version with a value is a usage error, not a success that does nothing", async () => {
+  const { code, stderr } = await runCli(["publish", ".", "acme/chat", "--version", "v1"], tmpdir());
+  assert.equal(code, 2);
+  assert.match(stderr, /--version takes no value\n.*acme\/chat@v1/);
+  assert.match((await runCli(["publish", "--version"], tmpdir())).stdout, /^\d+\.\d+\.\d+/);
 });
 
 test("mount warns when links leave the mount, as in a Hub cache, and links=all shows them", { timeout }, async () => {

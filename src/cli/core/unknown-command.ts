@@ -19,6 +19,15 @@ export function explainWrongCommands(program: Command): void {
   });
 }
 
+/** `--version` is valid after any command, so `publish DIR MODEL --version v1` would otherwise succeed and do nothing. */
+export function refuseVersionValue(program: Command, words: readonly string[]): void {
+  const own = words.includes("--") ? words.slice(0, words.indexOf("--")) : words;
+  const at = own.indexOf("--version");
+  const value = at > 0 ? own[at + 1] : undefined;
+  if (value === undefined || value.startsWith("-")) return;
+  program.error(`error: --version takes no value\n(a model's version is part of its name, e.g. acme/chat@${value})`);
+}
+
 /** For a group with a default command, which would otherwise report an unknown verb as an excess argument. */
 export function explainWrongVerbs(group: Command, defaultCommand: Command): void {
   explain(defaultCommand, (message, code) => {
