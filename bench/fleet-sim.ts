@@ -19,7 +19,7 @@ import { runShaped } from "./lib/shaped-process.ts";
 const gigabytesPerSecond = 1e9;
 const runBytes = 64 * MiB;
 /** A worker's CPU seconds per GB without TLS, from `load-unshaped`: `serial_share_blocks` and `cpu_s_per_gb`. */
-const cost = { main: 0.05, all: 1.92 };
+const cost = { main: 0.05, all: 2.13 };
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
 const reportMs = 0.2;
 /** The cores that each worker may use. */

@@ -6,7 +6,7 @@ const page = [
   "| Figure | Headpond | Reference | Ratio | Runs | Benchmark |",
   "|---|---|---|---|---|---|",
   "| One stream | 1 B/s | nginx: 2 B/s | 0.50 | 9 | `read --quick`: `bytes_per_s` |",
-  "| With TLS | | relay | | | `read --quick`: `cpu` of `tls` |",
+  "| With TLS | | s3:// relay | | | `read --quick`: `cpu` of `tls` |",
   "| Creates | 5/s | | | 1 | `meta`: `creates_per_s` |",
 ].join("\n");
 
@@ -16,7 +16,7 @@ const results = [
   { ...stream, system: "headpond", value: 3_312_000_000 },
   { ...stream, system: "nginx", value: 2_760_000_000 },
   { ...cpu, against: "curl", ratio: 9 },
-  { ...cpu, against: "relay", ratio: 1.25, ratioBetween: [1.2, 1.3] as const },
+  { ...cpu, against: "s3:// relay", ratio: 1.25, ratioBetween: [1.2, 1.3] as const },
 ];
 
 test("a command's rows get its results, with the named reference, and other rows stay", () => {
@@ -24,7 +24,7 @@ test("a command's rows get its results, with the named reference, and other rows
   const filled = fillRows(page, "read --quick", results);
   assert.deepEqual(filled.split("\n").slice(2), [
     "| One stream | 3.31 GB/s | nginx: 2.76 GB/s | 1.20 | 3 | `read --quick`: `bytes_per_s` |",
-    "| With TLS | 3 s/GB | relay: 2.4 s/GB | 1.25 (1.20–1.30) | 5 | `read --quick`: `cpu` of `tls` |",
+    "| With TLS | 3 s/GB | s3:// relay: 2.4 s/GB | 1.25 (1.20–1.30) | 5 | `read --quick`: `cpu` of `tls` |",
     "| Creates | 5/s | | | 1 | `meta`: `creates_per_s` |",
   ]);
   assert.equal(fillRows(filled, "read --quick", results), filled);

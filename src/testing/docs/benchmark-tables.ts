@@ -20,7 +20,7 @@ export type ShownResult = {
 };
 
 const rowPattern =
-  /^\| (?<figure>[^|]+) \|[^|]*\|(?<reference>[^|:]*)[^|]*\|[^|]*\|[^|]*\| (?<source>`(?<command>[^`]+)`: `(?<metric>[^`]+)`(?: of `(?<system>[^`]+)`)?) \|$/gm;
+  /^\| (?<figure>[^|]+) \|[^|]*\|(?<reference>[^|]*?)(?:: [^|]*)?\|[^|]*\|[^|]*\| (?<source>`(?<command>[^`]+)`: `(?<metric>[^`]+)`(?: of `(?<system>[^`]+)`)?) \|$/gm;
 
 type Row = Record<"figure" | "reference" | "source" | "command" | "metric", string> & { system: string | undefined };
 
@@ -50,7 +50,7 @@ function fillRow(row: Row, results: readonly ShownResult[]): string {
     if (value === undefined) throw new Error(`"${figure}": ${source} gave no result for ${reference}`);
     const interval = reported === undefined ? undefined : own.ratioBetween?.map((end) => end.toFixed(2)).join("–");
     cells[2] = `${reference}: ${formatValue(value, own.unit)}`;
-    cells[3] = `${(reported ?? own.value / value).toFixed(2)}${interval === undefined ? "" : ` (${interval})`}`;
+    cells[3] = `${formatValue(reported ?? own.value / value, "ratio")}${interval === undefined ? "" : ` (${interval})`}`;
   }
   return `|${cells.map((cell) => (cell === "" ? " " : ` ${cell} `)).join("|")}|`;
 }
