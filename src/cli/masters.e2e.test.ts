@@ -1,20 +1,15 @@
 /** Several masters, as an operator meets them: real processes on loopback, the command line, and nothing else. */
 
+import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { ClusterStatus } from "../base/cluster.ts";
 import { connect } from "../client/connect.ts";
 import { withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
 
-async function eventually(what: string, isSo: () => Promise<boolean>): Promise<void> {
-  for (let round = 0; round < 300; round++) {
-    if (await isSo()) return;
-    await sleep(100);
-  }
-  assert.fail(`it never came: ${what}`);
-}
+const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
+
 
 test("three masters form a cluster, survive the leader's kill -9, and say how they are", {
   timeout: 240_000,
@@ -41,7 +36,7 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
         })),
       );
       // A session that ends in between is one more entry for all of them.
-      await eventually("the states of all are the same", async () => {
+      await until("the states of all are the same", async () => {
         const { masters: rows } = await cluster.json<ClusterStatus>("cluster", "status");
         const [first] = rows;
         return rows.every(
@@ -92,7 +87,7 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
     await t.test("without a majority nobody leads, and readiness says so; with it all goes on", async () => {
       const [one, two, three] = masters.nodes as [MasterNode, MasterNode, MasterNode];
       await Promise.all([one.kill(), two.kill()]);
-      await eventually("the last master is not ready", async () => (await three.readiness()).status === 503);
+      await until("the last master is not ready", async () => (await three.readiness()).status === 503);
       assert.match((await three.readiness()).text, /no leader is known/);
       const { code, stdout } = await cluster.run("fs", "mkdir", "/d", "--timeout", "1s", "--json");
       assert.ok(code === 4 || code === 7, `${code} ${stdout}`);
@@ -113,7 +108,7 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
       assert.equal(await call("mkdir", { path: "/open" }), 200);
       const { token: admin } = await cluster.json<{ token: string }>("access", "on");
       const ann = (await cluster.ok("tokens", "add", "ann")).trim();
-      await eventually("the standby knows the new token", async () => (await call("identify", { token: ann })) === 200);
+      await until("the standby knows the new token", async () => (await call("identify", { token: ann })) === 200);
       const statuses = [undefined, ann, admin].map((token) => call("mkdir", { path: "/closed" }, token));
       assert.deepEqual(await Promise.all(statuses), [401, 403, 200]);
       const refused = await cluster.json<{ caller: string; target?: string }[]>("audit", "--refused");

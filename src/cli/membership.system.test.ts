@@ -1,5 +1,6 @@
 /** Who the masters are, and how that changes: joining, replacing, removing, directories of other kinds. Real processes on loopback. */
 
+import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { mkdtemp, readdir, rename, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -12,15 +13,10 @@ import { runCli, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
 import { freePorts, startRole } from "../testing/processes/role-process.ts";
 
+const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
+
 type Members = { readonly leader: string | null; readonly members: readonly MasterStatus[] };
 
-async function eventually(what: string, isSo: () => Promise<boolean>): Promise<void> {
-  for (let round = 0; round < 300; round++) {
-    if (await isSo()) return;
-    await sleep(100);
-  }
-  assert.fail(`it never came: ${what}`);
-}
 
 /** What `format` must know of a master that is to join. */
 const raftId = (node: MasterNode): string[] => ["--set", `master.id=${node.id}`, "--set", "journal.type=raft"];
@@ -39,7 +35,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
       await victim.kill();
       await masters.wipe(victim);
       await masters.start(victim);
-      await eventually("it is told", async () => /has another disk/.test(victim.log));
+      await until("it is told", async () => /has another disk/.test(victim.log));
       const { status, text } = await victim.readiness();
       assert.equal(status, 503);
       assert.match(text, /another disk.*--join/);
@@ -86,7 +82,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
       assert.deepEqual(await node.readiness(), { status: 503, text: "no leader is known" });
       assert.match(await cluster.ok("cluster", "add", node.id, node.journal), /is a voter now/);
       assert.match(await cluster.ok("cluster", "add", node.id, node.journal), /nothing to do/);
-      await eventually("it is ready", async () => (await node.readiness()).status === 200);
+      await until("it is ready", async () => (await node.readiness()).status === 200);
       await masters.settled();
       await cluster.ok("cluster", "remove", node.id);
       await node.kill();

@@ -1,5 +1,6 @@
 /** Marks against the kernel, by the HTTP client as it is used. */
 
+import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import net from "node:net";
 import { type TestContext, test } from "node:test";
@@ -10,6 +11,8 @@ import { LowWater } from "./low-water.ts";
 import { NodeClock } from "./node-clock.ts";
 import { plainDescriptor } from "./system/node-internals.ts";
 import { type SystemCalls, systemCalls } from "./system/system-calls.ts";
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 5 });
 
 const clock = new NodeClock();
 const calls = await systemCalls();
@@ -50,13 +53,6 @@ function makeClient(context: TestContext): HttpClient {
   return client;
 }
 
-async function until(what: string, isSo: () => boolean): Promise<void> {
-  const endMs = clock.monotonicMs() + 60_000;
-  while (!isSo()) {
-    assert.ok(clock.monotonicMs() < endMs, `never: ${what}`);
-    await clock.sleep(5);
-  }
-}
 
 test("a mark is half of what is left, within bounds, the whole of a short rest, and none when nothing is certain", async (context) => {
   const set: number[] = [];

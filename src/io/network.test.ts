@@ -1,5 +1,6 @@
 /** The contract of `Network`, held by TCP and memory alike, and what only the memory network does. */
 
+import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import type { Address } from "../base/address.ts";
@@ -8,6 +9,8 @@ import { MemoryNetwork } from "../testing/memory/memory-network.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { NodeClock } from "./node-clock.ts";
 import { TcpNetwork } from "./tcp-network.ts";
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 1 });
 
 const clock = new NodeClock();
 const anyPort: Address = { host: "127.0.0.1", port: 0 };
@@ -33,9 +36,6 @@ class Recorder {
   }
 }
 
-async function until(condition: () => boolean): Promise<void> {
-  while (!condition()) await clock.sleep(1);
-}
 
 type Pair = { readonly client: Recorder; readonly server: Recorder; readonly listener: Listener };
 

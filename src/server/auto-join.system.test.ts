@@ -1,12 +1,12 @@
 /** `master --auto-join` with real processes, each started with the same command line every time, as in a StatefulSet. */
 
+import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, writeFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../client/connect.ts";
 import { runCli } from "../testing/processes/cluster.ts";
 import { freePorts, headpondBin, ServerProcess } from "../testing/processes/role-process.ts";
@@ -30,14 +30,8 @@ async function statefulSet(context: TestContext) {
     await kill(...all);
     await rm(home, { recursive: true, force: true });
   });
-  const until = async (what: string, isSo: () => boolean | Promise<boolean>): Promise<void> => {
-    const endMs = performance.now() + 90_000;
-    while (!(await isSo())) {
-      const logs = [...running.values()].map(({ name, log }) => `${name}: ${log.slice(-2000)}`);
-      assert.ok(performance.now() < endMs, `timed out waiting until ${what}\n${logs.join("\n")}`);
-      await sleep(200);
-    }
-  };
+  const details = (): string => [...running.values()].map(({ name, log }) => `${name}: ${log.slice(-2000)}`).join("\n");
+  const until = polling({ timeoutMs: 90_000, intervalMs: 200, details });
   return {
     ...{ directory, at, home, kill, masters, replaced, until },
     /** All masters must be stopped. */

@@ -1,5 +1,6 @@
 /** Model volumes: the driver and a worker as processes, with this test as the kubelet. */
 
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -13,6 +14,8 @@ import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
 import { startKeyedBucket } from "./under-stores/keyed-bucket.ts";
+
+const until = polling({ timeoutMs: 120_000, intervalMs: 50 });
 
 const options = { skip: whyNoMounts(), timeout: 300_000 };
 const weights = (fill: string): Buffer => Buffer.alloc(MiB, fill);
@@ -49,9 +52,6 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
   });
 }
 
-async function until(what: string, holds: () => boolean): Promise<void> {
-  for (const endMs = Date.now() + 120_000; !holds(); await sleep(50)) assert.ok(Date.now() < endMs, what);
-}
 
 function assertWeights(file: string, fill: string): void {
   assert.ok(readFileSync(file).equals(weights(fill)), `${file} consists of ${fill}`);

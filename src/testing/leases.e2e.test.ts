@@ -1,23 +1,22 @@
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { mkdtempDisposable, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { WorkerId } from "../base/ids.ts";
 import type { LeaseStatus } from "../base/models/leases.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 
+const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
+
 const worker = "w0" as WorkerId;
 const path = "/models/acme/a";
 const nodeSecret = "0123456789abcdef".repeat(4);
 
-async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  for (const endMs = Date.now() + 90_000; !(await holds()); await sleep(50)) assert.ok(Date.now() < endMs, what);
-}
 
 /** One worker with space for one of two models. */
 function withModels(use: (cluster: TestCluster) => Promise<void>, environment = {}): Promise<void> {

@@ -1,3 +1,4 @@
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { statfs } from "node:fs/promises";
@@ -11,6 +12,8 @@ import { startFakeHub } from "./hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run, sha256 } from "./processes/hf-clients.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
+
+const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
 
 const weights = new Random(7).bytes(9 * MiB + 123);
 const files: Readonly<Record<string, string | Uint8Array>> = {
@@ -89,7 +92,7 @@ test("what is freed is free on the disk, and an open file is kept, reported, and
         assert.ok((await usedBytes()) - before > weights.length);
         const reader = openSync(join(directory, "model.safetensors"), "r");
         // The worker looks every ten seconds who reads.
-        await eventually("it is known to be in use", async () => {
+        await until("it is known to be in use", async () => {
           const [model] = await cluster.json<ModelStatus[]>("models", "ls");
           return model?.places[0]?.inUse === "open";
         });
@@ -99,7 +102,7 @@ test("what is freed is free on the disk, and an open file is kept, reported, and
         );
         assert.deepEqual(digestsBelow(directory), digestsBelow(join(cluster.directory, "store/acme/tiny")));
         closeSync(reader);
-        await eventually("its space is free", async () => (await usedBytes()) - before < MiB);
+        await until("its space is free", async () => (await usedBytes()) - before < MiB);
         assert.equal(existsSync(join(disk, "cache/files/acme")), false);
       },
       { settings },
@@ -124,7 +127,7 @@ test("a worker that is killed while it links shows a whole model or none, and so
       assert.equal(await loaded(cluster, "/models/acme/many"), realpathSync(name));
       assert.deepEqual(digestsBelow(name), right);
       assert.equal((await cluster.run("free", "/models/acme/many")).code, 0);
-      await eventually("it is gone", async () => !existsSync(name));
+      await until("it is gone", async () => !existsSync(name));
     }
   });
 });
@@ -150,13 +153,6 @@ function tensorFile(name: string, bytes: Uint8Array): Buffer {
   return Buffer.concat([length, header, bytes]);
 }
 
-async function eventually(what: string, isSo: () => Promise<boolean>): Promise<void> {
-  for (let round = 0; round < 300; round++) {
-    if (await isSo()) return;
-    await sleep(200);
-  }
-  assert.fail(`it never came: ${what}`);
-}
 
 test("transformers, huggingface_hub and safetensors open a model of the Hub offline from the tree", {
   timeout: 280_000,

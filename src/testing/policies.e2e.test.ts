@@ -1,25 +1,20 @@
 /** From a trainer's upload to READY, the alias, and back, through real processes: as clients of the Hub and as files. */
 
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { VersionStatus } from "../base/models/policies.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
 
+const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
+
 const random = new Random(22);
 
-async function eventually(what: string, isSo: () => Promise<boolean> | boolean): Promise<void> {
-  for (let round = 0; round < 300; round++) {
-    if (await isSo()) return;
-    await sleep(100);
-  }
-  assert.fail(`it never came: ${what}`);
-}
 
 /** As `hf download acme/chat --revision prod` asks: the files of a commit, then each by that. */
 async function download(hub: string): Promise<Readonly<Record<string, string>>> {
@@ -69,7 +64,7 @@ test("a version is published, READY, what prod is, and left again, without a per
       );
       const trees = workers.map((_, index) => join(directory, `worker-${index}/files`));
       const everywhere = (number: number): Promise<void> =>
-        eventually(`prod is v${number} on each machine`, () =>
+        until(`prod is v${number} on each machine`, () =>
           trees.every((tree) => {
             const prod = join(tree, "acme/chat@prod");
             return existsSync(prod) && readFileSync(join(prod, "config.json"), "utf8").includes(`v${number}`);
@@ -89,7 +84,7 @@ test("a version is published, READY, what prod is, and left again, without a per
       await everywhere(2);
       for (const hub of hubs) assert.deepEqual(await download(hub), contents[1]);
       assert.match(readFileSync(join(reader, "config.json"), "utf8"), /v1/, "who has resolved the name reads on");
-      await eventually("the old one stays cached for a rollback", async () => {
+      await until("the old one stays cached for a rollback", async () => {
         const [first] = await json<VersionStatus[]>("models", "versions", "acme/chat");
         return first?.path === "/models/acme/chat/v1" && first.state === "replaced" && first.readyOn.length === 2;
       });
@@ -120,10 +115,10 @@ test("a truncated version in worker storage does not move the alias, and all com
     await ok("mount", "/models", "workers://", "--option", "copies=1");
     await ok("policy", "set", "chat", "--match", "acme/chat", "--to", "all", "--alias", "prod");
     await upload("v1", weights);
-    await eventually("prod is v1", async () => /@prod +v1 /.test(await ok("alias", "ls")));
+    await until("prod is v1", async () => /@prod +v1 /.test(await ok("alias", "ls")));
     await upload("v2", weights.subarray(0, 50_000));
     const reason = /v2.*model.safetensors is truncated: it has 50,000 of/;
-    await eventually("v2 is refused", async () => reason.test(await ok("alias", "ls")));
+    await until("v2 is refused", async () => reason.test(await ok("alias", "ls")));
     assert.match(await ok("alias", "show", "acme/chat@prod"), reason);
     assert.match(await ok("policy", "ls"), reason);
     assert.match((await run("doctor")).stdout, reason);

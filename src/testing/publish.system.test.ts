@@ -1,15 +1,17 @@
 /** What a trainer publishes, seen by readers at every door of every worker, through real processes and kills. */
 
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type TestCluster, withCluster } from "./processes/cluster.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 50 });
 
 const seed = Date.now() % 2 ** 31;
 const random = new Random(seed);
@@ -76,11 +78,6 @@ async function statusOf({ workers }: TestCluster, index: number): Promise<Status
   return JSON.parse(String(await get(`http://${door(endpoints, "http")}/v1/status`))) as Status;
 }
 
-async function until(what: string, holds: () => Promise<boolean>): Promise<void> {
-  for (const endMs = Date.now() + 60_000; !(await holds()); await sleep(50)) {
-    if (Date.now() > endMs) assert.fail(`waited in vain until ${what}`);
-  }
-}
 
 test("a publish is seen at once at every gateway of every worker, and outlives its worker", {
   timeout: 280_000,

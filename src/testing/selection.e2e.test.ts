@@ -1,5 +1,6 @@
 /** File selections and `headpond run` with real processes. Shell scripts stand in for engines; engines/ has real ones. */
 
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -13,9 +14,8 @@ import { connect, type HeadpondClient } from "../client/connect.ts";
 import { runCli, type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { headpondBin } from "./processes/role-process.ts";
 
-async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  for (const endMs = Date.now() + 90_000; !(await holds()); await sleep(50)) assert.ok(Date.now() < endMs, what);
-}
+const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
+
 
 /** One worker with space for three of the weights files. */
 function withModels(

@@ -1,8 +1,8 @@
 /** Joining, renewal and revocation between masters in one process. A site connects to a worker of home, over TLS. */
 
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Path } from "../base/path.ts";
 import { checkSiteMembership } from "../base/status/site-membership.ts";
 import { siteReportLimits } from "../base/status/site-reports.ts";
@@ -24,6 +24,8 @@ import { TestMaster } from "./fixtures/master.ts";
 import { MemoryDisk } from "./memory/memory-disk.ts";
 import { startRelayingWorker } from "./memory/relaying-worker.ts";
 
+const until = polling({ timeoutMs: 30_000, intervalMs: 10 });
+
 const { methods } = masterService;
 const dayMs = 86_400_000;
 
@@ -34,11 +36,6 @@ class SkippingClock extends NodeClock {
   }
 }
 
-async function until(what: string, check: () => Promise<boolean> | boolean): Promise<void> {
-  for (const endMs = performance.now() + 30_000; !(await check()); await sleep(10)) {
-    assert.ok(performance.now() < endMs, `timed out waiting until ${what}`);
-  }
-}
 
 async function startHome(t: TestContext, { hasTls = true, hasAccess = true } = {}) {
   const clock = new SkippingClock();

@@ -1,14 +1,16 @@
 /** Files that are nowhere but on workers (`workers://`), through real processes and kills. */
 
+import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../base/errors.ts";
 import { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type TestCluster, withCluster } from "./processes/cluster.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
+
+const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
 const seed = Date.now() % 2 ** 31;
 const random = new Random(seed);
@@ -31,11 +33,6 @@ async function receivedBytes(cluster: TestCluster, index: number): Promise<numbe
   return ((await response.json()) as { readonly peerReceivedBytes: number }).peerReceivedBytes;
 }
 
-async function until(what: string, holds: () => Promise<boolean>, timeoutMs = 90_000): Promise<void> {
-  for (const endMs = Date.now() + timeoutMs; !(await holds()); await sleep(100)) {
-    if (Date.now() > endMs) assert.fail(`waited in vain until ${what}`);
-  }
-}
 
 async function read(client: HeadpondClient, path: string): Promise<Buffer> {
   const file = await client.open(path);

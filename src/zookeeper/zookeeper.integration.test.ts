@@ -1,5 +1,6 @@
 /** The client against three real servers: operations, and what happens when servers die, hang, or lose replies. */
 
+import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -19,6 +20,8 @@ import { hasZooKeeper, withZooKeeper, type ZooKeeperEnsemble } from "../testing/
 import { DigestMd5 } from "./digest-md5.ts";
 import { creatorAcl } from "./protocol.ts";
 import { ZooKeeper } from "./zookeeper.ts";
+
+const until = polling({ timeoutMs: 30_000, intervalMs: 20 });
 
 const clock = new NodeClock();
 const credentials = { user: "headpond", password: 'p"w\\d' };
@@ -266,13 +269,6 @@ function keepingOrder(): Random {
   for (let seed = 1; ; seed++) if (new Random(seed).shuffle([1, 2])[0] === 1) return new Random(seed);
 }
 
-async function until(holds: () => boolean | Promise<boolean>): Promise<void> {
-  const deadline = Date.now() + 30_000;
-  while (!(await holds())) {
-    if (Date.now() > deadline) throw new Error(`it did not come true: ${holds.toString()}`);
-    await sleep(20);
-  }
-}
 
 /** As every user of a session does: what was lost with a connection is asked again. */
 async function retried<T>(ask: () => Promise<T>): Promise<T> {

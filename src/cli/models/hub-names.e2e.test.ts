@@ -1,16 +1,18 @@
 /** Hub models through the commands of a real process: revisions as files, the user's token, aliases and settings. */
 
+import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../client/connect.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
 import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
+
+const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
 
 test("Hub models by name", { timeout: 300_000 }, async (context) => {
   const hub = await startFakeHub();
@@ -37,9 +39,6 @@ test("Hub models by name", { timeout: 300_000 }, async (context) => {
     const { code, stdout, stderr } = await cli(words, token);
     assert.equal(code, 0, stderr);
     return stdout.trim();
-  };
-  const until = async (condition: () => boolean | Promise<boolean>): Promise<void> => {
-    while (!(await condition())) await sleep(50, undefined, { signal: context.signal });
   };
   const files = join(directory, "data/worker-1/files");
   const textOf = (name: string) =>

@@ -1,5 +1,6 @@
 /** The mirror of `headpond run`, with real processes. The test makes the requests of an engine that only waits. */
 
+import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -7,15 +8,13 @@ import { existsSync, readdirSync, readFileSync, realpathSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "../../client/connect.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { headpondBin } from "../../testing/processes/role-process.ts";
 
-async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  for (const endMs = Date.now() + 90_000; !(await holds()); await sleep(50)) assert.ok(Date.now() < endMs, what);
-}
+const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
+
 
 /** Runs until it is disposed of. `words` are those of `run`, and `args` those of the engine. */
 async function startEngine(cluster: TestCluster, words: string, args = "", variables: Record<string, string> = {}) {

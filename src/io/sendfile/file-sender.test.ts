@@ -1,5 +1,6 @@
 /** Files past this process, through the HTTP server as workers use it. */
 
+import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import net from "node:net";
@@ -20,6 +21,8 @@ import { alignedBuffer } from "../system/aligned-buffer.ts";
 import { refOf, sharedBuffer } from "../system/shared-buffers.ts";
 import { systemCalls } from "../system/system-calls.ts";
 import { FileSender } from "./file-sender.ts";
+
+const until = polling({ timeoutMs: 30_000, intervalMs: 5 });
 
 const clock = new NodeClock();
 const probe = await FileSender.open(IoThreads.none);
@@ -84,13 +87,6 @@ const coded =
   (error: unknown): boolean =>
     isHeadpondError(error, ...codes);
 
-async function until(what: string, condition: () => boolean): Promise<void> {
-  const deadlineMs = clock.monotonicMs() + 30_000;
-  while (!condition()) {
-    if (clock.monotonicMs() > deadlineMs) throw new Error(`waited in vain until ${what}`);
-    await clock.sleep(5);
-  }
-}
 
 /** A client that sends a request and reads nothing of the answer. */
 function deafClient(context: TestContext, port: number, path: string): net.Socket {

@@ -1,5 +1,6 @@
 /** TLS connections on I/O threads, behind the listeners that workers use. */
 
+import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import fs from "node:fs";
@@ -22,6 +23,8 @@ import { boundAddress, listenOn, TcpNetwork } from "../tcp-network.ts";
 import { type Issued, issue, makeAuthority } from "./authority.ts";
 import { MutualTls } from "./mutual-tls.ts";
 import { TlsListener } from "./tls-listener.ts";
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 5 });
 
 const skip = (await systemCalls()) === undefined && "this machine has no koffi, or is no Linux";
 const directory = fs.mkdtempSync(join(tmpdir(), "headpond-tls-threads-"));
@@ -85,13 +88,6 @@ async function dial(context: TestContext, port: number, says = ""): Promise<tls.
   return socket;
 }
 
-async function until(what: string, condition: () => boolean): Promise<void> {
-  const deadlineMs = clock.monotonicMs() + 60_000;
-  while (!condition()) {
-    assert.ok(clock.monotonicMs() < deadlineMs, `waited in vain until ${what}`);
-    await clock.sleep(5);
-  }
-}
 
 const openSockets = (): number =>
   fs.readdirSync("/proc/self/fd").filter((name) => {

@@ -1,5 +1,6 @@
 /** Elections among masters that are objects of this process, by a real ensemble: who should lead, when, and what it costs. */
 
+import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -18,6 +19,8 @@ import { creatorAcl, openAcl, permission } from "../../zookeeper/protocol.ts";
 import { ZooKeeper } from "../../zookeeper/zookeeper.ts";
 import type { ElectionView } from "./election.ts";
 import { ZooKeeperElection, type ZooKeeperElectionLimits } from "./zookeeper-election.ts";
+
+const until = polling({ timeoutMs: 40_000, intervalMs: 10 });
 
 const clock = new NodeClock();
 const available = await hasZooKeeper();
@@ -396,10 +399,3 @@ function randomSeed(): number {
   return Math.floor(Math.random() * 2 ** 32);
 }
 
-async function until(holds: () => boolean | Promise<boolean>): Promise<void> {
-  const deadline = Date.now() + 40_000;
-  while (!(await holds())) {
-    if (Date.now() > deadline) throw new Error(`it did not come true: ${holds.toString()}`);
-    await sleep(10);
-  }
-}

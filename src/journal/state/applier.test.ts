@@ -1,3 +1,4 @@
+import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -5,6 +6,8 @@ import { ListMachine } from "../../testing/contracts/list-machine.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import type { Entry } from "../journal.ts";
 import { Applier } from "./applier.ts";
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 1 });
 
 const clock = new NodeClock();
 
@@ -55,9 +58,6 @@ async function turns(count: number): Promise<void> {
   for (let n = 0; n < count; n++) await clock.nextTurn();
 }
 
-async function until(condition: () => boolean): Promise<void> {
-  while (!condition()) await clock.sleep(1);
-}
 
 test("a standby whose state cannot follow waits for it, and goes on when it is level", async () => {
   const machine = new SlowMachine(new MemoryDisk());

@@ -3,22 +3,20 @@
  * worker reports. A job ends when every target worker has every file or each failure has a reason. A new leader resumes
  * jobs once the workers have reported their caches.
  *
- * Only the leader runs jobs (`start`, `stop`). run.ts has the logic of one job; this file does the I/O.
+ * Only the leader runs jobs (`start`, `stop`). run.ts has the logic of one job, order-sender.ts sends its orders, and
+ * job-history.ts retains ended jobs.
  */
 
-import { present } from "../../base/assert.ts";
 import type { JobFailure, JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
-import { locationOfPlace, type PriceLocation } from "../../base/egress/prices.ts";
+import { locationOfPlace } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parsePath } from "../../base/path.ts";
-import { parsePlaceSelector } from "../../base/place.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
-import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Tracer } from "../../io/tracing/tracer.ts";
 import type { Origin } from "../../namespace/command.ts";
@@ -26,9 +24,7 @@ import type { LoadRequest } from "../../rpc/master/jobs.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import { stampOf } from "../leader/leadership.ts";
-import type { WorkerOrders } from "../leader/worker-orders.ts";
 import {
-  type BaseModel,
   isLoad,
   type JobDocument,
   type JobSeed,
@@ -42,30 +38,25 @@ import {
 } from "../state/job-document.ts";
 import type { Claim } from "../state/team-space.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
+import { baseOf, type Charged, documentForRetry, endedDocument, type JobRequest, type Retrier, restartedDocument, seedOf } from "./documents.ts";
+import { JobHistory, type JobHistoryLimits } from "./job-history.ts";
 import { LoadSpans } from "./load-spans.ts";
-import { MeasuredRates, measuredRatesLimits, type OutsideSource } from "./measured-rates.ts";
+import type { OutsideSource } from "./measured-rates.ts";
+import { OrderSender, type OrderSenderDependencies } from "./order-sender.ts";
 import { JobPlanner, type JobPlannerDependencies } from "./planner.ts";
-import { JobRun, type JobRunLimits, type LoadOrder, resumedFiles, workerView } from "./run.ts";
-import { endedOn, endedStatus, endedText, loadingWorkers } from "./status.ts";
+import { JobRun, type JobRunLimits, resumedFiles, workerView } from "./run.ts";
+import { endedStatus, endedText } from "./status.ts";
 import { isTrafficOf } from "./wire-traffic.ts";
 
-export type JobLimits = {
+export type JobLimits = JobHistoryLimits & {
   readonly runningMax: number;
   /** Jobs that each under store may have, even if those of other stores have reached `runningMax`. */
   readonly runningPerStore: number;
-  /** Ended jobs that are retained regardless of age. */
-  readonly endedKeptMax: number;
-  /** Jobs that ended within this time are retained too, because a client may be about to query them. */
-  readonly endedKeptMs: number;
-  /** Hard limit on retained jobs. */
-  readonly endedMax: number;
   readonly filesMax: number;
   readonly tickMs: number;
   /** How often the progress of running jobs is journaled while it changes. */
   readonly markIntervalMs: number;
   readonly watchIntervalMinMs: number;
-  /** Returning workers are notified of jobs that ended within this time. */
-  readonly endedNoticeMs: number;
 };
 
 export const jobLimits: JobLimits = {
@@ -84,9 +75,6 @@ export const jobLimits: JobLimits = {
 
 export type Mutation = { readonly origin?: Origin; readonly requestId?: string };
 
-/** The team whose quota applies to a request. */
-type Charged = { readonly team?: string | undefined };
-
 type Planning = {
   readonly wish: string | undefined;
   readonly status: JobStatus;
@@ -98,36 +86,28 @@ type Running = {
   markedAtMs: number;
   markedChanges: number;
   ending: boolean;
-  /** The regions last sent to the job's workers. */
-  domains?: readonly string[];
 };
 
-export type JobsDependencies = JobPlannerDependencies & {
+export type JobsDependencies = JobPlannerDependencies & OrderSenderDependencies & {
   readonly stored: () => Iterable<StoredJob>;
   /** The reason why loads of a path are waiting, if it is not caused by a worker. */
   readonly waitsFor?: (path: Path) => string | undefined;
   /** Identifies the under store of a path, for rate measurements. */
   readonly storeOf?: (path: Path) => string | undefined;
-  readonly orders: Pick<WorkerOrders, "pushWorkerList" | "pin">;
-  readonly clock: Clock;
   readonly logger: Logger;
   readonly tracer?: Tracer | undefined;
   readonly limits?: Partial<JobLimits>;
   readonly runLimits?: Partial<JobRunLimits>;
 };
 
-/** The caller of a retry, who need not have started the job. */
-type Retrier = Charged & { readonly mayRead?: (path: Path) => boolean };
-
 export class Jobs {
   readonly spans: LoadSpans;
   readonly #deps: JobsDependencies;
   readonly #limits: JobLimits;
   readonly #running = new Map<JobId, Running>();
-  readonly #ended = new Map<JobId, JobStatus>();
+  readonly #history: JobHistory;
+  readonly #orders: OrderSender;
   #onEnded: (job: JobDocument) => void = () => {};
-  readonly #measured = new MeasuredRates();
-  readonly #unmeasured: JobDocument[] = [];
   readonly #planning = new Map<JobId, Planning>();
   readonly #planner: JobPlanner;
   #stopping: AbortController | undefined;
@@ -141,12 +121,15 @@ export class Jobs {
     this.#deps = dependencies;
     this.spans = new LoadSpans(dependencies.tracer);
     this.#limits = { ...jobLimits, ...dependencies.limits };
+    const { registry, proposer } = dependencies;
+    this.#history = new JobHistory({ registry, proposer, originOf: (path) => this.#originOf(path), limits: this.#limits });
+    this.#orders = new OrderSender(dependencies, this.spans);
     this.#planner = new JobPlanner(
       { ...dependencies, promisedBytes: (worker, except) => this.promisedBytes(worker, except) },
       this.#limits.filesMax,
     );
     dependencies.blockMap.onChange((change) => {
-      if (this.#running.size === 0 || !isServing(dependencies.registry.get(change.worker)?.state)) return;
+      if (this.#running.size === 0 || !isServing(registry.get(change.worker)?.state)) return;
       const nowMs = dependencies.clock.monotonicMs();
       for (const { run } of this.#running.values()) {
         run.covered(change.worker, change.version.id, change.before, change.after, change.originBytes, nowMs);
@@ -203,7 +186,7 @@ export class Jobs {
   }
 
   ended(): Iterable<JobStatus> {
-    return this.#ended.values();
+    return this.#history.statuses.values();
   }
 
   /** The workers of the running jobs that load any of these files. */
@@ -235,11 +218,9 @@ export class Jobs {
     this.#stopping = new AbortController();
     this.#running.clear();
     this.#planning.clear();
-    this.#ended.clear();
-    this.#measured.clear();
-    this.#unmeasured.length = 0;
+    this.#history.clear();
     for (const stored of this.#deps.stored()) if (isLoad(stored.document)) this.#resume(stored);
-    for (const worker of this.#deps.registry.serving()) this.#cancelEnded(worker);
+    for (const worker of this.#deps.registry.serving()) this.#history.cancelOn(worker);
     this.#loop = this.#tickUntil(this.#stopping.signal);
   }
 
@@ -253,7 +234,7 @@ export class Jobs {
   }
 
   workerLive(worker: RegisteredWorker): void {
-    this.#cancelEnded(worker);
+    this.#history.cancelOn(worker);
     const nowMs = this.#deps.clock.monotonicMs();
     for (const { run } of this.#running.values()) {
       if (run.has(worker.id)) run.workerLive(worker.id, workerView(this.#deps.blockMap, worker), nowMs);
@@ -320,28 +301,12 @@ export class Jobs {
         (sum, run) => sum + (first !== undefined && run.hasFile(first.id) ? 0 : run.missingBytes(worker)),
         0,
       );
-    const given = { measured: this.#measuredRates(), origin: this.#originOf(path), queuedBytes, replicas };
+    const given = { measured: this.#history.measuredRates(), origin: this.#originOf(path), queuedBytes, replicas };
     return this.#planner.estimate(
       { path, to, selection: normalizeSelection(request.selection), ...baseOf(request), team: request.team },
       given,
       signal,
     );
-  }
-
-  /** Ended jobs are measured on demand, because a new leader reads them before their workers have registered. */
-  #measuredRates(): MeasuredRates {
-    const { registry } = this.#deps;
-    const domainOf = (worker: WorkerId): PriceLocation | undefined => {
-      const place = registry.get(worker)?.address.place;
-      return place === undefined ? undefined : registry.domains.of(place);
-    };
-    for (const job of this.#unmeasured.splice(0)) this.#measured.add(job, this.#originOf(job.path), domainOf);
-    return this.#measured;
-  }
-
-  #measureLater(document: JobDocument): void {
-    if (document.plan.bytes < measuredRatesLimits.bytesMin) return;
-    if (this.#unmeasured.push({ ...document, versions: "" }) > this.#limits.endedKeptMax) this.#unmeasured.shift();
   }
 
   #originOf(path: Path): OutsideSource {
@@ -350,38 +315,23 @@ export class Jobs {
 
   /**
    * Resolves when the job is durable and its first orders are sent. A retried request gets the original job. If the
-   * load is impossible, stores it as a failed job and throws the reason. `wish` names a policy's demand.
+   * load is impossible, stores it as a failed job and throws the reason.
    */
   async load(
-    request: LoadRequest & Mutation & Charged & { readonly wish?: string | undefined },
+    request: JobRequest & Mutation,
     signal?: AbortSignal,
   ): Promise<{ readonly job: JobStatus; readonly plan: LoadPlan }> {
-    const path = parsePath(request.path);
-    parsePlaceSelector(request.to);
-    const selection = normalizeSelection(request.selection);
-    if (!this.#admits(path)) {
+    const seed = seedOf(request);
+    if (!this.#admits(seed.path)) {
       throw new HeadpondError("overloaded", `${this.#running.size} jobs are running: wait for one, or cancel one`);
     }
     const { proposer } = this.#deps;
-    const seed: JobSeed = {
-      format: 1,
-      kind: "load",
-      path,
-      to: request.to,
-      priority: request.priority ?? 5,
-      pin: request.pin ?? false,
-      ...(request.wish === undefined ? {} : { wish: request.wish }),
-      ...(selection === undefined ? {} : { selection }),
-      ...baseOf(request),
-      ...(request.team === undefined ? {} : { team: request.team }),
-      state: "planning",
-    };
     const { jobId } = await proposer.propose({
       kind: "put-job",
       document: JSON.stringify(seed),
       ...stampOf(request, proposer.nowMs()),
     });
-    if (!this.#running.has(jobId) && !this.#ended.has(jobId)) {
+    if (!this.#running.has(jobId) && !this.#history.statuses.has(jobId)) {
       const document = await untilAborted(this.#planAndBegin(jobId, seed), signal);
       return { job: this.status(jobId), plan: document.plan };
     }
@@ -401,7 +351,7 @@ export class Jobs {
     const running = this.#running.get(id)?.run.status(this.#deps.clock.monotonicMs());
     const reason = running === undefined ? undefined : this.#deps.waitsFor?.(running.path);
     if (running !== undefined && reason !== undefined) return { ...running, reason };
-    return running ?? this.#ended.get(id) ?? this.#planning.get(id)?.status;
+    return running ?? this.#history.statuses.get(id) ?? this.#planning.get(id)?.status;
   }
 
   /** Throws `not-found`, or `not-leader` if this master has lost leadership since the request arrived. */
@@ -415,7 +365,7 @@ export class Jobs {
   /** The newest first. */
   list(limit: number): JobStatus[] {
     this.#leading();
-    const ids = [...this.#running.keys(), ...this.#planning.keys(), ...this.#ended.keys()].sort((a, b) => b - a);
+    const ids = [...this.#running.keys(), ...this.#planning.keys(), ...this.#history.statuses.keys()].sort((a, b) => b - a);
     return ids.slice(0, limit).map((id) => this.status(id));
   }
 
@@ -437,7 +387,7 @@ export class Jobs {
     planning?.cancelling.abort(new HeadpondError("cancelled", "cancelled by request"));
     // The job may have just started.
     await planning?.document.catch((error: unknown) => {
-      if (!this.#ended.has(id)) throw error;
+      if (!this.#history.statuses.has(id)) throw error;
     });
     const running = this.#running.get(id);
     if (running === undefined) return this.status(id);
@@ -446,29 +396,16 @@ export class Jobs {
   }
 
   /** Restarts a job: syncs the path again and orders only the incomplete files. It is charged to the team that retries. */
-  async retry(id: JobId, signal?: AbortSignal, { team, mayRead }: Retrier = {}): Promise<JobStatus> {
+  async retry(id: JobId, signal?: AbortSignal, retrier: Retrier = {}): Promise<JobStatus> {
     const before = this.status(id);
     if (this.#running.has(id) || this.#planning.has(id) || before.state === "succeeded") return before;
-    const { team: _earlier, base, ...stored } = this.#document(id);
-    // The size of a delta would tell the caller how much the model has in common with the base.
-    const usesBase = base !== undefined && mayRead?.(base.path) !== false;
-    const old = { ...stored, ...(team === undefined ? {} : { team }), ...(usesBase ? { base } : {}) };
+    const old = documentForRetry(this.#document(id), retrier);
     await this.#planner.plan(old, signal, async (planned, files) => {
       const { proposer } = this.#deps;
       const timeMs = proposer.nowMs();
-      const { reason: _reason, planError: _error, finishedMs: _end, workers: _workers, rate: _rate, ...rest } = old;
-      const { traffic: _traffic, ...kept } = rest;
-      const document: JobDocument = {
-        ...kept,
-        state: "running",
-        startedMs: timeMs,
-        ...planned,
-        failed: [],
-        failedCount: 0,
-        runs: old.runs + 1,
-      };
+      const document = restartedDocument(old, planned, timeMs);
       await proposer.propose({ kind: "put-job", jobId: id, document: writeJobDocument(document), timeMs });
-      this.#ended.delete(id);
+      this.#history.delete(id);
       this.#begin(id, document, files, true);
     });
     return this.status(id);
@@ -503,7 +440,7 @@ export class Jobs {
     const planned = await this.#planner.make(id, seed, signals, begin);
     if (planned.ok) return planned.document;
     this.#noteEnd(id, planned.document);
-    await this.#forgetOldest();
+    await this.#history.prune();
     throw planned.error;
   }
 
@@ -545,8 +482,8 @@ export class Jobs {
       }
       const document = readJobDocument(stored.id, stored.document);
       if (document.state !== "running" && document.state !== "planning") {
-        this.#ended.set(stored.id, endedStatus(stored.id, document));
-        this.#measureLater(document);
+        this.#history.add(stored.id, document);
+        this.#history.measureLater(document);
         return;
       }
       const { files, failures } = resumedFiles(document, this.#deps.files);
@@ -587,7 +524,7 @@ export class Jobs {
       run.tick(nowMs);
       if (running.ending) continue;
       if (run.settledForMs(nowMs) !== undefined) {
-        await this.#compare(run, signal);
+        await this.#orders.reconcile(run, signal);
         if (run.isOver) await this.#end(running, run.verdict);
         continue;
       }
@@ -600,75 +537,8 @@ export class Jobs {
     }
   }
 
-  /** Fails files that changed in the namespace during the load, and forwards pin changes made meanwhile. */
-  async #compare(run: JobRun, signal: AbortSignal): Promise<void> {
-    const pinned: FileVersionId[] = [];
-    const unpinned: FileVersionId[] = [];
-    await this.#deps.slices.forEach(
-      run.files.keys(),
-      (index) => {
-        const file = present(run.files[index], "a file of the job");
-        const now = this.#deps.files.current(file.inodeId, file.contentVersion);
-        if (now?.pinned === true) pinned.push(file.id);
-        else if (file.pinned) unpinned.push(file.id);
-        if (now !== undefined) return;
-        const message = `${file.path} changed or was removed while it was loaded: retry the job`;
-        run.fileGone(index, "version-mismatch", message);
-      },
-      signal,
-    );
-    const { workers } = run.document.plan;
-    this.#deps.orders.pin(new Map(workers.map((id) => [id, pinned])), true);
-    this.#deps.orders.pin(new Map(workers.map((id) => [id, unpinned])), false);
-  }
-
   #sendOrders(): void {
-    const { clock, registry } = this.#deps;
-    const nowMs = clock.monotonicMs();
-    for (const running of this.#running.values()) {
-      const { run, ending } = running;
-      if (ending) continue;
-      const domains = this.#domainsOf(run);
-      // A load of the same files started in another region. The repeated order only updates the region list.
-      if (domains.length > (running.domains ?? domains).length) run.orderAgain(nowMs);
-      running.domains = domains;
-      const orders = run.takeOrders(nowMs);
-      // The orders depend on the current worker list.
-      if (orders.length > 0) this.#deps.orders.pushWorkerList();
-      for (const order of orders) {
-        const { worker } = order;
-        const files = this.#neededOf(order, run.document.plan);
-        if (files.length === 0) continue;
-        const { priority } = run.document;
-        const bases = basesField(run.document, files);
-        const together = domains.length > 1 ? { domains: [...domains] } : {};
-        const trace = this.spans.orderField(run.id);
-        registry
-          .get(worker)
-          ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace, ...bases });
-      }
-    }
-  }
-
-  /** An entry worker skips the files that every target has. */
-  #neededOf({ worker, files }: LoadOrder, { workers, encoding }: LoadPlan): readonly FileDescriptor[] {
-    if (worker !== encoding?.entryWorker) return files;
-    const { blockMap } = this.#deps;
-    return files.filter((file) => workers.some((id) => !blockMap.isComplete(id, file.inodeId, file.contentVersion)));
-  }
-
-  /** Domains of all workers that are loading this job's files, for any job. */
-  #domainsOf(run: JobRun): readonly string[] {
-    const [first] = run.files;
-    const domains = new Set<string>();
-    for (const { run: other, ending } of this.#running.values()) {
-      if (other !== run && (ending || first === undefined || !other.hasFile(first.id))) continue;
-      for (const id of loadingWorkers(other.document.plan)) {
-        const place = this.#deps.registry.get(id)?.address.place;
-        if (place !== undefined) domains.add(this.#deps.registry.domains.of(place));
-      }
-    }
-    return [...domains].sort();
+    this.#orders.send([...this.#running.values()]);
   }
 
   async #end(running: Running, state: JobDocument["state"], reason?: string): Promise<void> {
@@ -678,36 +548,18 @@ export class Jobs {
     const { clock, proposer } = this.#deps;
     const nowMs = clock.monotonicMs();
     const timeMs = proposer.nowMs();
-    const settledMs = run.settledForMs(nowMs) ?? 0;
-    const finishedMs = Math.max(run.document.startedMs ?? 0, timeMs - Math.round(settledMs));
-    const seconds = Math.max(0.001, (finishedMs - (run.document.startedMs ?? finishedMs)) / 1000);
-    const more = run.failedCount - run.failures.length;
-    const why = reason ?? (run.failedCount > 0 ? `${run.failedCount} of the files failed on a worker` : undefined);
-    const { baseFiles: _baseFiles, ...kept } = run.document;
-    const document: JobDocument = {
-      ...kept,
-      ...(run.traffic && { traffic: run.traffic }),
-      state,
-      // Excludes the wait for the last origin byte counts.
-      finishedMs,
-      failed: [...run.failures],
-      failedCount: run.failedCount,
-      workers: run.workers(),
-      relayedOriginBytes: run.relayedOriginBytes,
-      rate: (run.bytesDone - Math.min(run.bytesDone, run.document.plan.cachedBytes)) / seconds,
-      ...(why === undefined ? {} : { reason: more > 0 ? `${why}; ${more} failures are not listed` : why }),
-    };
+    const document = endedDocument(run, { state, reason, nowMs, timeMs });
     try {
       await proposer.propose({ kind: "put-job", jobId: run.id, document: endedText(document), timeMs });
     } catch (error) {
       running.ending = false;
       throw error;
     }
-    this.#release(run);
+    this.#orders.release(run);
     this.#running.delete(run.id);
     const traceId = this.spans.of(run.id)?.context.traceId;
     this.#noteEnd(run.id, document);
-    this.#measureLater(document);
+    this.#history.measureLater(document);
     this.#ending.abort();
     this.#ending = new AbortController();
     this.#deps.logger.info("load job ended", {
@@ -717,48 +569,12 @@ export class Jobs {
       state,
       nowMs: Math.round(nowMs),
     });
-    await this.#forgetOldest();
+    await this.#history.prune();
   }
 
   #noteEnd(id: JobId, document: JobDocument): void {
-    const status = endedStatus(id, document);
-    this.#ended.set(id, status);
+    const status = this.#history.add(id, document);
     this.spans.end(status, this.#deps.clock.monotonicMs());
     this.#onEnded(document);
   }
-
-  /** Cancels ended jobs on a returning worker, which would otherwise continue them. */
-  #cancelEnded({ id, sink }: RegisteredWorker): void {
-    const sinceMs = this.#deps.proposer.nowMs() - this.#limits.endedNoticeMs;
-    for (const jobId of endedOn(id, this.#ended.values(), sinceMs)) sink?.push({ kind: "cancel-load", jobId });
-  }
-
-  /** Releases the space that workers reserved for the job. */
-  #release(run: JobRun): void {
-    for (const worker of loadingWorkers(run.document.plan)) {
-      this.#deps.registry.get(worker)?.sink?.push({ kind: "cancel-load", jobId: run.id });
-    }
-  }
-
-  async #forgetOldest(): Promise<void> {
-    const { proposer } = this.#deps;
-    const { endedKeptMax, endedKeptMs, endedMax } = this.#limits;
-    while (this.#ended.size > endedKeptMax) {
-      const oldest = Math.min(...this.#ended.keys()) as JobId;
-      const endedMs = this.#ended.get(oldest)?.finishedMs ?? 0;
-      if (this.#ended.size <= endedMax && proposer.nowMs() - endedMs < endedKeptMs) return;
-      this.#ended.delete(oldest);
-      await proposer.propose({ kind: "remove-job", jobId: oldest, timeMs: proposer.nowMs() });
-    }
-  }
-}
-
-function baseOf({ base, baseCommit }: Pick<LoadRequest, "base" | "baseCommit">): { readonly base?: BaseModel } {
-  if (base === undefined) return {};
-  return { base: { path: parsePath(base), ...(baseCommit === undefined ? {} : { commit: baseCommit }) } };
-}
-
-function basesField({ baseFiles = {} }: JobDocument, files: readonly FileDescriptor[]) {
-  const bases = files.flatMap(({ id }) => (baseFiles[id] === undefined ? [] : { file: id, bases: baseFiles[id] }));
-  return bases.length === 0 ? {} : { bases };
 }

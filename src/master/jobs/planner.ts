@@ -80,7 +80,7 @@ type Wanted = {
 type Charge = { readonly team: string | undefined; check: (worker: WorkerId) => string | undefined };
 
 /** The fields of a job's document that its plan determines. */
-type PlannedFields = Pick<JobDocument, "plan" | "versions" | "baseFiles">;
+export type PlannedFields = Pick<JobDocument, "plan" | "versions" | "baseFiles">;
 
 type Outcome = {
   readonly plan: LoadPlan;

@@ -1,9 +1,9 @@
 /** A node for real engines: a master, a worker with a small cache, a fake Hub, and a home directory for the engines. */
 
+import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { type FakeHub, startFakeHub } from "../hub/fake-hub.ts";
@@ -31,6 +31,7 @@ export type EngineNode = {
 
 export const cacheBytes = 330 * MiB;
 const waitMs = 480_000;
+export const until = polling({ timeoutMs: waitMs, intervalMs: 250 });
 
 /** Small, on one thread and on loopback, without telemetry. */
 const engineSettings = {
@@ -48,9 +49,6 @@ const engineSettings = {
   OMP_NUM_THREADS: "1",
 };
 
-export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  for (const endMs = Date.now() + waitMs; !(await holds()); await sleep(250)) assert.ok(Date.now() < endMs, what);
-}
 
 /** The visible files of a directory, by name. */
 export function filesOf(directory: string): Record<string, Buffer> {

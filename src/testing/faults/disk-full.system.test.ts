@@ -1,11 +1,11 @@
 /** Full disks under real processes: small file systems in memory, mounted by the test, which needs root for it. */
 
+import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdir, rm, statfs, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { ClusterStatus } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
@@ -14,13 +14,8 @@ import { connect } from "../../client/connect.ts";
 import { sha256, withCluster, writeModel } from "../processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "../processes/small-disk.ts";
 
-async function eventually(what: string, isSo: () => Promise<boolean>): Promise<void> {
-  for (let round = 0; round < 120; round++) {
-    if (await isSo()) return;
-    await sleep(500);
-  }
-  assert.fail(`it never came: ${what}`);
-}
+const until = polling({ timeoutMs: 90_000, intervalMs: 500 });
+
 
 const skip = whyNoMounts();
 
@@ -70,17 +65,17 @@ test("a master whose disk is full answers no-space, goes on being read, and take
         const doctor = await cluster.run("doctor");
         assert.match(doctor.stdout, /master: disk +problem .*free in .*make room/);
         const http = cluster.master.ready.endpoints["http"] ?? "";
-        await eventually("the state cannot be flushed", async () => (await fetch(`${http}/readyz`)).status === 503);
+        await until("the state cannot be flushed", async () => (await fetch(`${http}/readyz`)).status === 503);
         assert.match(await (await fetch(`${http}/readyz`)).text(), /no space for .*state\.mdb.*make room/);
 
         await rm(ballast);
-        await eventually("changes are taken again", () =>
+        await until("changes are taken again", () =>
           client.create("/after", { attributes, timeoutMs: 5000 }).then(
             () => true,
             (again: unknown) => !isHeadpondError(again, "no-space"),
           ),
         );
-        await eventually("it is ready again", async () => (await fetch(`${http}/readyz`)).status === 200);
+        await until("it is ready again", async () => (await fetch(`${http}/readyz`)).status === 200);
         await cluster.restartMaster("SIGKILL");
         for (const path of ["/before", "/after", ...acknowledged]) {
           assert.equal(Object.keys((await client.stat(path)).attributes).length, 15, `${path} is not whole`);
@@ -122,7 +117,7 @@ test("a worker promises no more than its disk has, gives way when others fill it
           const { workers } = await cluster.json<ClusterStatus>("cluster", "status");
           return workers[0]?.problems.join("; ") ?? "";
         };
-        await eventually("the problem is told", async () =>
+        await until("the problem is told", async () =>
           /has room for .* of a capacity of 1 GiB/.test(await problems()),
         );
         assert.equal(sha256((await cluster.run("fs", "cat", "/m/held.bin")).bytes), sha256(held));
@@ -135,7 +130,7 @@ test("a worker promises no more than its disk has, gives way when others fill it
         const { bavail, bsize } = await statfs(disk);
         const ballast = join(disk, "ballast");
         await writeFile(ballast, Buffer.alloc(bavail * bsize));
-        await eventually("there is room again", async () => {
+        await until("there is room again", async () => {
           const space = await statfs(disk);
           return space.bavail * space.bsize > 2 * MiB;
         });
@@ -143,7 +138,7 @@ test("a worker promises no more than its disk has, gives way when others fill it
 
         const grown = spawnSync("mount", ["-o", "remount,size=96m", disk]);
         assert.equal(grown.status, 0, String(grown.stderr));
-        await eventually("the file is taken", async () => (await cluster.run("load", "/m/other.bin")).code === 0);
+        await until("the file is taken", async () => (await cluster.run("load", "/m/other.bin")).code === 0);
         for (const [name, bytes] of [
           ["held.bin", held],
           ["other.bin", other],

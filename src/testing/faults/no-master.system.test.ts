@@ -1,5 +1,6 @@
 /** Masters that stop, die, or whose wall clock jumps, under workers and clients that go on. */
 
+import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -14,13 +15,8 @@ import { connect } from "../../client/connect.ts";
 import { runCli, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
 
-async function eventually(what: string, isSo: () => Promise<boolean>): Promise<void> {
-  for (let round = 0; round < 150; round++) {
-    if (await isSo()) return;
-    await sleep(200);
-  }
-  assert.fail(`it never came: ${what}`);
-}
+const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
+
 
 test("without a master workers serve what they hold and finish what runs; when it is back, all is as it should be", {
   timeout: 200_000,
@@ -74,7 +70,7 @@ test("without a master workers serve what they hold and finish what runs; when i
         origin.bytesPerSecond = Number.POSITIVE_INFINITY;
         if (way === "SIGSTOP") process.kill(pid, "SIGCONT");
         else await cluster.restartMaster();
-        await eventually(`${way}: the workers are back`, async () => {
+        await until(`${way}: the workers are back`, async () => {
           const { workers } = await cluster.json<ClusterStatus>("cluster", "status");
           return workers.filter(({ state }) => state === "live").length === 2;
         });

@@ -4,6 +4,7 @@
  * what the CSI driver takes.
  */
 
+import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomFillSync } from "node:crypto";
@@ -27,6 +28,7 @@ const { methods } = masterService;
 const modelBytes = 48 * MiB;
 const cutMs = 60_000;
 const waitMs = 90_000;
+const until = polling({ timeoutMs: waitMs, intervalMs: 200 });
 const allMs = 360_000;
 const [directory = ""] = process.argv.slice(2);
 const network = HostNetwork.create(["home", "eu", "us"]);
@@ -57,11 +59,6 @@ function receivedBytes(host: string): number {
   return link.stats64.rx.bytes;
 }
 
-async function until(what: string, check: () => Promise<boolean> | boolean): Promise<void> {
-  for (const endMs = performance.now() + waitMs; !(await check()); await sleep(200)) {
-    assert.ok(performance.now() < endMs, `timed out waiting until ${what}`);
-  }
-}
 
 async function start(host: string, settings?: object): Promise<HostedCluster> {
   addFirewall(host);

@@ -4,12 +4,15 @@
  * on the links. Runs inside `runInNamespaces`; zone-bills.system.test.ts judges the lines.
  */
 
+import { polling } from "../until.ts";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Path } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import { say } from "../processes/narrated.ts";
 import { RegionCounters } from "../processes/region-counters.ts";
 import { mountMemory, mountPath, ShapedCluster } from "../processes/shaped-cluster.ts";
+
+const until = polling({ timeoutMs: 120_000, intervalMs: 500 });
 
 const region = "aws/us-east-1";
 const zones = ["a", "b", "c"].map((zone) => `${region}/${zone}`);
@@ -49,7 +52,7 @@ try {
     const before = { store: counted(true), zones: counted(false), ledger: (await client.egress.report()).total };
     const plan = await client.planLoad(path, { to: "all" });
     await (await client.load(path, { to: "all" })).done();
-    const ledger = await until(async () => {
+    const ledger = await until("the ledger has recorded the load", async () => {
       const { total } = await client.egress.report();
       return total.copyBytes - before.ledger.copyBytes >= 2 * zones.length * modelBytes ? total : undefined;
     });
@@ -70,11 +73,3 @@ try {
 }
 process.exit(0);
 
-async function until<T>(probe: () => Promise<T | undefined>): Promise<T> {
-  for (let attempt = 0; attempt < 240; attempt++) {
-    const found = await probe();
-    if (found !== undefined) return found;
-    await sleep(500);
-  }
-  throw new Error("the ledger did not record the load within two minutes");
-}

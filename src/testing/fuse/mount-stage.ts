@@ -1,10 +1,10 @@
 /** A cluster of processes with a web server as the store of `/models`, and a mount namespace to mount it in. */
 
+import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { chmod, mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { MountStatus } from "../../gateway/fuse/messages.ts";
 import { type ClusterOptions, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
@@ -12,6 +12,8 @@ import { FaultOrigin } from "../processes/fault-origin.ts";
 import { headpondBin } from "../processes/role-process.ts";
 import { defaultKernel, type KernelName, kernelEnvironment } from "./kernels.ts";
 import { type Command, type CommandResult, MountNamespace } from "./mount-namespace.ts";
+
+export const until = polling({ timeoutMs: 120_000, intervalMs: 50 });
 
 /** A process that runs the commands of `reader.py`. */
 export type Reader = Command & { call<T = string>(name: string, ...args: readonly unknown[]): Promise<T> };
@@ -28,7 +30,6 @@ export type StageOptions = ClusterOptions & {
   readonly kernel?: KernelName;
 };
 
-const waitMsMax = 120_000;
 
 export class MountStage {
   readonly cluster: TestCluster;
@@ -135,10 +136,3 @@ export class MountStage {
   }
 }
 
-export async function until(what: string, holds: () => boolean | Promise<boolean>): Promise<void> {
-  const endMs = performance.now() + waitMsMax;
-  while (!(await holds())) {
-    assert.ok(performance.now() < endMs, `timed out waiting until ${what}`);
-    await sleep(50);
-  }
-}

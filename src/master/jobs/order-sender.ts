@@ -1,0 +1,119 @@
+/** Sends the orders of load jobs to workers: what to load, what to pin, and which jobs have ended. */
+
+import { present } from "../../base/assert.ts";
+import type { LoadPlan } from "../../base/cluster.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import type { FileVersionId } from "../../base/ids.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { WorkerOrders } from "../leader/worker-orders.ts";
+import type { JobDocument } from "../state/job-document.ts";
+import type { LoadSpans } from "./load-spans.ts";
+import type { JobPlannerDependencies } from "./planner.ts";
+import type { JobRun, LoadOrder } from "./run.ts";
+import { loadingWorkers } from "./status.ts";
+
+export type OrderedJob = {
+  readonly run: JobRun;
+  /** Its end is being journaled, so it sends no more orders. */
+  readonly ending: boolean;
+};
+
+export type OrderSenderDependencies = Pick<JobPlannerDependencies, "registry" | "blockMap" | "files" | "slices"> & {
+  readonly orders: Pick<WorkerOrders, "pushWorkerList" | "pin">;
+  readonly clock: Clock;
+};
+
+export class OrderSender {
+  readonly #deps: OrderSenderDependencies;
+  readonly #spans: LoadSpans;
+  /** The regions last sent to each job's workers. */
+  readonly #sentDomains = new WeakMap<JobRun, readonly string[]>();
+
+  constructor(dependencies: OrderSenderDependencies, spans: LoadSpans) {
+    this.#deps = dependencies;
+    this.#spans = spans;
+  }
+
+  /** Sends the orders that are due. `jobs` are all running jobs. */
+  send(jobs: readonly OrderedJob[]): void {
+    const { clock, registry } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    for (const { run, ending } of jobs) {
+      if (ending) continue;
+      const domains = this.#domainsOf(run, jobs);
+      // A load of the same files started in another region. The repeated order only updates the region list.
+      if (domains.length > (this.#sentDomains.get(run) ?? domains).length) run.orderAgain(nowMs);
+      this.#sentDomains.set(run, domains);
+      const orders = run.takeOrders(nowMs);
+      // The orders depend on the current worker list.
+      if (orders.length > 0) this.#deps.orders.pushWorkerList();
+      for (const order of orders) {
+        const { worker } = order;
+        const files = this.#neededOf(order, run.document.plan);
+        if (files.length === 0) continue;
+        const { priority } = run.document;
+        const bases = basesField(run.document, files);
+        const together = domains.length > 1 ? { domains: [...domains] } : {};
+        const trace = this.#spans.orderField(run.id);
+        registry
+          .get(worker)
+          ?.sink?.push({ kind: "load", jobId: run.id, priority, files: [...files], ...together, ...trace, ...bases });
+      }
+    }
+  }
+
+  /** Forwards the pin changes made during the load, and fails the files that changed in the namespace meanwhile. */
+  async reconcile(run: JobRun, signal: AbortSignal): Promise<void> {
+    const pinned: FileVersionId[] = [];
+    const unpinned: FileVersionId[] = [];
+    await this.#deps.slices.forEach(
+      run.files.keys(),
+      (index) => {
+        const file = present(run.files[index], "a file of the job");
+        const now = this.#deps.files.current(file.inodeId, file.contentVersion);
+        if (now?.pinned === true) pinned.push(file.id);
+        else if (file.pinned) unpinned.push(file.id);
+        if (now !== undefined) return;
+        const message = `${file.path} changed or was removed while it was loaded: retry the job`;
+        run.fileGone(index, "version-mismatch", message);
+      },
+      signal,
+    );
+    const { workers } = run.document.plan;
+    this.#deps.orders.pin(new Map(workers.map((id) => [id, pinned])), true);
+    this.#deps.orders.pin(new Map(workers.map((id) => [id, unpinned])), false);
+  }
+
+  /** Releases the space that workers reserved for the job. */
+  release(run: JobRun): void {
+    for (const worker of loadingWorkers(run.document.plan)) {
+      this.#deps.registry.get(worker)?.sink?.push({ kind: "cancel-load", jobId: run.id });
+    }
+  }
+
+  /** An entry worker skips the files that every target has. */
+  #neededOf({ worker, files }: LoadOrder, { workers, encoding }: LoadPlan): readonly FileDescriptor[] {
+    if (worker !== encoding?.entryWorker) return files;
+    const { blockMap } = this.#deps;
+    return files.filter((file) => workers.some((id) => !blockMap.isComplete(id, file.inodeId, file.contentVersion)));
+  }
+
+  /** Domains of all workers that are loading this job's files, for any job. */
+  #domainsOf(run: JobRun, jobs: readonly OrderedJob[]): readonly string[] {
+    const [first] = run.files;
+    const domains = new Set<string>();
+    for (const { run: other, ending } of jobs) {
+      if (other !== run && (ending || first === undefined || !other.hasFile(first.id))) continue;
+      for (const id of loadingWorkers(other.document.plan)) {
+        const place = this.#deps.registry.get(id)?.address.place;
+        if (place !== undefined) domains.add(this.#deps.registry.domains.of(place));
+      }
+    }
+    return [...domains].sort();
+  }
+}
+
+function basesField({ baseFiles = {} }: JobDocument, files: readonly FileDescriptor[]) {
+  const bases = files.flatMap(({ id }) => (baseFiles[id] === undefined ? [] : { file: id, bases: baseFiles[id] }));
+  return bases.length === 0 ? {} : { bases };
+}
