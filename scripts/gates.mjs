@@ -1,6 +1,6 @@
 /**
  * Runs one gate. The result is `{ passed, failed, failures: [{ name, file }], skipped: [{ name, reason }],
- * unsteady: [{ name, file }], slowest: [{ name, file, seconds }], usages }`; `usages` comes from `test-usage.mjs`.
+ * flaky: [{ name, file }], slowest: [{ name, file, seconds }], usages }`; `usages` comes from `test-usage.mjs`.
  */
 
 import { spawn } from "node:child_process";
@@ -15,7 +15,7 @@ const silenceGraceMs = 5000;
 
 const runnerPath = fileURLToPath(new URL("./test-runner.mjs", import.meta.url));
 
-/** A program that holds if it ends with 0: it counts as one. With `output`, a file descriptor, it says nothing here. */
+/** Runs a program as one check, which passes on exit code 0. `output` is a file descriptor for its output. */
 export async function runProgram({ command, args, cwd, env, output }) {
   const status = await spawned(command, args, { cwd, env, output });
   const failures = status === 0 ? [] : [{ name: `${[command, ...args].join(" ")} ended with ${status}`, file: "" }];
@@ -24,7 +24,7 @@ export async function runProgram({ command, args, cwd, env, output }) {
     failed: failures.length,
     failures,
     skipped: [],
-    unsteady: [],
+    flaky: [],
     slowest: [],
     usages: [],
   };
@@ -54,13 +54,13 @@ export async function runTests({ node, files, atOnceMin, atOnceMax, timeoutMs, c
   });
   const usages = readLines(usagePath).map((line) => JSON.parse(line));
   rmSync(usageDirectory, { recursive: true });
-  const nothing = { passed: 0, failures: [], skipped: [], unsteady: [], slowest: [], ended: false };
-  const { passed, failures, skipped, unsteady, slowest, ended } = result ?? nothing;
+  const nothing = { passed: 0, failures: [], skipped: [], flaky: [], slowest: [], ended: false };
+  const { passed, failures, skipped, flaky, slowest, ended } = result ?? nothing;
   if (!ended && !stuck) console.log(`the test runner ended with ${status} before its last test`);
   // A runner that fails without a failed test has found something that no test owns, e.g. an error after the last one.
   const itself = !ended || stuck || (status !== 0 && failures.length === 0);
   if (itself) failures.push({ name: `the test runner ended with ${status}`, file: "" });
-  return { passed, failed: failures.length, failures, skipped, unsteady, slowest, usages };
+  return { passed, failed: failures.length, failures, skipped, flaky, slowest, usages };
 }
 
 function readLines(path) {
@@ -87,39 +87,40 @@ export function findFiles(root, directory, matches) {
 }
 
 /**
- * Runs a program with its output in `output`, or on ours, as `onLine` passes it on. Resolves with its status. If nothing is heard of it for `silenceMsMax`, it is asked to end, then made to.
+ * Runs a program and resolves with its exit status. Its output goes to `output`, or through `onLine` to stdout. After
+ * `silenceMsMax` without output it gets SIGTERM, and then SIGKILL.
  */
 function spawned(command, args, { cwd, env, output = "inherit", onLine, silenceMsMax, onStuck }) {
   return new Promise((resolve) => {
     const stdout = onLine === undefined ? output : "pipe";
     const child = spawn(command, args, { cwd, env, stdio: ["ignore", stdout, output] });
-    let watch;
-    const heard = () => {
-      clearTimeout(watch);
+    let watchdog;
+    const resetWatchdog = () => {
+      clearTimeout(watchdog);
       if (silenceMsMax === undefined) return;
-      watch = setTimeout(() => {
+      watchdog = setTimeout(() => {
         onStuck();
         child.kill("SIGTERM");
-        watch = setTimeout(() => child.kill("SIGKILL"), silenceGraceMs);
+        watchdog = setTimeout(() => child.kill("SIGKILL"), silenceGraceMs);
       }, silenceMsMax);
     };
-    heard();
-    let held = "";
+    resetWatchdog();
+    let partialLine = "";
     child.stdout?.setEncoding("utf8");
     child.stdout?.on("data", (text) => {
-      heard();
-      const lines = (held + text).split("\n");
-      held = lines.pop() ?? "";
+      resetWatchdog();
+      const lines = (partialLine + text).split("\n");
+      partialLine = lines.pop() ?? "";
       for (const line of lines) process.stdout.write(onLine(line));
     });
     child.on("error", (error) => {
       console.log(`cannot run ${command}: ${error.message}`);
-      clearTimeout(watch);
+      clearTimeout(watchdog);
       resolve(127);
     });
     child.on("close", (code, signal) => {
-      clearTimeout(watch);
-      if (held !== "") process.stdout.write(held);
+      clearTimeout(watchdog);
+      if (partialLine !== "") process.stdout.write(partialLine);
       resolve(code ?? signal);
     });
   });

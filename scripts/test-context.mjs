@@ -13,7 +13,7 @@ const context = new AsyncLocalStorage();
 /** Tests that have begun, with what has ended since the last one began. */
 let begun = [];
 let noteResource = () => {};
-/** An error is just being told to node:test. */
+/** An error is being reported to node:test. */
 let isError = false;
 const onError = () => {
   isError = true;
@@ -48,7 +48,7 @@ hooks.executionAsyncId = idOfTest;
 hooks.createHook = ({ init }) => ({
   enable: () => {
     noteResource = init;
-    // Heard before node:test, which begins to listen next.
+    // These listeners run before those of node:test, which are added next.
     for (const event of ["uncaughtException", "unhandledRejection"]) process.on(event, onError);
   },
   disable: () => {

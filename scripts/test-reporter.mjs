@@ -9,29 +9,31 @@ import { inspect } from "node:util";
 /** Begins the counts, which end the line. */
 export const resultMark = "@@gate-result ";
 const dotsPerLine = 100;
-/** How many of the slowest tests are told. */
+/** How many of the slowest tests are reported. */
 const slowestMax = 10;
 
 export default async function* reporter(events) {
-  const result = { passed: 0, failures: [], skipped: [], unsteady: [], slowest: [], ended: false };
-  // After every test, because the runner may not live to say it at the end.
+  const result = { passed: 0, failures: [], skipped: [], flaky: [], slowest: [], ended: false };
+  // After every test, because the runner may be killed before the end.
   const soFar = () => `${resultMark}${JSON.stringify(result)}\n`;
   const printed = new Map();
   const failedFiles = new Set();
-  const unsteadyFiles = new Set();
+  const flakyFiles = new Set();
   const filesWithTests = new Set();
   let dots = 0;
   for await (const { type, data } of events) {
     if (type === "test:stdout" || type === "test:stderr") {
       const before = printed.get(data.file) ?? "";
-      // Enough for seeds and last words; a file that floods its output does not fill our memory.
+      // Enough for seeds and the last messages; a file that floods its output does not fill our memory.
       printed.set(data.file, (before + data.message).slice(-20_000));
       continue;
     }
-    if (type === "headpond:goes-on") yield soFar();
-    if (type === "headpond:unsteady" && data.details?.error?.failureType !== "subtestsFailed") {
-      result.unsteady.push({ name: data.name, file: relative(data.file) });
-      unsteadyFiles.add(data.file);
+    if (type === "headpond:progress") yield soFar();
+    if (type === "headpond:flaky" && data.details?.error?.failureType !== "subtestsFailed") {
+      // A file that fails after one of its tests has failed is not counted again.
+      const isRepeated = flakyFiles.has(data.file) && resolve(data.name) === data.file;
+      if (!isRepeated) result.flaky.push({ name: data.name, file: relative(data.file) });
+      flakyFiles.add(data.file);
       yield `${dots > 0 ? "\n" : ""}? ${data.name}\n  ${relative(data.file)} failed, and passed when it ran alone\n`;
       yield `${indent(errorText(data.details?.error))}\n${soFar()}`;
       dots = 0;
@@ -68,7 +70,7 @@ export default async function* reporter(events) {
     }
   }
   if (dots % dotsPerLine !== 0) yield "\n";
-  for (const file of new Set([...failedFiles, ...unsteadyFiles])) {
+  for (const file of new Set([...failedFiles, ...flakyFiles])) {
     if (printed.has(file)) yield `${relative(file)} printed:\n${indent(printed.get(file).trimEnd())}\n`;
   }
   result.ended = true;

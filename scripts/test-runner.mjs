@@ -2,7 +2,7 @@
  * Runs test files with node:test in the given order, one process each. At least `atOnceMin` run at a time, and up to
  * `atOnceMax` while CPUs are idle, because many tests mostly wait.
  *
- * A failed file is rerun alone at the end. If it then passes, it is reported as flaky ("unsteady") with its first
+ * A failed file is rerun alone at the end. If it then passes, it is reported as flaky with its first
  * output: still a bug, but not of the change under test. If many files fail, none is rerun.
  *
  * Usage: `node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000 }' FILE...`
@@ -14,10 +14,10 @@ import { PassThrough } from "node:stream";
 import { run } from "node:test";
 import reporter from "./test-reporter.mjs";
 
-const againMax = 5;
-/** How often it is asked whether one more may begin. */
-const lookMs = 1000;
-/** Processors without work, of all, that let one more begin. */
+const rerunsMax = 5;
+/** Interval of the check for idle CPUs. */
+const pollMs = 1000;
+/** Idle fraction of the CPUs above which another file starts. */
 const idleMin = 0.25;
 /** A failed test often leaves a server running. Its file is stopped after this long without another event. */
 const silenceAfterFailureMs = 180_000;
@@ -38,16 +38,16 @@ const events = new PassThrough({ objectMode: true });
 events.compose(reporter).pipe(process.stdout);
 
 const waiting = files.map((file) => resolve(file));
-/** What the files that failed have said. */
+/** The events of each failed file. */
 const failed = new Map();
 let running = 0;
-let seen = processorTimes();
-const look = setInterval(() => {
-  const before = seen;
-  seen = processorTimes();
-  const busy = (seen.busyMs - before.busyMs) / (seen.atMs - before.atMs);
+let sample = cpuTimes();
+const poll = setInterval(() => {
+  const before = sample;
+  sample = cpuTimes();
+  const busy = (sample.busyMs - before.busyMs) / (sample.atMs - before.atMs);
   if (running < atOnceMax && 1 - busy / availableParallelism() > idleMin) begin();
-}, lookMs);
+}, pollMs);
 while (running < Math.min(atOnceMin, files.length)) begin();
 
 function begin() {
@@ -58,52 +58,52 @@ function begin() {
     running--;
     while (running < atOnceMin && waiting.length > 0) begin();
     if (running > 0) return;
-    clearInterval(look);
-    void runFailedAgain().then(() => events.end());
+    clearInterval(poll);
+    void rerunFailed().then(() => events.end());
   });
 }
 
 async function runFile(file) {
-  const said = await eventsOf(file);
-  if (said.some(isFailure)) failed.set(file, said);
-  else tell(said);
+  const recorded = await eventsOf(file);
+  if (recorded.some(isFailure)) failed.set(file, recorded);
+  else report(recorded);
 }
 
-async function runFailedAgain() {
-  for (const [file, said] of failed) {
-    const again = failed.size > againMax || abort.signal.aborted ? said : await eventsOf(file);
-    if (again.some(isFailure)) process.exitCode = 1;
+async function rerunFailed() {
+  for (const [file, recorded] of failed) {
+    const rerun = failed.size > rerunsMax || abort.signal.aborted ? recorded : await eventsOf(file);
+    if (rerun.some(isFailure)) process.exitCode = 1;
     else
-      tell(
-        said.flatMap((event) =>
-          isFailure(event) ? { ...event, type: "headpond:unsteady" } : isOutput(event) ? event : [],
+      report(
+        recorded.flatMap((event) =>
+          isFailure(event) ? { ...event, type: "headpond:flaky" } : isOutput(event) ? event : [],
         ),
       );
-    tell(again);
+    report(rerun);
   }
 }
 
 async function eventsOf(file) {
-  const said = [];
+  const recorded = [];
   const stuck = new AbortController();
   const signal = AbortSignal.any([abort.signal, stuck.signal]);
   let timer;
   for await (const event of run({ files: [file], timeout: timeoutMs, signal, execArgv })) {
-    said.push(event);
+    recorded.push(event);
     if (timer !== undefined) timer.refresh();
     else if (isFailure(event)) timer = setTimeout(() => stuck.abort(), silenceAfterFailureMs);
     // Shows the parent process that the run is progressing.
-    if (event.type === "test:pass") events.write({ type: "headpond:goes-on" });
+    if (event.type === "test:pass") events.write({ type: "headpond:progress" });
   }
   clearTimeout(timer);
-  return said;
+  return recorded;
 }
 
-function tell(said) {
-  for (const event of said) events.write(event);
+function report(recorded) {
+  for (const event of recorded) events.write(event);
 }
 
-/** Seeds are there. */
+/** The output has the seeds. */
 function isOutput({ type }) {
   return type === "test:stdout" || type === "test:stderr";
 }
@@ -113,7 +113,7 @@ function isFailure({ type, data }) {
 }
 
 /** Totals over all CPUs and all processes. */
-function processorTimes() {
+function cpuTimes() {
   const busyMs = cpus().reduce((sum, { times }) => sum + times.user + times.nice + times.sys + times.irq, 0);
   return { busyMs, atMs: performance.now() };
 }

@@ -1,6 +1,6 @@
 /**
- * Runs one tier of gates and closes with `N passed, N failed`. The exit code is 0 only if something passed and nothing
- * failed. CONTRIBUTING.md describes the tiers.
+ * Runs one tier of gates and closes with `N passed, N failed`, followed by `N skipped` and `N flaky` if there are any.
+ * The exit code is 0 only if something passed and nothing failed. CONTRIBUTING.md describes the tiers.
  *
  *   npm run test:quick               static checks and unit tests
  *   npm test                         those, and the simulation, integration and end-to-end tests
@@ -71,7 +71,7 @@ const environment = {
   // For what the files of one run share, such as the installed package.
   HEADPOND_TEST_DIRECTORY: builtDirectory,
 };
-const total = { passed: 0, failures: [], skipped: [], unsteady: [], slowest: [], usages: [] };
+const total = { passed: 0, failures: [], skipped: [], flaky: [], slowest: [], usages: [] };
 const lines = [];
 
 // Installs while the static gates run, which need none of these programs.
@@ -113,9 +113,9 @@ if (total.skipped.length > 0) {
   for (const { name, reason } of total.skipped) console.log(`  ${name}: ${reason}`);
   console.log("");
 }
-if (total.unsteady.length > 0) {
+if (total.flaky.length > 0) {
   console.log("flaky (failed beside others, passed alone; to be fixed):");
-  for (const { name, file } of total.unsteady) console.log(`  ${name} (${file})`);
+  for (const { name, file } of total.flaky) console.log(`  ${name} (${file})`);
   console.log("");
 }
 if (total.slowest.length > 0) {
@@ -134,7 +134,8 @@ for (const [tier, command] of [
 }
 if (!wanted.includes("soak")) console.log("not run: soak (npm test -- --only soak)");
 const skippedText = total.skipped.length > 0 ? `, ${total.skipped.length} skipped` : "";
-console.log(`${total.passed} passed, ${total.failures.length} failed${skippedText}`);
+const flakyText = total.flaky.length > 0 ? `, ${total.flaky.length} flaky` : "";
+console.log(`${total.passed} passed, ${total.failures.length} failed${skippedText}${flakyText}`);
 process.exitCode = total.failures.length === 0 && total.passed > 0 ? 0 : 1;
 
 function printCpuTimes(usages) {
@@ -179,8 +180,8 @@ async function startBenches() {
     // Without the figures, which mean nothing at this size and would fill the end of the log that CI shows.
     const output = readFileSync(path, "utf8").replaceAll(/^\{"bench".*\n/gm, "");
     process.stdout.write(output);
-    const unsteady = [...output.matchAll(/^flaky: (.*)$/gm)].map(([, name]) => ({ name, file: "smoke run" }));
-    return { ...result, unsteady };
+    const flaky = [...output.matchAll(/^flaky: (.*)$/gm)].map(([, name]) => ({ name, file: "smoke run" }));
+    return { ...result, flaky };
   };
 }
 
@@ -252,11 +253,11 @@ async function gate(name, parts, run) {
     lines.push(`${name.padEnd(12)} ${seconds}  none yet`);
     return;
   }
-  const { passed, failed, failures, skipped, unsteady, slowest, usages } = result;
+  const { passed, failed, failures, skipped, flaky = [], slowest, usages } = result;
   total.passed += passed;
   total.failures.push(...failures.map((failure) => ({ ...failure, gate: name })));
   total.skipped.push(...skipped);
-  total.unsteady.push(...unsteady);
+  total.flaky.push(...flaky);
   total.slowest.push(...slowest);
   total.usages.push(...usages);
   const counts = `${passed} passed, ${failed} failed${skipped.length > 0 ? `, ${skipped.length} skipped` : ""}`;
@@ -266,15 +267,15 @@ async function gate(name, parts, run) {
 /** Interleaves idle and CPU-bound files, longest first, so that no long file runs alone at the end. */
 function inOrder(files) {
   const sizes = new Map(files.map((file) => [file, longFiles.test(file) ? Infinity : statSync(join(root, file)).size]));
-  const places = new Map();
+  const positions = new Map();
   for (const waits of [true, false]) {
     const alike = files
       .filter((file) => waitingFiles.test(file) === waits)
       .sort((a, b) => sizes.get(b) - sizes.get(a) || 0);
     // Idle files start earlier: a free CPU at the end would not speed them up.
-    for (const [i, file] of alike.entries()) places.set(file, ((i + 0.5) / alike.length) * (waits ? 0.85 : 1));
+    for (const [i, file] of alike.entries()) positions.set(file, ((i + 0.5) / alike.length) * (waits ? 0.85 : 1));
   }
-  return files.sort((a, b) => places.get(a) - places.get(b));
+  return files.sort((a, b) => positions.get(a) - positions.get(b));
 }
 
 function testFiles(kind) {

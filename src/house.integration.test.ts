@@ -15,6 +15,7 @@ type GateResult = {
   readonly failed: number;
   readonly failures: readonly { readonly name: string; readonly file: string }[];
   readonly skipped: readonly { readonly name: string; readonly reason: string }[];
+  readonly flaky: readonly { readonly name: string }[];
   readonly slowest: readonly { readonly name: string; readonly file: string; readonly seconds: number }[];
 };
 
@@ -64,6 +65,15 @@ test("passes, failures and skips are counted one by one, with names and reasons,
   assert.match(output, /seed 77/, "what a failing file printed is shown");
 });
 
+test("a test that passes only on the rerun of its file is named as flaky", (context) => {
+  const { result, output } = runGate(context, [
+    `import { existsSync, writeFileSync } from "node:fs";
+     test("a", () => { if (existsSync("ran")) return; writeFileSync("ran", ""); throw new Error("first run"); });`,
+  ]);
+  assert.deepEqual([result.passed, result.failed, result.flaky.map(({ name }) => name)], [1, 0, ["a"]]);
+  assert.match(output, /first run/);
+});
+
 test("the slowest tests are named, the slowest first", (context) => {
   const sleep = (ms: number): string => `() => new Promise((done) => setTimeout(done, ${ms}))`;
   const { result } = runGate(context, [
@@ -91,7 +101,7 @@ test("a file that crashes, hangs, has no tests or fails after its tests is a fai
   }
 });
 
-test("an error that nobody caught fails the test that it came from at once, and promises are not followed one by one for it", (context) => {
+test("an uncaught error fails its own test at once, without tracking each promise", (context) => {
   const { result, output } = runGate(context, [
     `import { executionAsyncId } from "node:async_hooks";
      import { connect, createServer } from "node:net";

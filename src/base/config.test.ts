@@ -64,7 +64,7 @@ test("what people leave empty, quote or abbreviate means what it means when it i
   assert.deepEqual(typed.config["worker.masters"], ["h1:7070", "h2:7070", "h3:7070"]);
 });
 
-test("masters that nobody can reach are refused where they are read", () => {
+test("unreachable master addresses are refused when they are parsed", () => {
   const masters = (value: unknown) => () => loadConfig({ file: { worker: { masters: value } } });
   assert.throws(masters(["http://h1:7070"]), /not a master's address: write h1:7070, without http/);
   assert.throws(masters(["“h1:7070”"]), /typographic quotes: write "h1:7070"/);
@@ -83,7 +83,7 @@ test("a capacity without a unit is refused", () => {
   assert.throws(load, /3000 has no unit: write e\.g\. 3000GiB/);
 });
 
-test("all problems are told at once", () => {
+test("all problems are reported at once", () => {
   const load = (): unknown => loadConfig({ file: { master: { rpc: "nowhere" }, worker: { place: "here" } } });
   assert.throws(load, (error: Error) => /master\.rpc/.test(error.message) && /worker\.place/.test(error.message));
 });

@@ -58,7 +58,7 @@ test("changes lead from any list to any other: by what has changed since, and by
   }
 });
 
-test("what two large lists differ in is told in as few words as they differ in workers", () => {
+test("the difference of two large lists is as small as the number of differing workers", () => {
   const all = workers(0, 10_000);
   const before = ListedWorkers.of(1, all);
   const after = ListedWorkers.of(2, [...all.slice(3), workerOf(10_000)]);

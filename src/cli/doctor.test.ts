@@ -31,7 +31,7 @@ test("mixed versions and an unconfirmed feature level are warnings", () => {
   assert.deepEqual(findings({ ...upgraded, featureLevel: 6 }), ["ok: 6 (the newest)"]);
 });
 
-test("a cluster's time that a wrong clock has left ahead is told, with how far and until when", () => {
+test("a cluster time that a wrong clock has left ahead is reported, with its offset and its end", () => {
   const [found] = stampedAhead(30 * dayMs);
   assert.equal(found?.state, "warning");
   assert.match(found?.message ?? "", /^30d 0h ahead .* until 2026-10-28\. .*time service/);

@@ -84,7 +84,7 @@ test("a packed tarball holds the program and its manual, and installs for the wh
   assert.match(await succeed(directory, command, "version"), versionLine);
 });
 
-test("an old Node is told what helps in the place where headpond lies", async () => {
+test("an old Node gets the remedy that fits where headpond is installed", async () => {
   const old = join(directory, "old.cjs");
   await writeFile(
     old,

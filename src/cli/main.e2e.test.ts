@@ -44,7 +44,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       assert.equal(status.mount, "/models");
     });
 
-    await t.test("a plan tells bytes and origin bytes before anything moves", async () => {
+    await t.test("a plan shows bytes and origin bytes before anything moves", async () => {
       const plan = await cluster.json<LoadPlan>("load", "/models/acme/tiny", "--to", "all", "--plan");
       assert.equal(plan.bytes, weights.length + 7 + 5);
       assert.equal(plan.originBytes, plan.bytes);
@@ -52,7 +52,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       assert.deepEqual(plan.problems, []);
     });
 
-    await t.test("load brings every byte to every worker, and each byte leaves the origin once", async () => {
+    await t.test("load copies every byte to every worker, and each byte leaves the origin once", async () => {
       const job = await cluster.json<JobStatus>("load", "/models/acme/tiny", "--to", "all");
       assert.equal(job.state, "succeeded", JSON.stringify(job.failed));
       assert.equal(job.bytesDone, job.bytesTotal);
@@ -69,7 +69,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       assert.match(human.stdout, /READY/);
     });
 
-    await t.test("several clusters answer in one table, and nobody waits for one that is silent", async () => {
+    await t.test("several clusters answer in one table, and a silent one delays no other", async () => {
       const silent = createServer(() => {}).listen(0, "127.0.0.1");
       await once(silent, "listening");
       const { port } = silent.address() as AddressInfo;
@@ -220,9 +220,9 @@ test("the command line does the main job, end to end, on a cluster of processes"
         // The plan is printed when the job has begun.
         await once(load.stdout, "data");
         load.kill("SIGINT");
-        const said = await text(load.stderr);
-        const [, id = ""] = /job (\d+) continues: .*jobs watch \1.*jobs cancel \1/.exec(said) ?? [];
-        assert.equal((await cluster.json<JobStatus>("jobs", "show", id)).state, "running", said);
+        const output = await text(load.stderr);
+        const [, id = ""] = /job (\d+) continues: .*jobs watch \1.*jobs cancel \1/.exec(output) ?? [];
+        assert.equal((await cluster.json<JobStatus>("jobs", "show", id)).state, "running", output);
         assert.equal((await cluster.run("jobs", "cancel", id)).code, 0);
       } finally {
         await origin.close();

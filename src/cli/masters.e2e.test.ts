@@ -1,15 +1,14 @@
 /** Several masters, as an operator meets them: real processes on loopback, the command line, and nothing else. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterStatus } from "../base/cluster.ts";
 import { connect } from "../client/connect.ts";
 import { withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
+import { polling } from "../testing/until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
-
 
 test("three masters form a cluster, survive the leader's kill -9, and say how they are", {
   timeout: 240_000,
@@ -18,39 +17,42 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
     const { masters } = cluster;
     await cluster.ok("fs", "mkdir", "/a");
 
-    await t.test("status tells who votes and leads, how far each is, and that their states are the same", async () => {
-      await masters.settled();
-      const status = await cluster.json<ClusterStatus>("cluster", "status");
-      assert.equal(status.journal, "raft");
-      assert.equal(status.clusterId, masters.clusterId);
-      assert.ok(status.term >= 1);
-      const leader = await masters.leader();
-      assert.equal(status.leader, leader.rpc);
-      assert.deepEqual(
-        status.masters.map(({ id, address, role, voter }) => ({ id, address, role, voter })),
-        masters.nodes.map((node) => ({
-          id: node.id,
-          address: node.rpc,
-          role: node === leader ? "leader" : "standby",
-          voter: true,
-        })),
-      );
-      // A session that ends in between is one more entry for all of them.
-      await until("the states of all are the same", async () => {
-        const { masters: rows } = await cluster.json<ClusterStatus>("cluster", "status");
-        const [first] = rows;
-        return rows.every(
-          ({ digest, appliedIndex, lagEntries }) =>
-            digest === first?.digest && appliedIndex === first.appliedIndex && lagEntries === 0,
+    await t.test(
+      "status shows voters, the leader, each master's progress, and that their states are equal",
+      async () => {
+        await masters.settled();
+        const status = await cluster.json<ClusterStatus>("cluster", "status");
+        assert.equal(status.journal, "raft");
+        assert.equal(status.clusterId, masters.clusterId);
+        assert.ok(status.term >= 1);
+        const leader = await masters.leader();
+        assert.equal(status.leader, leader.rpc);
+        assert.deepEqual(
+          status.masters.map(({ id, address, role, voter }) => ({ id, address, role, voter })),
+          masters.nodes.map((node) => ({
+            id: node.id,
+            address: node.rpc,
+            role: node === leader ? "leader" : "standby",
+            voter: true,
+          })),
         );
-      });
-    });
+        // A session that ends in between is one more entry for all of them.
+        await until("the states of all are the same", async () => {
+          const { masters: rows } = await cluster.json<ClusterStatus>("cluster", "status");
+          const [first] = rows;
+          return rows.every(
+            ({ digest, appliedIndex, lagEntries }) =>
+              digest === first?.digest && appliedIndex === first.appliedIndex && lagEntries === 0,
+          );
+        });
+      },
+    );
 
     await t.test("every master is ready, the standbys too", async () => {
       for (const node of masters.nodes) assert.deepEqual(await node.readiness(), { status: 200, text: "ready" });
     });
 
-    await t.test("the leader's death loses nothing and stops nobody for long", async () => {
+    await t.test("the leader's death loses nothing and stalls no client for long", async () => {
       const leader = await masters.leader();
       await leader.kill();
       await cluster.ok("fs", "mkdir", "/b");
@@ -74,7 +76,7 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
       assert.equal((await cluster.run("cluster", "transfer", "m9")).code, 3);
     });
 
-    await t.test("a leader that is told to stop hands over first, and comes back as a standby", async () => {
+    await t.test("a leader that is stopped hands over first, and comes back as a standby", async () => {
       const leader = await masters.leader();
       await leader.role?.process.stop("SIGTERM");
       assert.match(leader.log, /handed over before stopping/);
@@ -84,7 +86,7 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
       await masters.settled();
     });
 
-    await t.test("without a majority nobody leads, and readiness says so; with it all goes on", async () => {
+    await t.test("without a majority no master leads or is ready; with one the cluster resumes", async () => {
       const [one, two, three] = masters.nodes as [MasterNode, MasterNode, MasterNode];
       await Promise.all([one.kill(), two.kill()]);
       await until("the last master is not ready", async () => (await three.readiness()).status === 503);

@@ -1,6 +1,5 @@
 /** Who the masters are, and how that changes: joining, replacing, removing, directories of other kinds. Real processes on loopback. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { mkdtemp, readdir, rename, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -12,11 +11,11 @@ import { Random } from "../base/random.ts";
 import { runCli, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
 import { freePorts, startRole } from "../testing/processes/role-process.ts";
+import { polling } from "../testing/until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
 type Members = { readonly leader: string | null; readonly members: readonly MasterStatus[] };
-
 
 /** What `format` must know of a master that is to join. */
 const raftId = (node: MasterNode): string[] => ["--set", `master.id=${node.id}`, "--set", "journal.type=raft"];
@@ -29,7 +28,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
     const members = (): Promise<Members> => cluster.json<Members>("cluster", "members");
     for (let i = 0; i < 5; i++) await cluster.ok("fs", "mkdir", `/d${i}`);
 
-    await t.test("a founder whose disk was wiped is no member again, and is told what to do", async () => {
+    await t.test("an initial member whose disk was wiped is not readmitted, and gets a remedy", async () => {
       const leader = await masters.leader();
       const victim = masters.nodes.find((node) => node !== leader) as MasterNode;
       await victim.kill();
@@ -152,7 +151,7 @@ test("a join that is killed at any moment goes on when the same command is given
   });
 });
 
-test("a directory is opened only as what it is, and a wildcard is not told to others", {
+test("a directory is opened only as what it is, and a wildcard address is not advertised", {
   timeout: 120_000,
 }, async () => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-types-"));

@@ -1,6 +1,5 @@
 /** Traces through real processes: a master and worker `w1` export spans, and worker `w2` has no collector. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -15,6 +14,7 @@ import { runCli } from "../testing/processes/cluster.ts";
 import { FaultOrigin } from "../testing/processes/fault-origin.ts";
 import { freePorts, type StartedRole, startConfiguredRole } from "../testing/processes/role-process.ts";
 import { type ReceivedSpan, TraceCollector } from "../testing/trace-collector.ts";
+import { polling } from "../testing/until.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 100 });
 
@@ -67,7 +67,6 @@ function newTrace(): { traceId: string; spanId: string; traceparent: string; has
 
 const endpoint = (id: string, name: string): string => roles.get(id)?.ready.endpoints[name] ?? "";
 const childOf = (parent: { spanId: string }) => (span: ReceivedSpan) => span.parentSpanId === parent.spanId;
-
 
 /** Waits for the node's first log line with this message and trace id. */
 async function logged(id: string, message: string, traceId: string): Promise<Record<string, unknown>> {

@@ -127,7 +127,7 @@ test("masters over a shared directory are founded once, join by starting, and ar
         await start("m1");
         const leaderless = await ask("doctor");
         assert.equal(leaderless.code, 1, leaderless.text);
-        for (const said of [/ZooKeeper does not answer/, /there is no leader/]) assert.match(leaderless.text, said);
+        for (const output of [/ZooKeeper does not answer/, /there is no leader/]) assert.match(leaderless.text, output);
         const only = await ask("cluster status");
         assert.deepEqual(
           (only.json["masters"] as { id: string }[]).map(({ id }) => id),

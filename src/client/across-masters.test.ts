@@ -64,7 +64,7 @@ test("a listing that had all it was asked for ends, although its master fails", 
   assert.deepEqual(await namesOf(listRows(file, { path: "/f" }, {})), ["/f"]);
 });
 
-test("a listing of a tree, one that nobody answers, and one that is refused are not begun again", async () => {
+test("a listing of a tree, an unanswered one and a refused one are not restarted", async () => {
   const tree = new Script([[page("/d/a")], broken]);
   await assert.rejects(namesOf(listRows(tree, { path: "/d", recursive: true }, {})), { code: "unavailable" });
   const none = new Script([[], broken]);

@@ -92,7 +92,7 @@ test("the SDK keeps its promises against a real cluster, through kills", { timeo
       await client.remove("/models/acme/half.bin");
     });
 
-    await t.test("a load tells its progress until every worker is ready", async () => {
+    await t.test("a load reports its progress until every worker is ready", async () => {
       const job = await client.load("/models/acme/falls");
       assert.equal(job.plan.bytes, weights.length + 2);
       const end = await job.done();

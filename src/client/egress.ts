@@ -32,8 +32,8 @@ export class Egress {
    * @example
    * const { total } = await client.egress.report({ by: ["day"] });
    */
-  report({ by, ...question }: EgressQuestion = {}, options: CallOptions = {}): Promise<EgressStatement> {
-    const request = { ...question, ...(by === undefined ? {} : { by: [...by] }) };
+  report({ by, ...query }: EgressQuestion = {}, options: CallOptions = {}): Promise<EgressStatement> {
+    const request = { ...query, ...(by === undefined ? {} : { by: [...by] }) };
     return this.#masters.call(methods.egress, request, { ...options, readOnly: true });
   }
 

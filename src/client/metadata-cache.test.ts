@@ -22,7 +22,7 @@ test("when none answers the last answer serves, and what was never asked fails",
   await assert.rejects(cache.answer("other", down), (error: unknown) => isHeadpondError(error, "unavailable"));
 });
 
-test("while masters are down nobody waits for them twice in a row", async () => {
+test("while the masters are down, two calls in a row do not both wait for them", async () => {
   const cache = newCache({ retryAfterMs: 60_000 });
   await cache.answer("k", async () => 1);
   await cache.answer("k", down);
@@ -46,7 +46,7 @@ test("while masters are down, what was never asked fails at once with the last r
   assert.equal(asked, 0);
 });
 
-test("a question to masters that were down is not waited for, and its late answer counts", async () => {
+test("a request to masters that were down is not waited for, and its late response counts", async () => {
   const cache = newCache({ retryAfterMs: 0, probeMs: 0 });
   await cache.answer("k", async () => 1);
   await cache.answer("k", down);
@@ -58,7 +58,7 @@ test("a question to masters that were down is not waited for, and its late answe
   assert.equal(await cache.answer("k", down), 2);
 });
 
-test("a master that is back answers the next question itself", async () => {
+test("a master that is back answers the next request itself", async () => {
   const cache = newCache({ retryAfterMs: 0, probeMs: 60_000 });
   await cache.answer("k", async () => 1);
   await cache.answer("k", down);

@@ -158,7 +158,7 @@ test("the mark moves only over answers without a gap", async () => {
   await Promise.all(changes);
 });
 
-test("a session is kept alive while the client lives, and tells what is acknowledged", async () => {
+test("a session is kept alive while the client lives, and reports what is acknowledged", async () => {
   const { clock, masters, session, mkdir } = setUp();
   const change = mkdir("/a");
   await settled();

@@ -112,7 +112,7 @@ test("files: writes need permission, and cross-site pages cannot write", async (
   assert.equal(await put(writer), 201);
 });
 
-test("Hub: a repository is there for who may read it; who shows no token hears that one may help", async () => {
+test("Hub: a repository exists for callers that may read it, and a caller without a token gets a hint", async () => {
   const config = (name: string): string => `${world.hub}/${name}/resolve/main/config.json`;
   assert.equal(await (await get(config("acme/open"), reader)).text(), "acme/open");
   for (const name of ["acme/secret", "acme/nothing"]) {
@@ -133,7 +133,7 @@ test("Hub: a repository is there for who may read it; who shows no token hears t
   assert.deepEqual([wrong.status, wrong.headers.get("x-error-code")], [401, null]);
 });
 
-test("Hub: ranges of a pinned file that a worker holds cost the masters no question", async () => {
+test("Hub: ranges of a cached, pinned file cost the masters no request", async () => {
   const { sha } = (await (await get(`${world.hub}/api/models/acme/open`, reader)).json()) as { sha: string };
   const url = `${world.hub}/acme/open/resolve/${sha}/model.safetensors`;
   assert.equal((await (await get(url, reader)).arrayBuffer()).byteLength, 100_000);

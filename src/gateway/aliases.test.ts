@@ -157,7 +157,7 @@ test("nothing is changed through an alias, and none is made that leads nowhere o
   }
 });
 
-test("who may read where an alias leads may read through it, and nobody else", async () => {
+test("only callers that may read an alias's target may read through it", async () => {
   const policy = new MemoryPolicy().token("hp_a", "anna").token("hp_b", "ben");
   policy.grant("anna", "read", chat).grant("ben", "read", `${chat}/v1`);
   const limited = await startMemoryGateways({ policy });

@@ -82,12 +82,12 @@ for (const [range, status, start, end] of ranges) {
     const answer = await send("GET", "/models/a/model.bin", { range });
     assert.equal(answer.status, status);
     assert.deepEqual(answer.body, big.subarray(start, end));
-    const told = status === 206 ? `bytes ${start}-${end - 1}/${big.length}` : undefined;
-    assert.equal(answer.headers["content-range"], told);
+    const reported = status === 206 ? `bytes ${start}-${end - 1}/${big.length}` : undefined;
+    assert.equal(answer.headers["content-range"], reported);
   });
 }
 
-test("a range behind the end is 416 and tells the size", async () => {
+test("a range past the end gets 416 with the size", async () => {
   for (const range of [`bytes=${big.length}-`, "bytes=-0"]) {
     const { status, headers } = await send("GET", "/models/a/model.bin", { range });
     assert.equal(status, 416);

@@ -19,7 +19,7 @@ beforeEach(() => {
   callers = new GatewayCallers({ client: { identify: policy.identify } as unknown as HeadpondClient, clock });
 });
 
-test("a thousand requests of one caller cost the masters one question", async () => {
+test("a thousand requests of one caller cost the masters one request", async () => {
   const all = await Promise.all(Array.from({ length: 1000 }, async () => callers.find(alice)));
   assert.ok(all.every((caller) => caller === all[0] && caller.mayDo("read", models)));
   assert.equal(policy.asked, 1);
@@ -58,7 +58,7 @@ test("a caller without a credential is anonymous, and does not get the gateway's
   assert.throws(() => stranger.require("read", models), { code: "unauthenticated" });
 });
 
-test("as long as access is off one answer stands for everybody, and it ends when access is on", async () => {
+test("while access control is off one response covers all callers, and it expires when it is turned on", async () => {
   policy.isOn = false;
   const everybody = await callers.find({});
   assert.equal(await callers.find({ token: "anything" }), everybody);
@@ -69,7 +69,7 @@ test("as long as access is off one answer stands for everybody, and it ends when
   await assert.rejects(async () => callers.find({ token: "anything" }), { code: "unauthenticated" });
 });
 
-test("while no master can be reached the last word holds, and who has never been heard of is not let in", async () => {
+test("while no master is reachable the last decision holds, and unknown callers are refused", async () => {
   await callers.find(alice);
   policy.trouble = new HeadpondError("unavailable", "no master can be reached");
   await clock.advance(3600_000);
@@ -85,7 +85,7 @@ test("while no master can be reached and access was off, who comes for the first
   assert.equal((await callers.find({ accessKeyId: "of-the-configuration" })).isLimited, false);
 });
 
-test("an issuer of tokens that cannot be reached is in nobody else's way", async () => {
+test("an unreachable token issuer delays no other caller", async () => {
   policy.trouble = new HeadpondError("unavailable", "the keys that tokens are checked by cannot be had");
   await assert.rejects(async () => callers.find({ token: "eyJ.of.pod" }), { code: "unavailable" });
   policy.trouble = undefined;
@@ -110,7 +110,7 @@ test("a token that was taken back is not good again when the masters go away", a
   await assert.rejects(async () => callers.find(alice), { code: "unavailable" });
 });
 
-test("masters of a release that knows no callers limit nobody", async () => {
+test("masters of a release without access control restrict no caller", async () => {
   const details = { missingMethod: "identify" };
   policy.trouble = new HeadpondError("unsupported", "master m1 (0.1.0) has no method identify: upgrade it", {
     details,
@@ -118,7 +118,7 @@ test("masters of a release that knows no callers limit nobody", async () => {
   assert.equal((await callers.find({})).isLimited, false);
 });
 
-test("an access key that a master cannot open lets nobody in", async () => {
+test("an access key that a master cannot decrypt authenticates no caller", async () => {
   policy.trouble = new HeadpondError(
     "unsupported",
     "access key HPKEY is sealed by a key that this master does not have",

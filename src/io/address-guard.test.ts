@@ -42,7 +42,7 @@ test("link-local addresses and metadata services are known in each way that they
   }
 });
 
-test("a name is refused when one of its addresses is closed, and told with it", async () => {
+test("a name is refused if one of its addresses is blocked, and the error names it", async () => {
   const known: Readonly<Record<string, readonly string[]>> = {
     "store.test": ["10.0.0.1", "10.0.0.2"],
     "both.test": ["10.0.0.1", "169.254.169.254"],

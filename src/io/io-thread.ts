@@ -41,8 +41,8 @@ let isStopping = false;
 class ThreadCall implements Call<unknown, never> {
   readonly #id: number;
   readonly #aborter = new AbortController();
-  readonly #questions = new Map<number, PromiseWithResolvers<never>>();
-  #lastQuestion = 0;
+  readonly #pendingRequests = new Map<number, PromiseWithResolvers<never>>();
+  #lastRequestId = 0;
 
   constructor(id: number) {
     this.#id = id;
@@ -58,21 +58,21 @@ class ThreadCall implements Call<unknown, never> {
 
   ask(update: unknown, transfer?: readonly ArrayBuffer[]): Promise<never> {
     if (this.signal.aborted) return Promise.reject(aborted);
-    const question = ++this.#lastQuestion;
+    const requestId = ++this.#lastRequestId;
     const answer = Promise.withResolvers<never>();
-    this.#questions.set(question, answer);
-    report({ kind: "update", id: this.#id, update, question }, transfer);
+    this.#pendingRequests.set(requestId, answer);
+    report({ kind: "update", id: this.#id, update, requestId }, transfer);
     return answer.promise;
   }
 
-  answer(question: number, reply: unknown): void {
-    this.#questions.get(question)?.resolve(reply as never);
-    this.#questions.delete(question);
+  answer(requestId: number, reply: unknown): void {
+    this.#pendingRequests.get(requestId)?.resolve(reply as never);
+    this.#pendingRequests.delete(requestId);
   }
 
   abort(): void {
     this.#aborter.abort(aborted);
-    for (const { reject } of this.#questions.values()) reject(aborted);
+    for (const { reject } of this.#pendingRequests.values()) reject(aborted);
   }
 }
 
@@ -106,7 +106,7 @@ port.on("message", (order: ThreadOrder) => {
     case "run":
       return void run(order);
     case "reply":
-      return calls.get(order.id)?.answer(order.question, order.reply);
+      return calls.get(order.id)?.answer(order.requestId, order.reply);
     case "abort":
       return calls.get(order.id)?.abort();
     case "memory":

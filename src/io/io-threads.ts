@@ -41,7 +41,7 @@ export type CallOptions<Update, Reply> = {
 /** A message to a thread. */
 export type ThreadOrder =
   | { readonly kind: "run"; readonly id: number; readonly name: string; readonly input: unknown }
-  | { readonly kind: "reply"; readonly id: number; readonly question: number; readonly reply: unknown }
+  | { readonly kind: "reply"; readonly id: number; readonly requestId: number; readonly reply: unknown }
   | { readonly kind: "abort"; readonly id: number }
   | { readonly kind: "memory"; readonly id: number; readonly memory: SharedMemory }
   /** Abort all calls, and exit when they have settled. */
@@ -50,7 +50,7 @@ export type ThreadOrder =
 /** A message from a thread. */
 export type ThreadReport =
   | { readonly kind: "ready" }
-  | { readonly kind: "update"; readonly id: number; readonly update: unknown; readonly question?: number }
+  | { readonly kind: "update"; readonly id: number; readonly update: unknown; readonly requestId?: number }
   | { readonly kind: "done"; readonly id: number; readonly output: unknown }
   | { readonly kind: "failed"; readonly id: number; readonly error: ErrorDocument; readonly errno: string | undefined };
 
@@ -305,9 +305,9 @@ export class IoThread {
     if (report.kind === "done") call.settle(report);
     else if (report.kind === "failed") call.settle({ error: errorOf(report) });
     else {
-      const { id, update, question } = report;
+      const { id, update, requestId } = report;
       new Promise((resolve) => resolve(call.options.onUpdate?.(update as never)))
-        .then((reply) => question !== undefined && this.#post({ kind: "reply", id, question, reply }))
+        .then((reply) => requestId !== undefined && this.#post({ kind: "reply", id, requestId, reply }))
         .catch(call.abort);
     }
   }

@@ -1,11 +1,11 @@
 /** Marks against the kernel, by the HTTP client as it is used. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import net from "node:net";
 import { type TestContext, test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
 import { KiB, MiB } from "../base/units.ts";
+import { polling } from "../testing/until.ts";
 import { HttpClient } from "./http/client.ts";
 import { LowWater } from "./low-water.ts";
 import { NodeClock } from "./node-clock.ts";
@@ -53,7 +53,6 @@ function makeClient(context: TestContext): HttpClient {
   return client;
 }
 
-
 test("a mark is half of what is left, within bounds, the whole of a short rest, and none when nothing is certain", async (context) => {
   const set: number[] = [];
   const counting = { setReceiveLowWater: (_: number, bytes: number) => set.push(bytes) } as unknown as SystemCalls;
@@ -77,7 +76,9 @@ test("a mark is half of what is left, within bounds, the whole of a short rest, 
   assert.equal(set.length, before, "a destroyed socket's number is not touched: it may be another one's");
 });
 
-test("a marked socket wakes nobody for less, and at once when the mark goes", { skip }, async (context) => {
+test("a socket with a low-water mark wakes no reader for less, and wakes it at once when the mark is removed", {
+  skip,
+}, async (context) => {
   const kernel = calls ?? assert.fail();
   let other: net.Socket | undefined;
   const port = await listen(context, (socket) => {

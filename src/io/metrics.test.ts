@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Metrics } from "./metrics.ts";
 
-test("a process tells for how long it stood still since it was asked last, and what it takes", async () => {
+test("a process reports how long it stalled since the last sample, and what it uses", async () => {
   const metrics = new Metrics();
   metrics.addProcess();
   await sleep(30);

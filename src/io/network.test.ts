@@ -1,11 +1,11 @@
 /** The contract of `Network`, held by TCP and memory alike, and what only the memory network does. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import type { Address } from "../base/address.ts";
 import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { MemoryNetwork } from "../testing/memory/memory-network.ts";
+import { polling } from "../testing/until.ts";
 import type { Connection, Listener, Network } from "./network.ts";
 import { NodeClock } from "./node-clock.ts";
 import { TcpNetwork } from "./tcp-network.ts";
@@ -35,7 +35,6 @@ class Recorder {
     return this.connection.write(Buffer.from(text, "latin1"));
   }
 }
-
 
 type Pair = { readonly client: Recorder; readonly server: Recorder; readonly listener: Listener };
 

@@ -24,13 +24,13 @@ async function echo(network: TlsNetwork): Promise<Listener> {
 }
 
 async function exchange(connection: Connection, text: string): Promise<string> {
-  const heard = new Promise<string>((resolve, reject) => {
+  const received = new Promise<string>((resolve, reject) => {
     connection.onData = (chunk) => resolve(Buffer.from(chunk).toString());
     connection.onClose = (error) => reject(error ?? new Error("it was ended"));
   });
   connection.write(Buffer.from(text));
   try {
-    return await heard;
+    return await received;
   } finally {
     connection.destroy();
   }

@@ -93,7 +93,7 @@ export type JournalMember = {
   /** Of the state at `digestIndex`. */
   readonly digestIndex: number | undefined;
   readonly digest: string | undefined;
-  /** Highest feature level that its software understands; `undefined`: not heard yet. */
+  /** Highest feature level that its software understands; `undefined`: not reported yet. */
   readonly featureLevel: number | undefined;
   /** Its release, as of its last report. Absent if unknown. */
   readonly software?: string | undefined;
@@ -103,7 +103,7 @@ export type JournalMember = {
   readonly awaited?: boolean;
   /** Why this master recently refused a peer with this id. */
   readonly refused?: string | undefined;
-  /** Heard of within the last seconds. */
+  /** It has sent a message within the last seconds. */
   readonly reachable: boolean;
 };
 

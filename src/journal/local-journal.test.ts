@@ -173,7 +173,7 @@ test("the queue is also limited by bytes", async () => {
   await journal.close();
 });
 
-test("a full disk refuses with no-space and without a trace, and the journal goes on by itself when there is room", async () => {
+test("a full disk refuses with no-space and without a trace, and the journal goes on by itself when there is space", async () => {
   const { journal, machine, disk, fatal } = await started();
   await fill(journal, 10);
   disk.capacityBytes = disk.usedBytes;
@@ -204,7 +204,7 @@ test("a full disk refuses with no-space and without a trace, and the journal goe
 });
 
 for (const isClean of [true, false]) {
-  test(`a journal that was left ${isClean ? "cleanly" : "by a kill"} starts where nothing can be written, and goes on when there is room`, async () => {
+  test(`a journal that was left ${isClean ? "cleanly" : "by a kill"} starts where nothing can be written, and goes on when there is space`, async () => {
     const made = await started();
     await fill(made.journal, 5);
     const { disk, machine } = made;
@@ -228,7 +228,7 @@ for (const isClean of [true, false]) {
   });
 }
 
-test("a failed flush makes the outcome unknown, is told once, and refuses everything after", async () => {
+test("a failed flush makes the outcome unknown, is reported once, and refuses everything after", async () => {
   const { journal, machine, disk, fatal } = await started();
   await fill(journal, 5);
   const before = machine.list.length;

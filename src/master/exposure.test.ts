@@ -22,9 +22,9 @@ test("a cluster that strangers reach says so in its status and on its page, unti
       grant: [{ to: "root", right: "admin", path: "/" }],
     });
     const root = master.connect("hp_root_secret");
-    const { warnings: told } = await root.call(methods.clusterStatus, {});
+    const { warnings: reported } = await root.call(methods.clusterStatus, {});
     await root.close();
-    assert.match(told?.join() ?? "", /PLAIN TEXT/);
+    assert.match(reported?.join() ?? "", /PLAIN TEXT/);
   } finally {
     await master.close();
   }

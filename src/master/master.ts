@@ -308,7 +308,7 @@ export class Master {
   #followTime(comparesClocks: boolean): void {
     const { clocks, leaderClock } = this.#parts.state;
     const { journal, namespace } = this.#options;
-    if (comparesClocks) clocks.look();
+    if (comparesClocks) clocks.compare();
     if (this.#leading || journal.role === "leader") return;
     const isLive = journal.leaderAddress !== undefined && (journal.cluster?.freshnessMs() ?? liveMsMax) < liveMsMax;
     leaderClock.follow(namespace.nowMs, isLive);

@@ -122,7 +122,7 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   metrics.total(
     "headpond_master_worker_lists_total",
     "Worker list updates that this master broadcast as leader",
-    () => parts.orders.listCounts.told,
+    () => parts.orders.listCounts.broadcast,
   );
   metrics.totalVector(
     "headpond_master_worker_list_questions_total",

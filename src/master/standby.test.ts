@@ -214,7 +214,7 @@ test("a stale read that no leader can make newer says how old it would be, and h
   await assert.rejects(ask, /may be 7000 ms old, and 10 are allowed: raise maxStaleMs, .*`local`/);
 });
 
-test("a stale read is answered at once within its bound, which it tells; beyond, behind a barrier", async () => {
+test("a stale read is answered at once within its bound, which it reports; beyond, behind a barrier", async () => {
   await using standby = await Standby.start();
   const { stat } = standby.master.handlers;
   const { journal } = standby;
@@ -342,7 +342,7 @@ test("below a mount that is switched as a whole a standby answers while the root
   assert.equal(await ask(), "b");
 });
 
-test("changes, and what only a leader knows, are sent to the leader, whose term is told", async () => {
+test("changes, and what only a leader knows, are redirected to the leader, with its term", async () => {
   await using standby = await Standby.start();
   const { handlers } = standby.master;
   const toLeader = { code: "not-leader", outcome: "none", details: { leader: leaderRpc, term: 3 } };
@@ -377,13 +377,13 @@ test("a master that was elected and does not lead yet asks for a moment, and den
   });
 });
 
-test("who listens to a standby hears of each new leader at once, and of nothing twice", async () => {
+test("a standby's listener learns of each new leader at once, and of none twice", async () => {
   await using standby = await Standby.start();
-  const heard: string[] = [];
+  const received: string[] = [];
   const listening = (async () => {
     for await (const { self, leader, term, masters, leads } of standby.master.handlers.masters({}, standby.context)) {
       const members = masters.map(({ id, rpc }) => `${id}@${rpc}`).join(" ");
-      heard.push(
+      received.push(
         `${self}: ${leader ?? "nobody"} leads in ${term} of ${members}${leads === true ? ", and answers" : ""}`,
       );
     }
@@ -397,7 +397,7 @@ test("who listens to a standby hears of each new leader at once, and of nothing 
   await standby.clock.advance(0);
   await standby.clock.advance(2000);
   const all = "of m1@m1:7070 m2@m2:7070";
-  assert.deepEqual(heard, [
+  assert.deepEqual(received, [
     `m2: m1 leads in 3 ${all}`,
     `m2: nobody leads in 4 ${all}`,
     `m2: m2 leads in 5 ${all}`,
@@ -407,7 +407,7 @@ test("who listens to a standby hears of each new leader at once, and of nothing 
   await listening;
 });
 
-test("a watch at a standby tells what is applied there, goes on where another one stopped, and tells no repetition", async () => {
+test("a watch at a standby streams what is applied there, resumes where another one stopped, and repeats nothing", async () => {
   await using standby = await Standby.start({ events: { keptMax: 4 } });
   standby.commit({ kind: "open-session", timeoutMs: 1000, client: "c", timeMs: 1000 });
   const origin = { sessionId: 1 as never, sequence: 1, acknowledged: 0 };
@@ -448,7 +448,7 @@ test("a watch at a standby tells what is applied there, goes on where another on
   await assert.rejects(watch(2, 9), { code: "compacted", details: { firstIndex: 3 } });
 });
 
-test("after a checkpoint was taken over, watches of before are told that changes are missing", async () => {
+test("after a checkpoint was installed, earlier watches learn that changes are missing", async () => {
   await using standby = await Standby.start();
   standby.create("/a");
   const watching = (async () => {

@@ -60,7 +60,7 @@ test("a client that was given masters of two clusters changes neither, and names
   for (const { namespace } of [one, other]) assert.equal(namespace.counters.directories, 1);
 });
 
-test("an address where nobody answers holds up no change", async () => {
+test("an unresponsive address delays no change", async () => {
   const gone = { host: "127.0.0.1", port: 1 };
   await withClient([gone, one.master.rpcAddress], async (client) => {
     await client.call(methods.mkdir, { path: "/made" });

@@ -483,7 +483,7 @@ export type CommandResults = {
   "renew-sessions": { readonly ok: true; readonly unknown: readonly SessionId[] };
   "close-session": { readonly ok: true };
   "expire-sessions": { readonly ok: true; readonly expired: readonly SessionId[]; readonly more: boolean };
-  /** `files`: file inodes that are gone for good, so that workers can be told to free them. */
+  /** `files`: file inodes that are gone for good, so that workers can be ordered to free them. */
   reclaim: {
     readonly ok: true;
     readonly reclaimed: number;

@@ -82,8 +82,8 @@ class TestContents {
         this.id(`${directory}/${name}`),
       );
       const { inodeId: fileId, contentVersion } = id;
-      const told = digest === undefined ? {} : { digest };
-      return { path: name, inodeId: fileId, contentVersion, sizeBytes, mountId, key, etag, modifiedMs, ...told };
+      const reported = digest === undefined ? {} : { digest };
+      return { path: name, inodeId: fileId, contentVersion, sizeBytes, mountId, key, etag, modifiedMs, ...reported };
     });
     const commit = `${this.harness.log.length}`.padStart(40, "0");
     ok(this.harness.run("record-revision", { directoryInodeId: inodeId, commit, files, metadata: "" }));
@@ -213,7 +213,7 @@ describe("files with the same bytes", () => {
     await test.close();
   });
 
-  it("keep an id under which they may be cached when their digest is told later", async () => {
+  it("keep an id under which they may be cached when their digest arrives later", async () => {
     const test = await TestContents.open();
     test.list("/a", { one: "a" });
     const row = { name: "late", kind: "file" as const, sizeBytes: 100, etag: "x", modifiedMs: 1 };
@@ -227,7 +227,7 @@ describe("files with the same bytes", () => {
     await test.close();
   });
 
-  it("that have no bytes, or digests that are no names, are nobody's twins", async () => {
+  it("that are empty, or whose digests do not identify them, share no content", async () => {
     const test = await TestContents.open();
     const { inodeId: directoryInodeId } = test.namespace.stat("/a" as Path);
     const short = { algorithm: "crc32" as const, value: "12345678" };

@@ -31,7 +31,7 @@ export type KnownContent = Repository & { readonly id: FileVersionId };
 
 type RecordedContent = ContentKey & { readonly sizeBytes: number; readonly digest?: ContentDigest };
 
-/** Files of one content that are looked through for one that is still there. */
+/** Files of one content that are searched for one that is still there. */
 const namesMax = 1000;
 
 export class Contents {
@@ -196,7 +196,7 @@ export class Contents {
     return (
       (first !== undefined && first.contentVersion === contentVersion && first.cachedInodeId === 0) ||
       rows.list(rowKey(contentNamePrefix, inodeId, contentVersion), 1).length > 0 ||
-      // A revision from before the digest was told cannot forget it later: it does not count.
+      // A revision from before the digest was known cannot forget it later: it does not count.
       rows
         .list(rowKey(keptVersionPrefix, inodeId, contentVersion), Number.POSITIVE_INFINITY)
         .some(({ value }) => (JSON.parse(value.toString("utf8")) as RevisionFile).digest !== undefined)

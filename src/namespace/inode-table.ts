@@ -207,7 +207,7 @@ export class InodeTable {
     return this.#scratch;
   }
 
-  /** As `insert`, of the file whose row was written. Its name is free (`isFree`). False: there is no room for the row. */
+  /** As `insert`, of the file whose row was written. Its name is free (`isFree`). False: there is no space for the row. */
   insertRow(id: InodeId, directory: Inode, hash: number): boolean {
     const scratch = this.#scratch;
     const position = this.#ring.put(id, scratch.buffer, 0, scratch.position);
@@ -334,7 +334,7 @@ export class InodeTable {
     this.#ring.keepFrom(this.#fresh.current.firstPosition);
   }
 
-  /** The file that was made becomes a row, or stays an object if there is no room for the row. */
+  /** The file that was made becomes a row, or stays an object if there is no space for the row. */
   #settle(): void {
     const inode = this.#new as Inode;
     this.#new = undefined;

@@ -32,11 +32,11 @@ function sums({ namespace }: NamespaceHarness, sinceMs = 0, untilMs = Number.MAX
   return egressAmountNames.map((name) => rows.reduce((sum, each) => sum + each[name], 0));
 }
 
-test("a report is in the ledger once, however often it is told", async () => {
+test("a report is in the ledger once, however often it is sent", async () => {
   const harness = await NamespaceHarness.open("memory");
-  const told = { reports: [["m1", 1]] as const, rows: [row()], timeMs: startMs };
-  ok(harness.run("record-egress", told));
-  const again = harness.run("record-egress", told);
+  const reported = { reports: [["m1", 1]] as const, rows: [row()], timeMs: startMs };
+  ok(harness.run("record-egress", reported));
+  const again = harness.run("record-egress", reported);
   assert.equal(code(again), "version-mismatch");
   assert.deepEqual(again.ok ? {} : again.error.details, { meter: "m1", sequence: 1 });
   // Together with news, nothing of it counts.

@@ -20,7 +20,7 @@ test("names that were added are never absent, and nearly all others are", () => 
   assert.ok(share < 0.06, `${share} of the names that were never added may be there`);
 });
 
-test("nothing is said of directories that were there before", () => {
+test("directories that already existed are not reported", () => {
   const filter = new NameFilter();
   const old = new Inode(2 as InodeId, true);
   filter.add(old, hashName(2, "a"));

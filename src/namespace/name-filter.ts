@@ -13,7 +13,7 @@ const layerBytes = [128 * 1024, 8 * 1024 * 1024, 32 * 1024 * 1024] as const;
 
 export class NameFilter {
   #layers: Int32Array[] = [];
-  #room = 0;
+  #namesLeft = 0;
   #epoch = 1;
 
   /** The directory is empty: from now on all its names are in the filter. */
@@ -24,8 +24,8 @@ export class NameFilter {
   /** `hash` is `hashName` of the two, here and below. */
   add(directory: Inode, hash: number): void {
     if (directory.filterEpoch !== this.#epoch) return;
-    if (this.#room === 0 && !this.#grow()) return;
-    this.#room--;
+    if (this.#namesLeft === 0 && !this.#grow()) return;
+    this.#namesLeft--;
     const layer = this.#layers[this.#layers.length - 1] as Int32Array;
     const block = blockOf(layer, hash);
     let bits = Math.imul(hash, 0x9e3779b1);
@@ -60,11 +60,11 @@ export class NameFilter {
     if (bytes === undefined) {
       this.#epoch++;
       this.#layers = [];
-      this.#room = 0;
+      this.#namesLeft = 0;
       return false;
     }
     this.#layers.push(new Int32Array(bytes / 4));
-    this.#room = Math.floor((bytes * 8) / bitsPerName);
+    this.#namesLeft = Math.floor((bytes * 8) / bitsPerName);
     return true;
   }
 }

@@ -554,7 +554,7 @@ export class Namespace {
     };
   }
 
-  /** For metrics. Misses are looks into the store; `rowBytes` is what `cachedRowsBytesMax` limits. */
+  /** For metrics. Misses are reads of the store; `rowBytes` is what `cachedRowsBytesMax` limits. */
   get cache(): {
     hits: number;
     misses: number;

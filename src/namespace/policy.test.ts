@@ -44,7 +44,7 @@ for (const kind of ["memory", "lmdb"] as const) {
   });
 }
 
-test("a change happens as a whole or not at all, and nobody can lock everybody out", async () => {
+test("a change is atomic, and cannot lock out every administrator", async () => {
   const harness = await NamespaceHarness.open("memory");
   const run = (fields: object) => code(harness.run("change-access", fields));
   assert.equal(run({ isOn: true }), "invalid", "there is no administrator yet");

@@ -13,7 +13,7 @@ import type { CommandResult } from "./command.ts";
 import { contentsLevel, egressLevel } from "./feature-level.ts";
 
 const names = ["a", "b", "c", "dd", "\u{1F600}", "\uffff"];
-/** So small that everything is evicted, flushed in tiny slices and read back all the time. Half of the new files find no room as rows. */
+/** So small that everything is evicted, flushed in tiny slices and read back all the time. Half of the new files find no space as rows. */
 const tinyLimits = {
   cachedInodesMax: 4,
   cachedNamesMax: 4,
@@ -253,7 +253,7 @@ test("one log gives one digest and the same results however it is batched, flush
   await first.close();
 });
 
-test("a crash within a commit loses the batch as a whole, and the log brings it back", async () => {
+test("a crash within a commit loses the batch as a whole, and the log restores it", async () => {
   const seed = seedOf("crashes");
   const random = new Random(seed);
   let gate: Promise<void> | undefined;

@@ -16,7 +16,7 @@ export class ReplicaTargets {
   readonly #store: Store;
   /** Pages from here on hold only inodes that were made since the start. */
   readonly #pageEnd: number;
-  /** Pages before it were looked through. */
+  /** Pages before it were scanned. */
   #pageNext = 0;
   readonly #ids = new Set<InodeId>();
 
@@ -40,7 +40,7 @@ export class ReplicaTargets {
     this.#ids.delete(id);
   }
 
-  /** Looks through some pages of the store; returns whether all were. */
+  /** Scans some pages of the store; returns whether all were. */
   search(): boolean {
     if (this.#pageNext >= this.#pageEnd) return true;
     const from = pageKey(this.#pageNext);

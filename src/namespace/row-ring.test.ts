@@ -16,7 +16,7 @@ function textAt(ring: RowRing, position: number): string {
   return ring.bytes.toString("latin1", ring.start, ring.end);
 }
 
-test("a row is found by its id until newer ones needed its room, and never another one in its place", () => {
+test("a row is found by its id until newer ones needed its space, and never another one in its place", () => {
   const ring = new RowRing(4096);
   const random = new Random(seed);
   const newest = new Map<number, string>();
@@ -40,7 +40,7 @@ test("a row is found by its id until newer ones needed its room, and never anoth
   assert.ok(found > 1000, `only ${found} were found`);
 });
 
-test("rows that must stay are not overwritten: there is no room then, and again once they may go", () => {
+test("rows that must stay are not overwritten: there is no space then, and again once they may go", () => {
   const ring = new RowRing(1024);
   const first = put(ring, 1, "kept");
   ring.keepFrom(first);
@@ -53,7 +53,7 @@ test("rows that must stay are not overwritten: there is no room then, and again 
   assert.equal(ring.find(1), 0);
 });
 
-test("a row larger than a chunk finds no room, and does no harm", () => {
+test("a row larger than a chunk finds no space, and does no harm", () => {
   const ring = new RowRing(1024);
   put(ring, 1, "one");
   assert.equal(put(ring, 2, "z".repeat(2000)), 0);

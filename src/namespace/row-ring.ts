@@ -52,7 +52,7 @@ export class RowRing {
     this.#keepFrom = position;
   }
 
-  /** Copies the row of `id` in. Returns its position, or 0 when there is no room for it. */
+  /** Copies the row of `id` in. Returns its position, or 0 when there is no space for it. */
   put(id: number, source: Buffer, from: number, to: number): number {
     const bytes = headBytes + to - from;
     const chunkBytes = this.#chunkBytes;
@@ -103,7 +103,7 @@ export class RowRing {
       this.start + (((chunk[at + 6] as number) << 16) | ((chunk[at + 7] as number) << 8) | (chunk[at + 8] as number));
   }
 
-  /** Sets them to a row that found no room here. */
+  /** Sets them to a row that found no space here. */
   point(row: Buffer): void {
     this.bytes = row;
     this.start = 0;

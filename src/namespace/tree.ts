@@ -187,7 +187,7 @@ export class Tree {
 
   /**
    * As `add`, of an empty file under a name that is free (`InodeTable.isFree`); name, mode, owner and group are in the bytes of the command.
-   * Undefined: there is no room for it as a row, and nothing has changed.
+   * Undefined: there is no space for it as a row, and nothing has changed.
    */
   addPlainFile(
     parent: Inode,

@@ -37,7 +37,7 @@ export class Election {
   #vote: NodeId | undefined;
   #role: Role = "follower";
   #leader: NodeId | undefined;
-  #heardAtMs = Number.NEGATIVE_INFINITY;
+  #leaderContactMs = Number.NEGATIVE_INFINITY;
   #silentMs = 0;
   /** Randomized for each wait, so that two members rarely campaign together. */
   #randomTimeoutMs = 0;
@@ -91,9 +91,9 @@ export class Election {
   }
 
   /** Records contact from the leader of this term. */
-  heardLeader(nowMs: number): void {
+  noteLeaderContact(nowMs: number): void {
     this.#silentMs = 0;
-    this.#heardAtMs = nowMs;
+    this.#leaderContactMs = nowMs;
     this.#isLeaderLost = false;
   }
 
@@ -108,7 +108,7 @@ export class Election {
   /** Whether some leader may count on this member not to vote. */
   isPromised(nowMs: number): boolean {
     const { restartedAtMs, electionTimeoutMs } = this.#options;
-    return this.#role === "leader" || nowMs - Math.max(this.#heardAtMs, restartedAtMs) < electionTimeoutMs;
+    return this.#role === "leader" || nowMs - Math.max(this.#leaderContactMs, restartedAtMs) < electionTimeoutMs;
   }
 
   elapse(elapsedMs: number): void {

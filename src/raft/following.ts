@@ -81,7 +81,7 @@ export class Following {
     return isNew ? this.#installing?.snapshot : undefined;
   }
 
-  /** State and log have been replaced. Told to the sender if it still leads. */
+  /** State and log have been replaced. Reported to the sender if it still leads. */
   installed(index: number): void {
     const message = this.#installing;
     assert(message?.snapshot.index === index, `no snapshot at ${index} is being installed`);
@@ -95,7 +95,7 @@ export class Following {
     if (this.#installing?.snapshot.index === index) this.#installing = undefined;
   }
 
-  /** In the term of the question: held until it is true, an answer is dropped when that term is over. */
+  /** In the term of the request: held until it is true, an answer is dropped when that term is over. */
   #acknowledge({ from: to, term, sentAtMs }: Of<"append" | "snapshot">, index: number): void {
     this.#outbox.hold({ type: "append-ok", from: this.#id, to, term, index, sentAtMs });
   }

@@ -162,18 +162,18 @@ export class Leadership {
   }
 
   onAppendOk({ from, index, sentAtMs }: Of<"append-ok">): void {
-    const peer = this.#heard(from, sentAtMs);
+    const peer = this.#noteResponse(from, sentAtMs);
     peer?.acknowledged(index, this.#options.log.firstIndex);
   }
 
   onAppendReject({ from, prevIndex, hintIndex, hintTerm, sentAtMs }: Of<"append-reject">): void {
-    const peer = this.#heard(from, sentAtMs);
+    const peer = this.#noteResponse(from, sentAtMs);
     if (peer === undefined) return;
     peer.rejected(prevIndex, this.#options.log.lastOfTerm(hintIndex, hintTerm).index);
   }
 
   onHeartbeatOk({ from, round, sentAtMs }: Of<"heartbeat-ok">): void {
-    const peer = this.#heard(from, sentAtMs);
+    const peer = this.#noteResponse(from, sentAtMs);
     if (peer === undefined) return;
     peer.round = Math.max(peer.round, round);
     peer.answeredHeartbeat(this.#options.log.lastIndex);
@@ -300,7 +300,7 @@ export class Leadership {
     }
   }
 
-  #heard(from: NodeId, sentAtMs: number): Progress | undefined {
+  #noteResponse(from: NodeId, sentAtMs: number): Progress | undefined {
     const peer = this.#peers.get(from);
     if (peer === undefined) return undefined;
     peer.activeAtMs = this.#uptimeMs;

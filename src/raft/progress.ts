@@ -31,7 +31,7 @@ export class Progress {
   #snapshotIndex = 0;
   #snapshotDelivered = false;
   #snapshotSinceMs = 0;
-  /** The commit index that the member was told last. */
+  /** The commit index last sent to the member. */
   sentCommit = 0;
   /** When it last answered, by the leader's count of ticks. */
   activeAtMs: number;

@@ -51,7 +51,7 @@ test(`an election is won, lost or open as its possible ends are (seed ${seed})`,
   }
 });
 
-test("a quorum of nobody has reached everything and wins every vote", () => {
+test("an empty quorum has reached every index and wins every vote", () => {
   const nobody = { voters: [], outgoing: [] };
   assert.equal(
     quorumValue(nobody, () => 0),

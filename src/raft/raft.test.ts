@@ -60,13 +60,13 @@ function elect(raft: Raft, disk: RaftDisk, nowMs: number): Message[] {
   return settle(raft, disk, nowMs);
 }
 
-test("two members that are told the same do the same", () => {
+test("two members with the same inputs do the same", () => {
   const play = (): unknown => {
     const disk = new RaftDisk(two);
     const raft = start("1", { disk });
-    const said = elect(raft, disk, 400);
+    const output = elect(raft, disk, 400);
     raft.propose([new Uint8Array([1, 2])], 401);
-    return [said, settle(raft, disk, 402), raft.status];
+    return [output, settle(raft, disk, 402), raft.status];
   };
   assert.deepEqual(play(), play());
 });

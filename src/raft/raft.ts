@@ -50,7 +50,7 @@ export class Raft {
   readonly #reads: Reads;
   /** Exactly while this member leads. */
   #leadership: Leadership | undefined;
-  /** The latest time that any call told. */
+  /** The latest time that any call passed in. */
   #nowMs: number;
   #lastTickMs: number;
   #wasLate = false;
@@ -321,7 +321,7 @@ export class Raft {
     if (type === "pre-vote" || (type === "pre-vote-reply" && message.granted)) return true;
     if (term > this.term) this.#follow(term, undefined);
     if (type === "append" || type === "heartbeat" || type === "commit" || type === "snapshot") {
-      this.#hear(from, message);
+      this.#receiveFromLeader(from, message);
     }
     return true;
   }
@@ -336,10 +336,10 @@ export class Raft {
   }
 
   /** A message that only the leader of this term sends. */
-  #hear(from: NodeId, message: Message): void {
+  #receiveFromLeader(from: NodeId, message: Message): void {
     assert(this.role !== "leader", () => `${this.id} leads, but there is ${describeMessage(message)}`);
     if (this.role !== "follower" || this.leader !== from) this.#follow(this.term, from);
-    this.#election.heardLeader(this.#nowMs);
+    this.#election.noteLeaderContact(this.#nowMs);
   }
 
   #follow(term: number, leader: NodeId | undefined): void {

@@ -158,14 +158,14 @@ test("cancelling reaches the handler, and the caller does not wait for it", asyn
 });
 
 test("the deadline ends the call at the client and fires the handler's signal at the server", async () => {
-  const heard: { code: string; remainingMs: number }[] = [];
+  const received: { code: string; remainingMs: number }[] = [];
   await using server = await startServer({
     wait: (_, context) =>
       new Promise((resolve) => {
         assert(context.remainingMs() <= 60);
         context.signal.addEventListener("abort", () => {
           const { code } = context.signal.reason as HeadpondError;
-          heard.push({ code, remainingMs: context.remainingMs() });
+          received.push({ code, remainingMs: context.remainingMs() });
           resolve({ text: "late" });
         });
       }),
@@ -178,8 +178,8 @@ test("the deadline ends the call at the client and fires the handler's signal at
   await until(() => server.server.requestsUnderWay === 1, "the handler runs");
   silentable.silent = true;
   await assert.rejects(call, { code: "timeout", outcome: "unknown" });
-  await until(() => heard.length === 1, "the handler heard of it");
-  assert.deepEqual(heard, [{ code: "timeout", remainingMs: 0 }]);
+  await until(() => received.length === 1, "the handler heard of it");
+  assert.deepEqual(received, [{ code: "timeout", remainingMs: 0 }]);
 });
 
 test("a call waiting for a connection ends at its deadline, with nothing sent", async () => {

@@ -143,7 +143,7 @@ test("an election is waited out, until the deadline and no longer", async () => 
   assert.deepEqual(cluster.done, ["a"]);
 });
 
-test("who asks masters without a majority is told that nobody leads, not which of them was dead", async (t) => {
+test("a caller of masters without a majority learns that there is no leader, not which of them was dead", async (t) => {
   await using cluster = await TestCluster.start(undefined);
   await cluster.stop(1);
   await cluster.stop(2);
@@ -158,7 +158,7 @@ test("who asks masters without a majority is told that nobody leads, not which o
   await assert.rejects(client.call(echo, { text: "" }, { readOnly: true, timeoutMs: 200 }), /ECONNREFUSED/);
 });
 
-test("a caller waiting for masters is told why, and for how long", async () => {
+test("a caller waiting for masters learns why, and for how long", async () => {
   const gone = await startServer({});
   await gone[Symbol.asyncDispose]();
   const waits: string[] = [];
@@ -182,7 +182,7 @@ test("masters that cannot be reached are passed over", async () => {
   assert.deepEqual(await client.call(echo, { text: "" }, { readOnly: true }), { text: "m1" });
 });
 
-test("a master whose certificate is not taken is passed over; when no master's is, who waits is told at once", async () => {
+test("a master whose certificate is rejected is skipped; if all are, the caller fails at once", async () => {
   await using cluster = await TestCluster.start(1);
   const bad = new Set([formatAddress(cluster.addresses[0] ?? assert.fail())]);
   const wary: Network = {
@@ -215,7 +215,7 @@ test("a change that may have happened is not repeated unless the caller allows i
   assert.deepEqual(cluster.done, ["again", "again"]);
 });
 
-test("a refusal does not tell what became of an earlier attempt", async () => {
+test("a refusal does not reveal the outcome of an earlier attempt", async () => {
   await using cluster = await TestCluster.start(1);
   await using client = clusterClient(cluster.addresses);
   for (const code of ["no-space", "under-store", "internal", "unsupported", "denied", "unauthenticated"] as const) {
@@ -342,7 +342,7 @@ test("a client that does not follow asks the first address only", async () => {
   assert.deepEqual(cluster.asked, [1, 0, 0]);
 });
 
-test("a client that does not follow is not told that a change was refused which may have happened", async () => {
+test("a client that does not follow never reports a change as refused that may have happened", async () => {
   await using cluster = await TestCluster.start(0);
   cluster.onAdd = () => {
     cluster.leader = undefined;

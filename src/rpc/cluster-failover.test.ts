@@ -52,7 +52,7 @@ test("a leader that takes long to take over is asked again the moment it has, an
   assert.ok((await ledger.settle(next, 1000)) <= afterNewsMs);
 });
 
-test("a leader that hangs keeps nobody waiting once another one leads, though its connections stay", async () => {
+test("a hung leader delays no caller once another one leads, though its connections stay", async () => {
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   ledger.master(1).hang();
@@ -259,7 +259,7 @@ test("a client needs to be given one master, which need not lead, and may die", 
   assert.deepEqual(ledger.log, ["first", "second", "third"]);
 });
 
-test("addresses where nobody is, or nobody answers, cost at most a moment at the start", async () => {
+test("closed or unresponsive addresses cost at most a moment at the start", async () => {
   await using ledger = await Ledger.start(3);
   ledger.network.partition("client", "m9");
   let attempts = 0;

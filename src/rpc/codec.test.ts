@@ -107,7 +107,7 @@ test("every message of a schema arrives as it was sent, and passes the check", (
   fc.assert(property, { seed, numRuns: 1000 });
 });
 
-test("a map may have a key __proto__, which is data and sets nobody's prototype", () => {
+test("a map may have a key __proto__, which is data and sets no prototype", () => {
   const record = JSON.parse('{"__proto__":{"polluted":true},"constructor":"x"}') as Record<string, unknown>;
   const schema = Type.Record(Type.String(), Type.Unknown());
   const arrived = decode(schema, encode(schema, record)) as Record<string, unknown>;

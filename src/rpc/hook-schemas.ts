@@ -73,10 +73,10 @@ export const HookTest = Type.Object({ ok: Type.Boolean(), message: Type.String()
 export type HookTest = Static<typeof HookTest>;
 
 /** A path to refresh from its under store. */
-export const StoreLook = Type.Object({
+export const RefreshTarget = Type.Object({
   path: PathText,
   /** Includes everything below it. */
   isTree: Type.Boolean(),
 });
-export type StoreLook = Static<typeof StoreLook>;
-export const storeLooksMax = 10_000;
+export type RefreshTarget = Static<typeof RefreshTarget>;
+export const refreshTargetsMax = 10_000;

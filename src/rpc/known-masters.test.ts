@@ -47,14 +47,14 @@ test("a denial from an older term means nothing", () => {
   assert.equal(masters.deny(at("m2"), 9), false, "it was not believed to lead");
 });
 
-test("nobody who knows of no leader takes away what is known", () => {
+test("a master that knows no leader does not erase the known one", () => {
   const masters = new KnownMasters([at("m1")]);
   masters.note(at("m1"), list("m1", "m1", 5));
   assert.equal(masters.note(at("m2"), list("m2", undefined, 6)), false);
   assert.equal(masters.leader, at("m1"));
 });
 
-test("before a leader was heard everybody who is named counts; then only whom the leader names", () => {
+test("before a leader has responded every named master counts; then only those that the leader names", () => {
   const masters = new KnownMasters(["seed:1"]);
   masters.note(at("m2"), list("m2", undefined, 1, ["m1", "m2"]));
   masters.note(at("m3"), list("m3", undefined, 1, ["m3"]));
@@ -82,7 +82,7 @@ test("a master is asked where it was reached, as long as it is reached there", (
   assert.equal(masters.leader, at("m1"));
 });
 
-test("a single master that tells no address is where it was asked", () => {
+test("a single master that reports no address is at the address that was dialled", () => {
   const masters = new KnownMasters(["localhost:7070"]);
   const alone: MasterList = {
     self: "m1" as MasterId,
@@ -95,7 +95,7 @@ test("a single master that tells no address is where it was asked", () => {
   assert.equal(masters.leader, "localhost:7070");
 });
 
-test("of masters that tell no terms the last word counts", () => {
+test("of masters that report no terms the latest response counts", () => {
   const masters = new KnownMasters([at("m1")]);
   assert.equal(masters.hint(at("m2"), undefined), true);
   assert.equal(masters.hint(at("m3"), undefined), true);

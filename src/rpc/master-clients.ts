@@ -141,11 +141,11 @@ export class MasterClients {
   /** Handles a `not-leader` error. Returns whether the target changed. */
   redirect(asked: string, error: HeadpondError): boolean {
     const { leader, term } = error.details ?? {};
-    const said = typeof term === "number" && Number.isSafeInteger(term) ? term : undefined;
+    const reportedTerm = typeof term === "number" && Number.isSafeInteger(term) ? term : undefined;
     const named = typeof leader === "string" ? normaliseAddress(leader) : undefined;
     // A master that names itself is about to lead. One that names no term was handing over, and may still lead.
-    if (named !== asked && said !== undefined) this.known.deny(asked, said);
-    if (named !== undefined && named !== asked && this.known.hint(named, said)) this.#followLeader();
+    if (named !== asked && reportedTerm !== undefined) this.known.deny(asked, reportedTerm);
+    if (named !== undefined && named !== asked && this.known.hint(named, reportedTerm)) this.#followLeader();
     if (this.#target === asked && this.known.leader !== undefined) this.#target = this.known.leader;
     return this.#target !== asked;
   }

@@ -70,7 +70,7 @@ test("a server that vanished is noticed within the ping's limits, and found agai
   assert.deepEqual(again.result, { text: "again" });
 });
 
-test("a client that vanished is forgotten by the server, and its handlers are told", async () => {
+test("a client that vanished is forgotten by the server, and its handlers are aborted", async () => {
   const reasons: unknown[] = [];
   const { client, network, pass, server } = await world({
     wait: (_, { signal }) =>

@@ -450,7 +450,7 @@ export class ServerConnection {
   }
 
   /** Asks the client to send nothing new. */
-  sayFarewell(): void {
+  sendFarewell(): void {
     if (this.#peer !== undefined) this.#outbox.emptyFrame(frameKinds.farewell, 0);
   }
 

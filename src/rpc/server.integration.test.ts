@@ -43,7 +43,7 @@ function sendRequest(client: RawClient, id: number, method: number, message: () 
   });
 }
 
-test("a client of another protocol version is told both versions", async () => {
+test("a client of another protocol version gets an error with both versions", async () => {
   await using server = await startServer();
   const client = await RawClient.connect(server.address);
   client.hello({ protocolMin: 0, protocolMax: 0, peer: { software: "0.0.1", role: "client", name: "old" } });

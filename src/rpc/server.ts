@@ -160,7 +160,7 @@ export class RpcServer<M extends Methods = Methods> {
 
   async #close(): Promise<void> {
     await Promise.all(this.#listeners.map((listener) => listener.close()));
-    for (const connection of this.#connections) connection.sayFarewell();
+    for (const connection of this.#connections) connection.sendFarewell();
     if (this.requestsUnderWay > 0) {
       const grace = new AbortController();
       const idle = new Promise<void>((resolve) => (this.#onIdle = resolve));

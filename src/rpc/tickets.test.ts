@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { FileVersionId } from "../base/ids.ts";
 import { checkTicket, newTicketKey, signTicket } from "./tickets.ts";
 
-test("a ticket tells whose it is, and is worth nothing once it has expired", () => {
+test("a ticket identifies its owner, and is invalid once it has expired", () => {
   const key = newTicketKey();
   const subject = { read: "1-1" as FileVersionId };
   const ticket = signTicket(key, subject, "ann.b@example.org", 1000);

@@ -1,6 +1,5 @@
 /** `master --auto-join` with real processes, each started with the same command line every time, as in a StatefulSet. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, writeFileSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -10,6 +9,7 @@ import { type TestContext, test } from "node:test";
 import { connect } from "../client/connect.ts";
 import { runCli } from "../testing/processes/cluster.ts";
 import { freePorts, headpondBin, ServerProcess } from "../testing/processes/role-process.ts";
+import { polling } from "../testing/until.ts";
 
 const all = [0, 1, 2];
 

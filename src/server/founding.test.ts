@@ -25,7 +25,7 @@ test("a local journal and the only founder of a Raft cluster get an id of their 
   }
 });
 
-test("several founders must be given one id: they are told a fresh one, and found nothing", () => {
+test("several initial members need one cluster id: the error suggests one, and nothing is bootstrapped", () => {
   const config = raft(three);
   const suggestion = (run: () => unknown): string => {
     try {
@@ -58,7 +58,7 @@ test("with cluster.id an empty directory is never founded by a start: all disks 
   }
 });
 
-test("who is no founder is told how to join instead", () => {
+test("a master that is no initial member gets instructions to join instead", () => {
   assert.throws(
     () => journalToFormat(raft(three, { id: "m4", cluster: "eu-1" }), undefined),
     /m4 .*is not in.*m1, m2, m3.*--join/,

@@ -31,12 +31,12 @@ async function isLevelWithin(timeMs: number, behindMs: number): Promise<boolean>
   }
 }
 
-test("a learner of a busy cluster is level when it keeps up, though what is heard of it is a second old", async () => {
+test("a learner of a busy cluster is caught up when it keeps pace, though its report is a second old", async () => {
   assert.equal(await isLevelWithin(10_000, 1000), true);
   assert.equal(await isLevelWithin(10_000, 4000), false);
 });
 
-test("an operator who gives a time is told when it is over how far the learner is", async () => {
+test("when an operator's timeout expires, the error shows the learner's progress", async () => {
   const clock = new RunningClock();
   const { signal } = new AbortController();
   const parts = { membership: busyCluster(clock, 4000), clock, signal, note: () => {}, timeoutMs: 5000 };

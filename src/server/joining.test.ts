@@ -5,7 +5,7 @@ import { type LogFields, silentLogger } from "../io/logger.ts";
 import { Joining } from "./joining.ts";
 import { makeRuntime } from "./serve.ts";
 
-test("who joins is told at once which masters are asked and until when, and in the end that none answers", async () => {
+test("a joining master reports at once which masters it asks and until when, and finally that none answers", async () => {
   const { config } = loadConfig({ file: { journal: { type: "raft" } } });
   const notes: (LogFields | undefined)[] = [];
   const logger = {

@@ -36,7 +36,7 @@ test("the root of a new file system is an empty directory, one with other files 
   });
 });
 
-test("a directory that has lost its journal is damaged, and nobody is told to format it; one with other files never had any", async () => {
+test("a directory that has lost its journal is damaged, and formatting is not suggested; one with other files never had any", async () => {
   const disk = new MemoryDisk();
   await formatMaster({ disk, clock: new NodeClock(), directory: "/m", journal });
   assert.equal(await clusterIn(disk, "/m"), "c1");

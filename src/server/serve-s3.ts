@@ -39,7 +39,7 @@ export async function openS3(
   const uploads = await UploadStore.open({
     disk,
     directory: `${config["worker.dirs"][0]?.path ?? ""}/uploads`,
-    roomBytes: config["gateways.s3UploadRoom"],
+    capacityBytes: config["gateways.s3UploadRoom"],
     space: worker.cache.uploads,
     clock,
     logger,

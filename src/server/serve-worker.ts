@@ -157,7 +157,7 @@ async function startWorker(
     readonly callerOf: WorkerOptions["callerOf"];
   },
 ): Promise<Worker> {
-  const { clock, disk, room, network, logger } = runtime;
+  const { clock, disk, sharedSpace, network, logger } = runtime;
   const { metrics } = parts;
   const openUnderStore = openUnderStoreWith(runtime, metrics, {
     place: config["worker.place"],
@@ -185,7 +185,7 @@ async function startWorker(
     place: config["worker.place"],
     labels: config["worker.labels"],
     directories: config["worker.dirs"],
-    sharedSpace: room,
+    sharedSpace: sharedSpace,
     links: new NodeLinks(),
     showsModels: config["worker.files"] === "ready",
     hubRoot: parsePath(config["gateways.hubRoot"]),

@@ -30,7 +30,7 @@ export type Runtime = {
   /** For files that users may read: under stores and the block cache. */
   readonly disk: Disk;
   /** Disk space shared by the caches of all workers in this process. */
-  readonly room: SharedSpace;
+  readonly sharedSpace: SharedSpace;
   /** For a master's files, which contain the secrets of all mounts. */
   readonly privateDisk: Disk;
   readonly network: Network;
@@ -68,7 +68,7 @@ export function makeRuntime(config: Config): Runtime {
   return {
     clock,
     disk,
-    room: new SharedSpace(disk, config["worker.reserve"]),
+    sharedSpace: new SharedSpace(disk, config["worker.reserve"]),
     privateDisk: new NodeDisk({ isPrivate: true }),
     network: new TcpNetwork({ tls: tls === undefined ? undefined : new MutualTls({ ...tls, clock, logger }) }),
     partToken: readPartToken(config["access.tokenFile"]),

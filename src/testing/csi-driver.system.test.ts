@@ -1,6 +1,5 @@
-/** Model volumes: the driver and a worker as processes, with this test as the kubelet. */
+/** Model volumes: the driver and a worker as processes, with the chart's security and this test as the kubelet. */
 
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -14,6 +13,7 @@ import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
 import { startKeyedBucket } from "./under-stores/keyed-bucket.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 120_000, intervalMs: 50 });
 
@@ -28,8 +28,7 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
   await withSmallDisk(8, async (kubelet) => {
     execFileSync("mount", ["--make-shared", kubelet]);
     mkdirSync(join(kubelet, "plugins_registry"));
-    writeFileSync(join(kubelet, "secret"), "0123456789abcdef".repeat(4));
-    const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_ACCESS_TOKEN_FILE: join(kubelet, "secret") };
+    const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint };
     const worker = (_: number, directory: string) => ({
       files: "ready",
       dirs: [{ path: join(directory, "cache"), capacity: "8MiB" }],
@@ -39,6 +38,7 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
       await writeModel(join(store, "acme/a"), { "config.json": "{}", "model.bin": weights("1") });
       assert.equal((await cluster.run("mount", "/models", `file://${store}`, "--option", "sync=always")).code, 0);
       const node = new CsiNode(cluster, kubelet, environment, { prefix: [], args: ["--mirror", "127.0.0.1:0"] });
+      node.defaultToken = await addLoader(cluster, "default");
       try {
         await node.restartDriver();
         await use(node, hub, store);
@@ -48,10 +48,15 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
         await node.driver?.process.stop();
       }
     };
-    await withCluster(1, run, { worker, environment });
+    await withCluster(1, run, { secure: true, worker, environment });
   });
 }
 
+/** Returns the token of a new account that may load any model. */
+async function addLoader({ run }: TestCluster, name: string): Promise<string> {
+  await run("access", "grant", name, "load", "/");
+  return (await run("tokens", "add", name)).stdout.trim();
+}
 
 function assertWeights(file: string, fill: string): void {
   assert.ok(readFileSync(file).equals(weights(fill)), `${file} consists of ${fill}`);
@@ -73,13 +78,14 @@ test(
       await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
       assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
 
+      const stranger = { account: "other", token: await addLoader(cluster, "other"), timeoutMs: 15_000 };
       await cluster.master.process.stop("SIGKILL");
       execFileSync("umount", [target]);
       await node.restartDriver();
       assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
       // The masters have admitted this service account to this model, and no other.
       assertWeights(join(await node.publish("replica", { model: "acme/a" }), "model.bin"), "1");
-      await assert.rejects(node.publish("stranger", { model: "acme/a" }, { account: "other", timeoutMs: 15_000 }));
+      await assert.rejects(node.publish("stranger", { model: "acme/a" }, stranger));
       assert.equal(existsSync(join(node.targetOf("stranger"), "model.bin")), false);
 
       await cluster.workers[0]?.process.stop("SIGKILL");
@@ -144,7 +150,7 @@ test(
       hub.addCommit("acme/gated", { "config.json": "{}", "model.safetensors": weights("g") });
       hub.setTraits("acme/gated", { gated: "manual" });
       await writeModel(join(store, "acme/huge"), { "model.bin": Buffer.alloc(9 * MiB) });
-      await run("access", "on");
+      node.defaultToken = undefined;
       const account = async (name: string, ...grant: readonly string[]): Promise<PublishOptions> => {
         if (grant.length > 0) await run("access", "grant", name, ...grant);
         return { account: name, token: (await run("tokens", "add", name)).stdout.trim() };
@@ -209,7 +215,9 @@ test(
   options,
   async () => {
     await withNode(async (node, _hub, store) => {
-      const download = async (path: string): Promise<string> => (await fetch(`${node.mirrorOf("pod")}/${path}`)).text();
+      const headers = { authorization: `Bearer ${node.defaultToken}` };
+      const download = async (path: string): Promise<string> =>
+        (await fetch(`${node.mirrorOf("pod")}/${path}`, { headers })).text();
       await node.publish("pod", { model: "acme/a" });
       await writeModel(join(store, "acme/a"), { "config.json": "newer" });
       await writeModel(join(store, "acme/sql"), {
@@ -232,11 +240,9 @@ test("a pod that a quota or a full cache refuses learns who protects the space",
     const { run } = node.cluster;
     for (const name of ["b", "c", "d"])
       await writeModel(join(store, "acme", name), { "model.bin": Buffer.alloc(4.5 * MiB, name) });
-    await run("access", "on");
     const podOf = async (namespace: string): Promise<PublishOptions> => {
       const name = `pod:system:serviceaccount:${namespace}:default`;
-      await run("access", "grant", name, "load", "/");
-      return { namespace, token: (await run("tokens", "add", name)).stdout.trim() };
+      return { namespace, token: await addLoader(node.cluster, name) };
     };
     const [chat, search] = [await podOf("chat"), await podOf("search")];
     const refused = (model: string, as: PublishOptions, details: RegExp) =>

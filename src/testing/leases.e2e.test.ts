@@ -1,4 +1,3 @@
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { mkdtempDisposable, writeFile } from "node:fs/promises";
@@ -10,13 +9,13 @@ import type { LeaseStatus } from "../base/models/leases.ts";
 import { MiB } from "../base/units.ts";
 import { connect } from "../client/connect.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
 
 const worker = "w0" as WorkerId;
 const path = "/models/acme/a";
 const nodeSecret = "0123456789abcdef".repeat(4);
-
 
 /** One worker with space for one of two models. */
 function withModels(use: (cluster: TestCluster) => Promise<void>, environment = {}): Promise<void> {

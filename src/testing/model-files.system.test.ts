@@ -1,4 +1,3 @@
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { statfs } from "node:fs/promises";
@@ -12,6 +11,7 @@ import { startFakeHub } from "./hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { clientEnvironment, digestsBelow, pythonClient, run, sha256 } from "./processes/hf-clients.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
 
@@ -152,7 +152,6 @@ function tensorFile(name: string, bytes: Uint8Array): Buffer {
   length.writeBigUInt64LE(BigInt(header.length));
   return Buffer.concat([length, header, bytes]);
 }
-
 
 test("transformers, huggingface_hub and safetensors open a model of the Hub offline from the tree", {
   timeout: 280_000,

@@ -197,7 +197,7 @@ test("a client of the Hub mirror ends the download of a commit that main has lef
   }
 });
 
-test("a pinned mount keeps its pins, and the old commit gives its room back", async () => {
+test("a pinned mount keeps its pins, and the old commit gives its space back", async () => {
   await withRepository({}, async ({ cluster, client }) => {
     await client.pin("/m");
     await (await client.load("/m", { to: "all" })).done();

@@ -1,6 +1,5 @@
 /** From a trainer's upload to READY, the alias, and back, through real processes: as clients of the Hub and as files. */
 
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { existsSync, readFileSync, realpathSync } from "node:fs";
 import { join } from "node:path";
@@ -10,11 +9,11 @@ import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { safetensors } from "./fixtures/weight-files.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
 const random = new Random(22);
-
 
 /** As `hf download acme/chat --revision prod` asks: the files of a commit, then each by that. */
 async function download(hub: string): Promise<Readonly<Record<string, string>>> {

@@ -1,6 +1,5 @@
 /** What a trainer publishes, seen by readers at every door of every worker, through real processes and kills. */
 
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -10,6 +9,7 @@ import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type TestCluster, withCluster } from "./processes/cluster.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 50 });
 
@@ -77,7 +77,6 @@ async function statusOf({ workers }: TestCluster, index: number): Promise<Status
   const { endpoints = {} } = workers[index]?.ready ?? {};
   return JSON.parse(String(await get(`http://${door(endpoints, "http")}/v1/status`))) as Status;
 }
-
 
 test("a publish is seen at once at every gateway of every worker, and outlives its worker", {
   timeout: 280_000,

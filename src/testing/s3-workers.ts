@@ -56,7 +56,7 @@ async function startWorker(cluster: MemoryCluster, client: HeadpondClient, capac
   const { worker } = await cluster.addWorker({ capacityBytes, gateways });
   const space = worker.cache.uploads;
   const disk = new MemoryDisk();
-  const uploads = await UploadStore.open({ disk, directory: "/uploads", roomBytes: GiB, space, clock, logger });
+  const uploads = await UploadStore.open({ disk, directory: "/uploads", capacityBytes: GiB, space, clock, logger });
   const http = new HttpClient({ clock });
   const keys = fixedS3Keys({ headpond: "headpond" });
   const isDraining = (): boolean => worker.isDraining;

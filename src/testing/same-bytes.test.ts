@@ -67,7 +67,7 @@ test("copies in one model are fetched once, and a new revision finds them", asyn
   });
 });
 
-test("a store that can tell is asked, once, whether it has the bytes that it lists", async () => {
+test("a store that can confirm its listed bytes is asked once", async () => {
   const has = new Set<string>();
   const stores = { "/a": { confirm: () => true }, "/b": { confirm: (key: string) => has.has(key) } };
   await withCluster({ stores }, async (cluster, client) => {

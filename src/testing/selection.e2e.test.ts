@@ -1,6 +1,5 @@
 /** File selections and `headpond run` with real processes. Shell scripts stand in for engines; engines/ has real ones. */
 
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -13,9 +12,9 @@ import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { runCli, type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
 import { headpondBin } from "./processes/role-process.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
-
 
 /** One worker with space for three of the weights files. */
 function withModels(

@@ -1,6 +1,5 @@
 /** Joining, renewal and revocation between masters in one process. A site connects to a worker of home, over TLS. */
 
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { Path } from "../base/path.ts";
@@ -23,6 +22,7 @@ import { normaliseUnderStoreUri, openUnderStore, redactUnderStoreOptions } from 
 import { TestMaster } from "./fixtures/master.ts";
 import { MemoryDisk } from "./memory/memory-disk.ts";
 import { startRelayingWorker } from "./memory/relaying-worker.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 30_000, intervalMs: 10 });
 
@@ -35,7 +35,6 @@ class SkippingClock extends NodeClock {
     return Date.now() + this.skippedMs;
   }
 }
-
 
 async function startHome(t: TestContext, { hasTls = true, hasAccess = true } = {}) {
   const clock = new SkippingClock();

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { ranges } from "./soak.ts";
 
-test("seeds are told as ranges", () => {
+test("seeds are printed as ranges", () => {
   assert.equal(ranges([3, 1, 2, 7, 10, 9]), "1-3, 7, 9-10");
 });
 

@@ -131,8 +131,8 @@ class FollowingWorker {
   knows(leader: Leader): void {
     const { version, workers } = leader.registry.list;
     assert.equal(this.follower.list.version, version, `${this.address.id} has the leader's list`);
-    const told = workers.map(({ id, place, data }) => ({ id, place, data }));
-    assert.deepEqual(this.follower.list.workers, told);
+    const reported = workers.map(({ id, place, data }) => ({ id, place, data }));
+    assert.deepEqual(this.follower.list.workers, reported);
   }
 }
 
@@ -208,7 +208,7 @@ test("an older worker gets whole lists", async () => {
   leader.close();
 });
 
-test("a fleet that registers over seconds is told of few lists, each worker as soon as a quiet fleet allows", async () => {
+test("a fleet that registers over seconds gets few lists, each worker as soon as a quiet fleet allows", async () => {
   const leader = new Leader();
   leader.lead(1);
   const ids = idsOf(300);

@@ -1,6 +1,5 @@
 /** Files that are nowhere but on workers (`workers://`), through real processes and kills. */
 
-import { polling } from "./until.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
@@ -9,6 +8,7 @@ import { KiB, MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type TestCluster, withCluster } from "./processes/cluster.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
+import { polling } from "./until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
@@ -32,7 +32,6 @@ async function receivedBytes(cluster: TestCluster, index: number): Promise<numbe
   const response = await fetch(`${door(cluster, index, "http")}/v1/status`);
   return ((await response.json()) as { readonly peerReceivedBytes: number }).peerReceivedBytes;
 }
-
 
 async function read(client: HeadpondClient, path: string): Promise<Buffer> {
   const file = await client.open(path);
@@ -186,7 +185,7 @@ test("what is written to workers:// survives the loss of all but one of its copi
   );
 });
 
-test("a full cluster refuses what it has no room for, and loses nothing of what it has", {
+test("a full cluster refuses what it has no space for, and loses nothing of what it has", {
   timeout: 300_000,
 }, async () => {
   const dirs = (index: number, directory: string) => [{ path: `${directory}/worker-${index}`, capacity: "40MiB" }];
@@ -206,7 +205,7 @@ test("a full cluster refuses what it has no room for, and loses nothing of what 
       }
       assert.ok(isHeadpondError(refused, "unavailable", "no-space", "under-store"), String(refused));
       assert.ok(written.files.size >= 4, `${written.files.size} files of 7 MiB, twice each, in 120 MiB`);
-      // Whoever reads needs room, too, and takes none from these.
+      // Whoever reads needs space, too, and takes none from these.
       await written.check(client);
       await Promise.all(cluster.workers.map((worker) => worker.process.stop("SIGKILL")));
       for (const index of cluster.workers.keys()) await cluster.restartWorker(index);
@@ -217,14 +216,11 @@ test("a full cluster refuses what it has no room for, and loses nothing of what 
         written.files.delete(path);
       }
       const bytes = random.bytes(7 * MiB);
-      await until(
-        "there is room again",
-        () =>
-          client.write("/runs/new", bytes).then(
-            () => true,
-            () => false,
-          ),
-        150_000,
+      await polling({ timeoutMs: 150_000, intervalMs: 100 })("there is space again", () =>
+        client.write("/runs/new", bytes).then(
+          () => true,
+          () => false,
+        ),
       );
       written.note("/runs/new", bytes);
       await written.check(client);

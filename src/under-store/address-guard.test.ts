@@ -94,11 +94,11 @@ test("no kind of store is looked for at a closed address, whether it is named, s
     ]),
   ];
   for (const [uri, options] of stores) {
-    const said = await head(uri, options).then(
+    const output = await head(uri, options).then(
       () => "it was asked",
       (error: unknown) => (isHeadpondError(error) ? `${error.code} ${error.message}` : String(error)),
     );
-    assert.match(said, /^denied .*link-local/, `${uri} ${JSON.stringify(options)}`);
+    assert.match(output, /^denied .*link-local/, `${uri} ${JSON.stringify(options)}`);
   }
   assert.equal(connections, 0);
 });

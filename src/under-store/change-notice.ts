@@ -13,28 +13,28 @@ export type ChangedObject =
 type Mounted = { readonly uri: string; readonly options: Readonly<Record<string, string>> };
 
 /** Returns the key relative to the mount (`""` for its root), or undefined if the object is outside the mount. */
-export function keyInMount({ uri, options }: Mounted, told: ChangedObject): string | undefined {
-  if (!uri.startsWith(`${told.store}://`)) return undefined;
-  switch (told.store) {
+export function keyInMount({ uri, options }: Mounted, changed: ChangedObject): string | undefined {
+  if (!uri.startsWith(`${changed.store}://`)) return undefined;
+  switch (changed.store) {
     case "s3":
     case "gs": {
-      const { bucket, prefix } = parseBucketUri(uri, told.store, "");
-      return bucket === told.bucket ? keyBelow(prefix, told.key) : undefined;
+      const { bucket, prefix } = parseBucketUri(uri, changed.store, "");
+      return bucket === changed.bucket ? keyBelow(prefix, changed.key) : undefined;
     }
     case "az": {
       const { container, host, prefix } = parseAzureUri(uri);
       const account = host?.split(".")[0] ?? options["accountName"];
-      const isOther = told.account !== undefined && account !== undefined && told.account !== account;
-      return container === told.container && !isOther ? keyBelow(prefix, told.key) : undefined;
+      const isOther = changed.account !== undefined && account !== undefined && changed.account !== account;
+      return container === changed.container && !isOther ? keyBelow(prefix, changed.key) : undefined;
     }
     case "hf": {
       const { repository } = parseHubUri(uri);
-      const { kind, name } = told.repository;
+      const { kind, name } = changed.repository;
       if (repository === undefined) return directoryOfRepository({ kind, name });
       return repository.kind === kind && repository.name.toLowerCase() === name.toLowerCase() ? "" : undefined;
     }
     default:
-      return told satisfies never;
+      return changed satisfies never;
   }
 }
 

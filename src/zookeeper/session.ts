@@ -86,7 +86,7 @@ export class Session {
   /** Sent, in order. */
   #sent: Pending[] = [];
   #lastSentMs = 0;
-  #lastHeardMs = 0;
+  #lastReceivedMs = 0;
   #timer: Timer | undefined;
   readonly #loop: Promise<void>;
 
@@ -244,7 +244,7 @@ export class Session {
     return new Promise((resolve) => {
       let wasConnected = false;
       const startedMs = clock.monotonicMs();
-      this.#lastHeardMs = startedMs;
+      this.#lastReceivedMs = startedMs;
       this.#lastSentMs = startedMs;
       const handshake = {
         lastZxid: this.#lastZxid,
@@ -254,7 +254,7 @@ export class Session {
       };
       const server = new ServerConnection(connection, handshake, {
         onWelcome: (welcome) => {
-          this.#lastHeardMs = clock.monotonicMs();
+          this.#lastReceivedMs = clock.monotonicMs();
           this.#welcome(server, welcome);
           wasConnected = this.#state === "connected";
         },
@@ -357,7 +357,7 @@ export class Session {
   }
 
   #reply({ xid, zxid, error }: ServerReply, body: JuteReader): void {
-    this.#lastHeardMs = this.#options.clock.monotonicMs();
+    this.#lastReceivedMs = this.#options.clock.monotonicMs();
     switch (xid) {
       case reservedXid.watchEvent: {
         const type = watchEventType(body.int());
@@ -394,7 +394,7 @@ export class Session {
     const isTakingUp = this.#state === "connecting" && this.#sessionId !== 0n;
     const readTimeoutMs = isTakingUp ? this.#connectMs : (2 / 3) * this.#negotiatedMs;
     const nowMs = clock.monotonicMs();
-    const silentMs = nowMs - this.#lastHeardMs;
+    const silentMs = nowMs - this.#lastReceivedMs;
     if (silentMs >= readTimeoutMs) {
       const message = `${server.remote} has not responded for ${Math.round(silentMs)} ms`;
       server.destroy(new HeadpondError("unavailable", `ZooKeeper: ${message}`));

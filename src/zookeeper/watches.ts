@@ -18,7 +18,7 @@ const kinds = [...oneShotKinds, "persistent", "recursive"] as const satisfies re
 const setWatchesBytes = 128 * 1024;
 
 /** Which one-shot watches an event sets off. */
-const heardBy: Readonly<Record<WatchEventType, readonly WatchKind[]>> = {
+const kindsTriggeredBy: Readonly<Record<WatchEventType, readonly WatchKind[]>> = {
   created: ["data", "exists"],
   changed: ["data", "exists"],
   deleted: ["data", "exists", "children"],
@@ -54,20 +54,20 @@ export class Watches {
   }
 
   fire(event: WatchEvent): void {
-    const heard = new Set<WatchListener>();
-    for (const kind of heardBy[event.type]) {
-      for (const listener of this.#listeners[kind].get(event.path) ?? []) heard.add(listener);
+    const triggered = new Set<WatchListener>();
+    for (const kind of kindsTriggeredBy[event.type]) {
+      for (const listener of this.#listeners[kind].get(event.path) ?? []) triggered.add(listener);
       this.#listeners[kind].delete(event.path);
     }
-    for (const listener of this.#listeners.persistent.get(event.path) ?? []) heard.add(listener);
+    for (const listener of this.#listeners.persistent.get(event.path) ?? []) triggered.add(listener);
     // Recursive watches fire for everything at and below their path, except for children-changed events.
     if (event.type !== "children") {
       for (const [path, listeners] of this.#listeners.recursive) {
         if (event.path !== path && !event.path.startsWith(path === "/" ? path : `${path}/`)) continue;
-        for (const listener of listeners) heard.add(listener);
+        for (const listener of listeners) triggered.add(listener);
       }
     }
-    for (const listener of heard) listener(event);
+    for (const listener of triggered) listener(event);
   }
 
   /** Requests that set all watches again, each of a bounded size. */
@@ -97,7 +97,7 @@ function emptyBatch(): Batch {
   return { data: [], exists: [], children: [], persistent: [], recursive: [] };
 }
 
-/** Servers before 3.6 know only watches that are heard once, and only `setWatches`. The Java client chooses alike (ClientCnxn.primeConnection). */
+/** Servers before 3.6 know only watches that fire once, and only `setWatches`. The Java client chooses alike (ClientCnxn.primeConnection). */
 function frameOf(batch: Batch, lastZxid: bigint): Buffer {
   const isOneShot = batch.persistent.length + batch.recursive.length === 0;
   const code = isOneShot ? operation.setWatches : operation.setWatches2;

@@ -19,7 +19,9 @@ const skip = !(await hasZooKeeper())
     ? false
     : "openssl is not installed: no certificate to test with";
 
-test("a session lives over TLS with certificates on both sides, and nobody without one gets in", { skip }, async () => {
+test("a session lives over TLS with certificates on both sides, and a client without one is refused", {
+  skip,
+}, async () => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-zk-tls-"));
   try {
     const ours = new Authority(directory, "ours");

@@ -1,6 +1,5 @@
 /** The client against three real servers: operations, and what happens when servers die, hang, or lose replies. */
 
-import { polling } from "../testing/until.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -17,6 +16,7 @@ import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { CuttableNetwork } from "../testing/memory/cuttable-network.ts";
 import { hasZooKeeper, withZooKeeper, type ZooKeeperEnsemble } from "../testing/processes/zookeeper-ensemble.ts";
+import { polling } from "../testing/until.ts";
 import { DigestMd5 } from "./digest-md5.ts";
 import { creatorAcl } from "./protocol.ts";
 import { ZooKeeper } from "./zookeeper.ts";
@@ -130,14 +130,14 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
       await assert.rejects(zookeeper.multi([{ kind: "remove", path: "/none", version: -1 }]), { code: "not-found" });
     }));
 
-  test("watches tell of changes once, persistent ones always, recursive ones of all below", () =>
+  test("watches report changes once, persistent ones always, recursive ones for all below", () =>
     using(client(), (zookeeper) =>
       using(client(), async (other) => {
-        const heard: string[] = [];
+        const received: string[] = [];
         const hear =
           (name: string) =>
           ({ type, path }: { type: string; path: string }): number =>
-            heard.push(`${name} ${type} ${path}`);
+            received.push(`${name} ${type} ${path}`);
         await zookeeper.exists("/watched", hear("once"));
         const stop = await zookeeper.addWatch("/watched", "persistent", hear("always"));
         await zookeeper.addWatch("/", "recursive", hear("below"));
@@ -147,14 +147,14 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
         await other.set("/watched/child", Buffer.from("x"));
         await other.remove("/watched/child");
         await zookeeper.sync("/watched");
-        await until(() => heard.includes("below deleted /watched/child"));
+        await until(() => received.includes("below deleted /watched/child"));
         stop();
         await other.set("/watched", Buffer.from("y"));
         await zookeeper.sync("/watched");
-        await until(() => heard.includes("below changed /watched"));
-        assert.equal(heard.filter((line) => line.startsWith("once")).length, 1);
+        await until(() => received.includes("below changed /watched"));
+        assert.equal(received.filter((line) => line.startsWith("once")).length, 1);
         assert.deepEqual(
-          heard.filter((line) => line.startsWith("always")),
+          received.filter((line) => line.startsWith("always")),
           ["always created /watched", "always children /watched", "always children /watched"],
         );
       }),
@@ -174,8 +174,8 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
     using(client(), (other) =>
       using(client(), async (zookeeper) => {
         await zookeeper.create("/outlives", undefined, { mode: "ephemeral" });
-        const heard: string[] = [];
-        await zookeeper.addWatch("/outlives", "persistent", ({ type }) => heard.push(type));
+        const received: string[] = [];
+        await zookeeper.addWatch("/outlives", "persistent", ({ type }) => received.push(type));
         const { sessionId } = zookeeper;
         // One after the other, so that the one it is connected with is among them, and a majority is always up.
         for (let i = 0; i < 3; i++) {
@@ -186,7 +186,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
         }
         assert.equal(zookeeper.sessionId, sessionId);
         assert.equal(zookeeper.state, "connected");
-        await until(() => heard.length >= 1);
+        await until(() => received.length >= 1);
       }),
     ));
 
@@ -210,7 +210,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
       });
     }));
 
-  test("a client that is cut off for longer than its session is told so, and its nodes are gone", () =>
+  test("a client that is cut off for longer than its session learns that it expired, and its nodes are gone", () =>
     using(client(), async (other) => {
       const network = new CuttableNetwork(new TcpNetwork());
       const zookeeper = client({ network });
@@ -268,7 +268,6 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
 function keepingOrder(): Random {
   for (let seed = 1; ; seed++) if (new Random(seed).shuffle([1, 2])[0] === 1) return new Random(seed);
 }
-
 
 /** As every user of a session does: what was lost with a connection is asked again. */
 async function retried<T>(ask: () => Promise<T>): Promise<T> {

@@ -69,7 +69,7 @@ export class ZooKeeper {
     return this.#session.state;
   }
 
-  /** Tells of changes from now on; the answer ends it. */
+  /** Reports changes from now on; the answer ends it. */
   onState(listener: (state: SessionState) => void): () => void {
     this.#listeners.add(listener);
     return () => void this.#listeners.delete(listener);
@@ -111,7 +111,7 @@ export class ZooKeeper {
     });
   }
 
-  /** `undefined`: there is no such node; a watch then tells of its creation. */
+  /** `undefined`: there is no such node; a watch then reports its creation. */
   exists(path: string, watch?: WatchListener): Promise<Stat | undefined> {
     checkNodePath(path);
     return this.#ask({
@@ -307,7 +307,7 @@ function readResults(
 ): readonly OperationResult[] {
   const errors: number[] = [];
   const results: OperationResult[] = [];
-  // A failed multi carries one error for each operation; a request that was not even looked into has no body.
+  // A failed multi carries one error for each operation; a request that was not even parsed has no body.
   while (!reader.isAtEnd) {
     const type = reader.int();
     const isEnd = reader.boolean();

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { isHeadpondError } from "../errors.ts";
 import { CallerRates } from "./caller-rates.ts";
 
-test("who asks too often is told when to come again, and the others are not held up", () => {
+test("a caller over its rate limit gets a retry time, and other callers are not delayed", () => {
   let nowMs = 0;
   const rates = new CallerRates(10, () => nowMs);
   const alice = { name: "alice", isPart: false };
@@ -32,7 +32,7 @@ test("who asks too often is told when to come again, and the others are not held
   for (let i = 0; i < 1000; i++) assert.equal(asks({ name: "w1", isPart: true }), 0);
 });
 
-test("without a limit nobody is counted", () => {
+test("without a limit no caller is counted", () => {
   const rates = new CallerRates(0, () => 0);
   for (let i = 0; i < 1000; i++) rates.take({ name: "alice", isPart: false });
 });

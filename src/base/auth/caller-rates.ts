@@ -1,5 +1,5 @@
 /**
- * Request rate limits per caller, by token buckets. A caller over its limit is told when to retry and does not affect
+ * Request rate limits per caller, by token buckets. A caller over its limit gets a retry time and does not affect
  * others. Cluster nodes are exempt. Pure except for the injected clock.
  */
 

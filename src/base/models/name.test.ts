@@ -19,7 +19,7 @@ const runs = { seed: 44, numRuns: 500 };
 const part = fc.stringMatching(/^[A-Za-z0-9]([._-]?[A-Za-z0-9]){0,5}$/);
 const name = fc.tuple(part, part).map((parts) => parts.join("/"));
 
-test("spellings that people bring mean the same name", () => {
+test("common spellings mean the same name", () => {
   const meant = parseModelName(`hf://acme/chat@${commit}`);
   for (const text of [` HF://acme/chat@${commit}\n`, `hf://acme/chat@${commit.toUpperCase()}/`]) {
     assert.deepEqual(parseModelName(text), meant, text);

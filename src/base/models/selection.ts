@@ -29,7 +29,7 @@ export function normalizeSelection(selection: FileSelection | undefined): FileSe
   return Object.keys(normal).length === 0 ? undefined : normal;
 }
 
-/** Whether `--weights onnx` adds this pattern, so that a user need not hear that it matches nothing. */
+/** Whether `--weights onnx` adds this pattern, so that a user is not warned that it matches nothing. */
 export function isImpliedPattern(pattern: string): boolean {
   return besideOnnx.includes(pattern);
 }

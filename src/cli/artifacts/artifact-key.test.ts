@@ -19,7 +19,7 @@ test("a GPU has one name, whether people, nvidia-smi or /proc write it", () => {
   for (const [written, name] of names) assert.equal(gpuName(written), name, written);
 });
 
-test("a key is the same in each way of writing it, and its directory tells it", () => {
+test("a key is the same in every spelling, and can be read from its directory", () => {
   const key = artifactKey({
     engine: "vLLM 0.12",
     gpu: "H100",

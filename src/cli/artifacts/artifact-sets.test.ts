@@ -135,7 +135,7 @@ test("thousands of small files are two objects", async () => {
   );
 });
 
-test("of machines that save the same at once one wins, all are told which, and nothing of the others stays", async () => {
+test("of machines that save the same set at once one wins, all learn which, and the others leave nothing", async () => {
   const clients = Array.from({ length: 4 }, () => connect({ masters: cluster.masters }));
   const saved = await Promise.all(
     clients.map(async (each, i) => save([await cacheOf(`cache-${i}`, { kernel: `of machine ${i}` })], `h${i}`, each)),
@@ -152,7 +152,7 @@ test("of machines that save the same at once one wins, all are told which, and n
   assert.equal(names.length, 2);
 });
 
-test("while a set is written nobody sees it, and what a crash would leave has its end", async () => {
+test("a set is invisible while it is written, and what a crash would leave expires", async () => {
   const { promise: until, resolve: release } = Promise.withResolvers<void>();
   const takeBack = cluster.store("/artifacts").inject({ operation: "write", times: 1, fault: { kind: "wait", until } });
   const saving = save([await cacheOf("vllm", { kernel: "code" })]);
@@ -173,7 +173,7 @@ test("while a set is written nobody sees it, and what a crash would leave has it
   assert.deepEqual(await expiries(), [undefined, undefined]);
 });
 
-test("without a mount nothing is made, and the way to one is told", async () => {
+test("without a mount nothing is created, and the error explains how to add one", async () => {
   const sets = new ArtifactSets({ client, root: "/elsewhere/sets" as Path, clock: new NodeClock(), signal });
   const trees = [await findTree(await cacheOf("vllm", { kernel: "code" }))];
   await assert.rejects(sets.save(owner, key, { trees, savedBy: "h1", facts: {} }), {
@@ -239,7 +239,7 @@ test("several directories go back to as many", async () => {
   assert.equal(await readFile(join(directory, "y/b"), "utf8"), "2");
 });
 
-test("a list tells each set with its model, version and key; one that was removed is gone", async () => {
+test("a listing shows each set with its model, version and key, and omits removed sets", async () => {
   await save([await cacheOf("vllm", { kernel: "code" })]);
   const [set, ...others] = await setsOf().list("/models" as Path);
   assert.deepEqual(others, []);
@@ -252,7 +252,7 @@ test("a list tells each set with its model, version and key; one that was remove
   assert.deepEqual(await setsOf().list("/models" as Path), []);
 });
 
-test("what another cluster has saved to the same store is no leftover, however seldom the store is looked at", async () => {
+test("a set that another cluster saved to the same store is no leftover, however seldom the store is synced", async () => {
   const shared = new ArtifactSets({ client, root: "/shared" as Path, clock: new NodeClock(), signal });
   await client.mount("/shared", "memory://shared", { options: { sync: "never" } });
   const set = `/shared/models/org/name/${owner.commit}/vllm-0.12,h100,tp4`;

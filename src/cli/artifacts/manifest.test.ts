@@ -61,7 +61,7 @@ test("a link may go up at its beginning only, and never above the directory", ()
     assert.equal(linkStaysInside(path, target), isInside, `${path} ${target}`);
 });
 
-test("what is no manifest, or of a later version, is told apart from what is refused", () => {
+test("an invalid or newer manifest is distinguished from a refused read", () => {
   assert.throws(() => parseManifest(Buffer.from("{"), "the set"), { code: "corrupt" });
   assert.throws(() => parseManifest(Buffer.from("null"), "the set"), { code: "unsupported" });
   assert.throws(() => parsed([file], { format: 2 }), { code: "unsupported", message: /upgrade Headpond/ });

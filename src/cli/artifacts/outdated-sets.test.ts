@@ -14,7 +14,7 @@ const setOf = (name: string, commit: string): ArtifactSet => {
   return { path: `/artifacts${model}/${commit}/x` as Path, model, commit, key, sizeBytes: 1, savedMs };
 };
 
-test("only sets of versions that nobody can ask for any more are outdated", async () => {
+test("only sets of versions that can no longer be requested are outdated", async () => {
   const cluster = await MemoryCluster.start();
   const client = connect({ masters: cluster.masters });
   const { signal } = new AbortController();

@@ -39,7 +39,7 @@ test("a list with names says the same as a map", () => {
   assert.deepEqual(read(text), read("clusters:\n  a: { masters: h1 }\n  b: { masters: [h2] }\n"));
 });
 
-test("what is wrong with a file of clusters is told with the right key, all at once", () => {
+test("all errors in a clusters file are reported at once, with their keys", () => {
   const wrong: readonly (readonly [string, RegExp])[] = [
     ["", /clusters\.yml: it names no cluster: write/],
     ["clusters:\n", /it names no cluster/],

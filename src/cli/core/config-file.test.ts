@@ -34,7 +34,7 @@ test("a file means the same in each encoding that editors save", async () => {
   await assert.rejects(read(Buffer.from(text, "latin1")), /c\.yaml: it is not UTF-8 text: save it as UTF-8/);
 });
 
-test("what is wrong with a file is told in one line, with the place", async () => {
+test("an error in a file is reported in one line, with its position", async () => {
   await assert.rejects(read("log: { level: warn }\nlog: { level: info }\n"), (error: Error) => {
     assert.match(error.message, /c\.yaml: Map keys must be unique at line 2, column 1$/);
     return true;

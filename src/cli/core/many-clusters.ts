@@ -13,7 +13,7 @@ export type ClusterAnswer<T> = { readonly cluster: string } & (
   | { readonly error: HeadpondError }
 );
 
-export type Question<T, Row> = {
+export type ClusterQuery<T, Row> = {
   /** Queries the cluster of the given context. */
   readonly ask: (context: Context) => Promise<T>;
   /** Prints the result of a single cluster. */
@@ -29,15 +29,15 @@ const partlyDone = 5;
 const unavailable = 4;
 
 /** Prints the result of one or all clusters. Returns the exit code: 5 if some failed, 4 if all did. */
-export async function queryClusters<T, Row>(context: Context, question: Question<T, Row>): Promise<number> {
+export async function queryClusters<T, Row>(context: Context, query: ClusterQuery<T, Row>): Promise<number> {
   const clusters = context.clusters();
   if (clusters === undefined) {
-    const answer = await question.ask(context);
-    context.output.result(answer, () => question.show(answer));
+    const answer = await query.ask(context);
+    context.output.result(answer, () => query.show(answer));
     return 0;
   }
-  const answers = await askAll(context, clusters, question.ask);
-  context.output.result(answers, () => showAnswers(context.output, answers, question));
+  const answers = await askAll(context, clusters, query.ask);
+  context.output.result(answers, () => showAnswers(context.output, answers, query));
   const missing = answers.filter((one) => "error" in one).length;
   return missing === 0 ? 0 : missing === answers.length ? unavailable : partlyDone;
 }
@@ -67,7 +67,7 @@ async function askAll<T>(
 export function showAnswers<T, Row>(
   output: Output,
   answers: readonly ClusterAnswer<T>[],
-  { rows, columns, order }: Pick<Question<T, Row>, "rows" | "columns" | "order">,
+  { rows, columns, order }: Pick<ClusterQuery<T, Row>, "rows" | "columns" | "order">,
 ): void {
   type Line = { readonly cluster: string; readonly row?: Row; readonly error?: HeadpondError };
   const answered = answers.flatMap((one): readonly Line[] =>

@@ -9,14 +9,14 @@ const { signal } = new AbortController();
 async function saidTo(line: string): Promise<string> {
   const words = line.split(" ");
   const program = await buildProgram(signal, words[0]);
-  let said = "";
+  let output = "";
   const listen = (command: Command): void => {
-    command.configureOutput({ writeErr: (text) => (said += text), writeOut: () => undefined });
+    command.configureOutput({ writeErr: (text) => (output += text), writeOut: () => undefined });
     command.commands.forEach(listen);
   };
   listen(program);
   await assert.rejects(program.parseAsync(words, { from: "user" }), line);
-  return said;
+  return output;
 }
 
 for (const [line, wanted] of [

@@ -63,7 +63,7 @@ export function workersOfInterest<W extends Pick<WorkerStatus, "state" | "proble
   return workers.toSorted((a, b) => rank(a) - rank(b)).slice(0, count);
 }
 
-type Question<T> = {
+type NodeQuery<T> = {
   readonly nodes: Nodes;
   readonly change?: LogLevelChange | undefined;
   readonly ask: (node: DiagnosedNode, options: CallOptions, name: NodeName) => Promise<T>;
@@ -73,7 +73,7 @@ type Question<T> = {
 export async function askNodes<T>(
   context: Context,
   status: ClusterStatus,
-  { nodes, change, ask }: Question<T>,
+  { nodes, change, ask }: NodeQuery<T>,
 ): Promise<Answer<T>[]> {
   const { signal, timeoutMs, output } = context;
   const options = { signal, timeoutMs };

@@ -100,9 +100,9 @@ async function mount(context: Context, flags: Flags, word: string, source: strin
       takesOver,
       credentials,
     };
-    await keep(plan, (ready) => (isChild ? tellParent({ status: ready }) : showMounted(context, ready)));
+    await keep(plan, (ready) => (isChild ? reportToParent({ status: ready }) : showMounted(context, ready)));
   } catch (error) {
-    if (isChild) tellParent({ error: toHeadpondError(explainSystemError(error) ?? error).toJSON() });
+    if (isChild) reportToParent({ error: toHeadpondError(explainSystemError(error) ?? error).toJSON() });
     throw error;
   }
 }
@@ -125,7 +125,7 @@ function startKeeper(keepers: Keepers): Promise<MountStatus> {
   }).finally(() => child.unref());
 }
 
-function tellParent(outcome: Outcome): void {
+function reportToParent(outcome: Outcome): void {
   if (process.connected) process.send?.(outcome, () => process.connected && process.disconnect?.());
 }
 

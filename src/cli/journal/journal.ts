@@ -125,10 +125,10 @@ async function logAt(named: string): Promise<string> {
 function electionFact(election: JournalStatus["election"]): readonly (readonly [string, string])[] {
   if (election === undefined) return [];
   const { connected, candidates, problem } = election;
-  const says = connected
+  const summary = connected
     ? `${candidates} masters take part`
     : "ZooKeeper does not answer: no other master can take over";
-  return [["election", problem ?? says]];
+  return [["election", problem ?? summary]];
 }
 
 /** Shows the status from the store alone, which has no leader or applied index. */

@@ -18,7 +18,7 @@ import { defaultRetryLimits, SharedObjects } from "../../journal/shared/objects.
 import { SharedDirectory } from "../../journal/stores/shared-directory.ts";
 import { headpond } from "../../testing/faults/journal-move.ts";
 
-test("the state of a shared log is told by its store alone, and another cluster can begin with it", async () => {
+test("the state of a shared log is read from its store alone, and another cluster can start from it", async () => {
   const root = await mkdtemp(join(tmpdir(), "headpond-store-"));
   const clock = new NodeClock();
   const store = await SharedDirectory.open({ root, disk: new NodeDisk(), clock, logger: silentLogger });
@@ -50,9 +50,9 @@ test("the state of a shared log is told by its store alone, and another cluster 
 
     const next = join(root, "next");
     await mkdir(next);
-    const told = await headpond("journal", "restore", `file://${root}`, "--store", `file://${next}`);
-    assert.match(told, /as of entry +3 of 3/);
-    assert.match(told, /with this as journal\.zookeeper\.store/);
+    const reported = await headpond("journal", "restore", `file://${root}`, "--store", `file://${next}`);
+    assert.match(reported, /as of entry +3 of 3/);
+    assert.match(reported, /with this as journal\.zookeeper\.store/);
     assert.match(await headpond("journal", "status", "--store", `file://${next}`), /1 to 3/);
     // The options are of both stores.
     const sync = ["--store-option", "nothing=there"];

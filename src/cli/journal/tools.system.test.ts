@@ -64,7 +64,7 @@ test("a backup of a running master is restored, whole and as of an earlier entry
   });
 });
 
-test("the last of three masters begins a new cluster, and is told what may be lost", { timeout }, async () => {
+test("the last of three masters starts a new cluster, with a warning of what may be lost", { timeout }, async () => {
   await withMasters(3, async ({ directory, masters, run, json }) => {
     await json("fs", "mkdir", "/kept");
     const taken = await json<{ master: string }>("journal", "backup", join(directory, "backup"));
@@ -194,7 +194,7 @@ async function useSharedTools(directory: string, { uri, options }: Store): Promi
 const s3 = await findS3Server();
 const noZooKeeper = (await hasZooKeeper()) ? false : "zookeeper (Debian) is not installed";
 
-test("masters over a shared directory are backed up, restored, repaired, compared and looked into", {
+test("masters over a shared directory are backed up, restored, repaired, compared and inspected", {
   timeout,
   skip: noZooKeeper,
 }, async () => {
@@ -207,7 +207,7 @@ test("masters over a shared directory are backed up, restored, repaired, compare
   }
 });
 
-test("masters over a bucket are backed up, restored, repaired, compared and looked into", {
+test("masters over a bucket are backed up, restored, repaired, compared and inspected", {
   timeout,
   skip: "missing" in s3 ? s3.missing : noZooKeeper,
 }, async () => {

@@ -1,6 +1,5 @@
 /** Hub models through the commands of a real process: revisions as files, the user's token, aliases and settings. */
 
-import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -11,6 +10,7 @@ import { connect } from "../../client/connect.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
 import { freePortBlock, type ServerProcess, startRole } from "../../testing/processes/role-process.ts";
+import { polling } from "../../testing/until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
 

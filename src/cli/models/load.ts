@@ -142,14 +142,14 @@ export function addLoad({ program, signal }: Commands): void {
       context.output.result(freed, () => {
         context.output.line(`freed ${formatBytes(freed.bytes)} of ${formatCount(freed.files, "file")}`);
         const { skippedPinned, skippedLoading = 0, skippedInUse = 0, skippedLeased = 0 } = freed;
-        const say = (count: number, one: string, many: string, more: string): void => {
+        const noteSkipped = (count: number, one: string, many: string, more: string): void => {
           if (count > 0) context.output.line(`${formatCount(count, one, many)} ${more}`);
         };
-        say(skippedPinned, "pinned file was", "pinned files were", "kept");
-        say(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
+        noteSkipped(skippedPinned, "pinned file was", "pinned files were", "kept");
+        noteSkipped(skippedLoading, "file is", "files are", "being loaded and kept: cancel the job first");
         const more = "open on the machines of workers, or linked there: freed when that ends";
-        say(skippedInUse, "file is", "files are", more);
-        say(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
+        noteSkipped(skippedInUse, "file is", "files are", more);
+        noteSkipped(skippedLeased, "file is", "files are", "leased: freed when the leases end (headpond leases ls)");
       });
     });
 }

@@ -12,7 +12,7 @@ import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
-import { type Question, queryClusters } from "../core/many-clusters.ts";
+import { type ClusterQuery, queryClusters } from "../core/many-clusters.ts";
 import { modelAtSites, showModelsAtSites, sitesOf } from "../core/site-views.ts";
 
 /** Holders of leases that `models ls` names in one row. */
@@ -79,7 +79,7 @@ type ModelInRegion = {
 /** The table for several clusters, sorted so that the rows of one model are adjacent. */
 function picture({
   output,
-}: Context): Pick<Question<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
+}: Context): Pick<ClusterQuery<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
   const readyOf = ({ places }: ModelInRegion): number => places.filter(({ state }) => state === "READY").length;
   return {
     rows: regionsOf,

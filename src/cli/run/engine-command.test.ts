@@ -90,7 +90,7 @@ test("a companion gets the quantization that the engine's arguments name for it,
   assert.equal(companionWeights(command, "a/other", "a/other"), "auto");
 });
 
-test("a repository that is named only as a tokenizer brings no weights", () => {
+test("a repository that is named only as a tokenizer loads no weights", () => {
   assert.equal(companionWeights(argv("vllm serve a/b --tokenizer a/base"), "a/base", "a/base"), "none");
   assert.equal(companionWeights(argv("e --tokenizer_path=a/base@v1 --port 1"), "a/base@v1", "a/base"), "none");
   assert.equal(companionWeights(argv('e --tokenizer a/c --speculative-config {"model":"a/c"}'), "a/c", "a/c"), "auto");

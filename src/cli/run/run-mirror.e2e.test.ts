@@ -1,6 +1,8 @@
-/** The mirror of `headpond run`, with real processes. The test makes the requests of an engine that only waits. */
+/**
+ * The mirror of `headpond run`, with real processes and the chart's security. The test makes the requests of an engine
+ * that only waits.
+ */
 
-import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,9 +14,9 @@ import { connect } from "../../client/connect.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { type TestCluster, withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { headpondBin } from "../../testing/processes/role-process.ts";
+import { polling } from "../../testing/until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
-
 
 /** Runs until it is disposed of. `words` are those of `run`, and `args` those of the engine. */
 async function startEngine(cluster: TestCluster, words: string, args = "", variables: Record<string, string> = {}) {
@@ -32,7 +34,12 @@ async function startEngine(cluster: TestCluster, words: string, args = "", varia
     "sh",
     ...args.split(" "),
   ];
-  const env = { PATH: process.env["PATH"], HF_HOME: join(cluster.directory, "image"), ...variables };
+  const env = {
+    PATH: process.env["PATH"],
+    HF_HOME: join(cluster.directory, "image"),
+    ...cluster.security?.environment,
+    ...variables,
+  };
   const engine = spawn(process.execPath, command, { stdio: ["pipe", "pipe", "inherit"], env });
   const exited = once(engine, "exit");
   const [line] = await Promise.race([once(createInterface({ input: engine.stdout }), "line"), exited]);
@@ -74,7 +81,7 @@ test("an engine under run stays online", async (t) => {
     await writeModel(join(store, "acme/sql/v1"), adapter("v1"));
     const kernel = { "refs/v1": "0".repeat(40), [`snapshots/${"0".repeat(40)}/build/a.py`]: "pass" };
     await writeModel(join(cluster.directory, "image/hub/kernels--image--fast"), kernel);
-    await using client = connect({ masters: cluster.masterAddress });
+    await using client = connect({ masters: cluster.masterAddress, ...cluster.security?.client });
     await client.mount("/models", `file://${store}`);
     await client.aliases.set("/models/acme/sql@prod", "/models/acme/sql/v1");
     const leased = async (): Promise<string[]> => (await client.leases.list()).map(({ path }) => path);
@@ -134,7 +141,7 @@ test("an engine under run stays online", async (t) => {
       assert.equal(await engine.text("/acme/m/resolve/main/pytorch_model.bin"), "pickle");
     });
 
-    await t.test("an alias in the arguments is a companion, and a tokenizer brings no weights", async () => {
+    await t.test("an alias in the arguments is a companion, and a tokenizer loads no weights", async () => {
       assert.equal(engine.filled, "--lora-modules sql=acme/sql --tokenizer acme/base");
       assert.equal(await engine.text("/acme/sql/resolve/main/adapter_config.json"), "v1");
       assert.deepEqual(await engine.listed("acme/base"), ["tokenizer.json"]);
@@ -177,5 +184,5 @@ test("an engine under run stays online", async (t) => {
       assert.equal(await engine.text("/acme/m/resolve/main/model.safetensors"), "safe");
     });
   };
-  await withCluster(1, onCluster, { worker, environment: { HEADPOND_HUB_ENDPOINT: hub.endpoint } });
+  await withCluster(1, onCluster, { secure: true, worker, environment: { HEADPOND_HUB_ENDPOINT: hub.endpoint } });
 });

@@ -20,7 +20,7 @@ export type Rollout =
 export type RolloutOptions = {
   readonly clock: Clock;
   readonly signal: AbortSignal;
-  /** Called after every look at a rollout that has not ended. */
+  /** Called after every check of a rollout that has not ended. */
   readonly onWaiting: (reason: string) => Promise<void> | void;
 };
 

@@ -77,7 +77,7 @@ const magic = "HPFUSE\0\0";
 const formats = { readOnly: 1, writable: 2 };
 /** The kernel refuses smaller buffers, and fits BATCH_FORGET to the size. */
 export const slotBytes = 8 * KiB;
-/** In a writable mount, the kernel refuses a buffer without room for the largest WRITE. */
+/** In a writable mount, the kernel refuses a buffer without space for the largest WRITE. */
 export const largeSlotBytes = transferBytesMax + 64 * KiB;
 /** Offsets in the header. */
 export const at = {

@@ -1,4 +1,4 @@
-/** Encodes FUSE replies and notifications. Every message starts with room for its header, which `seal` fills. Pure. */
+/** Encodes FUSE replies and notifications. Every message starts with space for its header, which `seal` fills. Pure. */
 
 import { type Errno, errno, type Request, transferBytesMax } from "./protocol.ts";
 
@@ -93,7 +93,7 @@ export function initReply(
   // No limit on background requests: reads that wait for one store would otherwise hold up all other files.
   body.writeUInt16LE(0xffff, 16);
   body.writeUInt16LE(0xffff, 18);
-  // The largest write, which the buffer of every request must have room for.
+  // The largest write, which the buffer of every request must have space for.
   body.writeUInt32LE(isWritable ? transferBytesMax : 4096, 20);
   // Times have a granularity of milliseconds.
   body.writeUInt32LE(1_000_000, 24);

@@ -38,7 +38,7 @@ test("what is public is asked for once for all callers, and stays so while no ma
   assert.deepEqual(await callers.authorize(directory, "acme/tiny", reader), { license: "mit" });
 });
 
-test("what is gated is judged for each caller, and nobody has it without a word of the Hub", async () => {
+test("access to a gated model is checked for each caller, and needs the Hub's approval", async () => {
   let isAway = false;
   const { callers, clock, asked } = callersWith(() => {
     if (isAway) throw away;
@@ -52,7 +52,7 @@ test("what is gated is judged for each caller, and nobody has it without a word 
   await assert.rejects(callers.authorize(directory, "acme/tiny", reader), { code: "unavailable" });
 });
 
-test("a model that is not public any more is not served by what was said before", async () => {
+test("a model that is no longer public is not served from an earlier decision", async () => {
   let isGated = false;
   const { callers, clock } = callersWith(() => {
     if (!isGated) return {};

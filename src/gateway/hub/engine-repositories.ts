@@ -46,7 +46,7 @@ export type EngineRepositoriesParts = {
   readonly named: readonly NamedRepository[];
   /** Overrides the masters' `hub.*` settings. */
   readonly hub?: Partial<HubSettings> | undefined;
-  /** The Hub that the engine was told to use. If the cluster's is another, that has other repositories by these names. */
+  /** The Hub that the engine was configured to use. If the cluster's is another, that has other repositories by these names. */
   readonly ownEndpoint?: string | undefined;
   readonly clock: Clock;
 };
@@ -66,8 +66,8 @@ export class EngineRepositories {
   readonly #local = new Map<string, Promise<HubCommit<LocalFile>>>();
   readonly #inCluster = new Map<string, Promise<ClusterCommit>>();
   readonly #unselected: BoundedMap<string, Promise<ClusterCommit | undefined>>;
-  /** Commits that the engine was told of. It asks for their files next, even if the directory has changed by then. */
-  readonly #told = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
+  /** Commits that the engine has been given. It asks for their files next, even if the directory has changed by then. */
+  readonly #announced = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
   /** What each branch, tag or alias meant when the masters last answered. */
   readonly #last = new BoundedMap<string, ClusterCommit>({ entriesMax: commitsMax });
   #outageEndMs = Number.NEGATIVE_INFINITY;
@@ -148,8 +148,8 @@ export class EngineRepositories {
   async resolve(repository: HubRepository, revision: string, access: EngineAccess): Promise<ClusterCommit> {
     if (!repository.name.split("/").every(isRepositoryNamePart)) throw repositoryNotFound(repository.name);
     const key = keyOf(repository, normalRevision(revision));
-    const told = this.#told.get(key);
-    if (told !== undefined) return told;
+    const announced = this.#announced.get(key);
+    if (announced !== undefined) return announced;
     const last = this.#last.get(key);
     if (last !== undefined && this.#deps.clock.monotonicMs() < this.#outageEndMs) {
       void this.#probe(repository, revision, access);
@@ -177,7 +177,7 @@ export class EngineRepositories {
       const { listed = await access.client.revision(found.path, "main", call), ...located } = found;
       const commit = new HubCommit({ ...listed, commit: found.commit }, found.source === "hub");
       const answer = { commit, resolved: { ...located, version: listed.commit } };
-      this.#told.set(keyOf(repository, found.commit), answer);
+      this.#announced.set(keyOf(repository, found.commit), answer);
       this.#last.set(key, answer);
       this.#outageEndMs = Number.NEGATIVE_INFINITY;
       return answer;

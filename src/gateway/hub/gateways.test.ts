@@ -54,17 +54,17 @@ test("a listing comes whole, so that no proxy can lead a client astray; who asks
   );
 });
 
-test("names of repositories are each told once, whatever the page", async () => {
+test("each repository name is listed once, whatever the page", async () => {
   for (const name of ["pages/x", "pages/y", "pages-b/z", "pages.c/w"])
     world.cluster.put(`/models/${name}/config.json`, "{}");
-  const told: string[] = [];
+  const reported: string[] = [];
   let target: string | undefined = "/api/models?search=page&limit=1";
   while (target !== undefined) {
     const { body, headers } = await get(target);
-    told.push(...(JSON.parse(body) as { id: string }[]).map(({ id }) => id));
+    reported.push(...(JSON.parse(body) as { id: string }[]).map(({ id }) => id));
     target = /<http:\/\/[^/]+([^>]+)>/.exec(headers.get("link") ?? "")?.[1];
   }
-  assert.deepEqual(told.sort(), ["pages-b/z", "pages.c/w", "pages/x", "pages/y"]);
+  assert.deepEqual(reported.sort(), ["pages-b/z", "pages.c/w", "pages/x", "pages/y"]);
 });
 
 test("what tools have left in a directory is neither listed nor served", async () => {
@@ -195,7 +195,7 @@ test("HEAD is answered as GET is, with a range too", async () => {
   world.cluster.put("/models/acme/heads/x.bin", "0123456789");
   const target = "/acme/heads/resolve/main/x.bin";
   for (const range of ["bytes=2-4", "bytes=20-", undefined]) {
-    const told = await Promise.all(
+    const reported = await Promise.all(
       ["GET", "HEAD"].map(async (method) => {
         const { status, headers } = await get(target, {
           method,
@@ -207,8 +207,8 @@ test("HEAD is answered as GET is, with a range too", async () => {
         ];
       }),
     );
-    if (range !== "bytes=20-") assert.deepEqual(told[0], told[1], String(range));
-    assert.equal(told[0]?.[0], told[1]?.[0]);
+    if (range !== "bytes=20-") assert.deepEqual(reported[0], reported[1], String(range));
+    assert.equal(reported[0]?.[0], reported[1]?.[0]);
   }
 });
 
@@ -226,7 +226,7 @@ test("who asks for main while it is replaced gets what has taken its place, not 
   assert.equal((await get(`/acme/live/resolve/${sha}/config.json`)).code, "RevisionNotFound");
 });
 
-test("the reason why a repository cannot be shown is told, not that it is not there", async () => {
+test("a repository that cannot be shown gets its reason, and is not reported as missing", async () => {
   const clock = new NodeClock();
   const refuse = async (): Promise<never> => {
     throw new HeadpondError("invalid", "/models/acme/huge has more than 150000 files: take its directories one by one");

@@ -119,21 +119,24 @@ test("stock clients work against a real cluster, through changes and without a m
         assert.equal(await text(before), String(model["config.json"]));
       });
 
-      await t.test("an older commit whose bytes nobody holds is gone, and never answered with others", async () => {
-        await writeFile(path.join(store, "acme/falls/onnx/a model.bin"), random.bytes(80_000));
-        await cluster.run("fs", "sync", "/models/acme/falls", "--recursive");
-        const before = (await info("main")).sha;
-        await writeFile(path.join(store, "acme/falls/onnx/a model.bin"), random.bytes(90_000));
-        await cluster.run("fs", "sync", "/models/acme/falls", "--recursive");
-        assert.notEqual((await info("main")).sha, before);
-        for (const method of ["HEAD", "GET"]) {
-          const target = `${endpoint}/acme/falls/resolve/${before}/onnx/a%20model.bin`;
-          const response = await fetch(target, { method });
-          await response.arrayBuffer();
-          assert.equal(response.status, 404, method);
-          assert.equal(response.headers.get("x-error-code"), "RevisionNotFound");
-        }
-      });
+      await t.test(
+        "an older commit whose bytes are not cached is gone, and never answered with other bytes",
+        async () => {
+          await writeFile(path.join(store, "acme/falls/onnx/a model.bin"), random.bytes(80_000));
+          await cluster.run("fs", "sync", "/models/acme/falls", "--recursive");
+          const before = (await info("main")).sha;
+          await writeFile(path.join(store, "acme/falls/onnx/a model.bin"), random.bytes(90_000));
+          await cluster.run("fs", "sync", "/models/acme/falls", "--recursive");
+          assert.notEqual((await info("main")).sha, before);
+          for (const method of ["HEAD", "GET"]) {
+            const target = `${endpoint}/acme/falls/resolve/${before}/onnx/a%20model.bin`;
+            const response = await fetch(target, { method });
+            await response.arrayBuffer();
+            assert.equal(response.status, 404, method);
+            assert.equal(response.headers.get("x-error-code"), "RevisionNotFound");
+          }
+        },
+      );
 
       await t.test(
         "with the master killed, a commit that was asked for before still arrives whole",

@@ -92,7 +92,7 @@ async function head(repository: string): Promise<string> {
   return parse(await send("GET", `/api/models/${repository}`)).sha;
 }
 
-test("the first question of every run of hf is answered so that it is not asked again for a day", async () => {
+test("the first request of every run of hf is answered so that it is not repeated for a day", async () => {
   const answer = await send("GET", "/api/agent-harnesses");
   assert.deepEqual(parse(answer), { standardEnvVars: [], harnesses: {} });
 });
@@ -103,7 +103,7 @@ test("whoami succeeds only with a token", async () => {
   assert.equal(parse(answer).type, "user");
 });
 
-test("a repository is told with its commit and all its files", async () => {
+test("a repository is described with its commit and all its files", async () => {
   for (const suffix of [
     "",
     "/revision/main",
@@ -218,18 +218,18 @@ test("HEAD and GET of a file carry commit, etag and size", async () => {
   const sha = await head("acme/tiny");
   for (const route of [`resolve/${sha}`, "resolve/main", "raw/main"]) {
     const target = `/acme/tiny/${route}/model.safetensors`;
-    const told = await send("HEAD", target, { "accept-encoding": "identity" });
-    assert.equal(told.status, 200);
-    assert.equal(told.headers["x-repo-commit"], sha);
-    assert.equal(told.headers.etag, `"${sha256}"`);
-    assert.equal(told.headers["x-linked-etag"], `"${sha256}"`);
-    assert.equal(told.headers["x-linked-size"], String(weights.length));
-    assert.equal(told.headers["content-length"], String(weights.length));
-    assert.equal(told.body.length, 0);
+    const reported = await send("HEAD", target, { "accept-encoding": "identity" });
+    assert.equal(reported.status, 200);
+    assert.equal(reported.headers["x-repo-commit"], sha);
+    assert.equal(reported.headers.etag, `"${sha256}"`);
+    assert.equal(reported.headers["x-linked-etag"], `"${sha256}"`);
+    assert.equal(reported.headers["x-linked-size"], String(weights.length));
+    assert.equal(reported.headers["content-length"], String(weights.length));
+    assert.equal(reported.body.length, 0);
     const got = await send("GET", target, { "accept-encoding": "gzip, deflate" });
     assert.equal(got.status, 200);
     assert.equal(got.headers["content-encoding"], undefined);
-    assert.equal(got.headers.etag, told.headers.etag);
+    assert.equal(got.headers.etag, reported.headers.etag);
     assert.deepEqual(got.body, weights);
   }
   const small = await send("HEAD", "/acme/tiny/resolve/main/config.json");
@@ -264,14 +264,14 @@ test("a download that was refused its last block does not get the rest, but the 
   world.cluster.put(`/models/${key}`, weights, { sha256: true });
 });
 
-test("an empty file asked for its first byte tells its size", async () => {
+test("a request for the first byte of an empty file returns its size", async () => {
   const { status, headers, body } = await send("GET", "/acme/tiny/resolve/main/empty", { range: "bytes=0-0" });
   assert.equal(status, 200);
   assert.equal(headers["content-range"], "bytes */0");
   assert.equal(body.length, 0);
 });
 
-test("a file of more than 50 GB does not tell its size to HEAD, but does to GET", async () => {
+test("the size of a file of more than 50 GB is sent for GET, but not for HEAD", async () => {
   const store = world.cluster.store("/models");
   world.cluster.put("/models/acme/huge/model.bin", "");
   const fault = { kind: "wrong-size", deltaBytes: 60_000_000_000 } as const;
@@ -406,7 +406,7 @@ test("names outside the repository are refused", async () => {
   assert.equal((await send("DELETE", "/acme/tiny/resolve/main/x")).status, 405);
 });
 
-test("many clients that ask for the same revision at once are answered by few questions, none of them too old", async () => {
+test("many concurrent requests for one revision share a few recent lookups", async () => {
   const { cluster } = world;
   cluster.put("/models/acme/crowd/x", "1");
   // A question takes a while, so that others come meanwhile.

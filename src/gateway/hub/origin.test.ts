@@ -50,7 +50,7 @@ const errorOf = (answer: Response): readonly [number, string | null] => [
   answer.headers.get("x-error-code"),
 ];
 
-test("a model that nobody mounted comes from the Hub, under its own commit and ids", async () => {
+test("an unmounted model comes from the Hub, under its own commit and ids", async () => {
   const commit = hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights });
   hub.setTraits("acme/tiny", { license: "mit", tags: ["transformers"] });
   await start();

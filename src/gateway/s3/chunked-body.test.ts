@@ -45,7 +45,7 @@ async function decode(
   };
   const pieces: Uint8Array[] = [];
   let trailers = {};
-  const onTrailers = (told: Readonly<Record<string, string>>): void => void (trailers = told);
+  const onTrailers = (reported: Readonly<Record<string, string>>): void => void (trailers = reported);
   for await (const piece of decodeChunks({ source: source(), signing: options.signing, hasTrailer, onTrailers })) {
     pieces.push(piece);
   }

@@ -197,7 +197,7 @@ test("an empty directory is a key with a slash, and none that has anything in it
   assert.equal((await send("HEAD", "/models/org/m/empty/")).status, 404);
 });
 
-test("wrong questions are told so, and a limit of none is an empty page", async () => {
+test("invalid requests are refused, and a limit of zero gives an empty page", async () => {
   const code = async (query: string): Promise<string | undefined> => codeOf(await send("GET", `/datasets?${query}`));
   assert.equal(await code("max-keys=-1"), "InvalidArgument");
   assert.equal(await code("list-type=2&continuation-token=%21"), "InvalidArgument");
@@ -235,7 +235,7 @@ test("keys that no path can have are absent, and leave the bucket in no spelling
   assert.equal(codeOf(await send("GET", "/%2e%2e/x")), "InvalidBucketName");
 });
 
-test("without a signature nothing is told, not even what there is", async () => {
+test("an unsigned request reveals nothing, not even what exists", async () => {
   for (const target of ["/", "/models", "/none", "/models/org/m/config.json", "/models/none"]) {
     const answer = await sendRaw(world.s3, "GET", target);
     assert.equal(answer.status, 403, target);
@@ -255,7 +255,7 @@ test("a thousand connections read one object at once, each its own range", async
   await Promise.all(Array.from({ length: 1000 }, read));
 });
 
-test("a client hears at once that it is answered, however long the store takes for the first block", async () => {
+test("a client gets the response headers at once, however long the store takes for the first block", async () => {
   world.cluster.put("/models/slow.bin", big);
   const clear = world.cluster.store("/models").inject({ operation: "read", key: "slow.bin", fault: { kind: "hang" } });
   const target = "/models/slow.bin";

@@ -42,7 +42,7 @@ const Bucket = "models";
 const uploadRoomBytes = 24 * MiB;
 
 before(async () => {
-  world = await startMemoryGateways({ s3UploadRoomBytes: uploadRoomBytes });
+  world = await startMemoryGateways({ s3UploadCapacityBytes: uploadRoomBytes });
   const credentials = { accessKeyId: "headpond", secretAccessKey: "headpond" };
   client = new S3Client({ endpoint: world.s3, region: "eu-west-1", credentials, forcePathStyle: true, maxAttempts: 1 });
 });
@@ -74,7 +74,7 @@ async function refusal(request: Promise<unknown>): Promise<string | undefined> {
   );
 }
 
-test("what the SDK puts is in the under store, and everybody has the same ETag for it", async () => {
+test("an object that the SDK puts is in the under store, with the same ETag for every client", async () => {
   const bytes = randomBytes(5 * MiB + 1);
   const { ETag } = await put("run/7/weights.bin", bytes);
   assert.equal(await get("run/7/weights.bin"), bytes.toString("latin1"));
@@ -207,7 +207,7 @@ test("a removal under a condition never takes what was written meanwhile", async
   assert.equal(await refusal(late), "PreconditionFailed");
 });
 
-test("each object has one version, and tells its attributes", async () => {
+test("each object has one version, and returns its attributes", async () => {
   const { ETag = "" } = await put("versioned/é", "12345");
   const { Versions = [] } = await client.send(new ListObjectVersionsCommand({ Bucket, Prefix: "versioned/" }));
   assert.deepEqual(
@@ -216,9 +216,9 @@ test("each object has one version, and tells its attributes", async () => {
   );
   const ObjectAttributes: ObjectAttributes[] = ["ETag", "ObjectSize", "Checksum"];
   const attributes = new GetObjectAttributesCommand({ Bucket, Key: "versioned/é", ObjectAttributes });
-  const told = await client.send(attributes);
-  assert.deepEqual([told.ETag, told.ObjectSize], [ETag.replaceAll('"', ""), 5]);
-  assert.equal(told.Checksum?.ChecksumSHA256, createHash("sha256").update("12345").digest("base64"));
+  const reported = await client.send(attributes);
+  assert.deepEqual([reported.ETag, reported.ObjectSize], [ETag.replaceAll('"', ""), 5]);
+  assert.equal(reported.Checksum?.ChecksumSHA256, createHash("sha256").update("12345").digest("base64"));
 });
 
 test("of many who write only if there is none, or only if it is still that one, each time one wins", async () => {
@@ -386,7 +386,7 @@ test("an upload in parts becomes one object, in the order of their numbers", asy
   assert.equal(world.uploads.usedBytes, 0, "its parts are gone");
 });
 
-test("parts have a limit of room, which an aborted upload gives back", async () => {
+test("parts have a space limit, and an aborted upload frees its share", async () => {
   const upload = await begin("large.bin");
   const target = (part: number): string => `/models/large.bin?partNumber=${part}&uploadId=${upload.UploadId}`;
   const body = Buffer.alloc(10 * MiB);
@@ -414,7 +414,7 @@ test("an upload answers to its own key only, and ids are nothing but ids", async
   for (const text of ["0", "10001", "-1", "x", ""]) assert.equal(codeOf(await number(text)), "InvalidArgument", text);
 });
 
-test("while the worker that has an upload is away, clients hear that they may try again, for a day", async () => {
+test("while the worker that has an upload is away, clients get a retryable error, for a day", async () => {
   const code = async (begunMs: number): Promise<string | undefined> => {
     const id = `${Buffer.from("away").toString("base64url")}.${begunMs.toString(36)}.${"0".repeat(32)}`;
     return codeOf(await send("PUT", `/models/parts?partNumber=1&uploadId=${id}`, { body: "x" }));

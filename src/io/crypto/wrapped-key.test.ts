@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { pack, Receiver } from "./wrapped-key.ts";
 
-test("a parcel is opened by its receiver, and by nobody else", () => {
+test("only its recipient can unwrap a wrapped key", () => {
   const [receiver, other] = [new Receiver(), new Receiver()];
   const parcel = pack("geheim ☃", receiver.address);
   assert.equal(receiver.unpack(parcel), "geheim ☃");

@@ -43,7 +43,7 @@ test("a file is in use while anybody has it open, by whatever name, in whatever 
   });
 });
 
-test("nobody who opens a file just when it is looked at comes to harm, nor do we", {
+test("a file that is opened during the check harms neither the opener nor the checker", {
   skip: !hasLeases && "needs Linux and koffi",
 }, async () => {
   await withDirectory(async (directory) => {

@@ -62,7 +62,7 @@ test("a copy has the head, the runs and zeros between them, and its sum is that 
   }
 });
 
-test("what is not copied takes no room on the disk", async (t) => {
+test("what is not copied takes no disk space", async (t) => {
   const directory = await temporaryDirectory(t);
   const copier = new RateLimitedCopier({ disk: new NodeDisk(), clock: new NodeClock(), limits: fast });
   const sizeBytes = 64 * MiB;

@@ -59,7 +59,7 @@ const gatheredBytesMax = 128 * 1024;
 const selfTestBytesMin = 256 * 1024;
 
 /** Receives bytes that are no longer wanted. */
-const nowhere = Buffer.allocUnsafeSlow(firstReadBytes);
+const discardBuffer = Buffer.allocUnsafeSlow(firstReadBytes);
 
 export class HttpClientConnection {
   readonly origin: Origin;
@@ -264,7 +264,7 @@ export class HttpClientConnection {
 
   destroy(): void {
     // Pending records are still decrypted into the last buffer, which may have a new owner: redirect them.
-    if (this.#isEncrypted && this.#isInPlace) replaceReadBuffer(this.#socket, nowhere);
+    if (this.#isEncrypted && this.#isInPlace) replaceReadBuffer(this.#socket, discardBuffer);
     this.#socket.destroy();
   }
 

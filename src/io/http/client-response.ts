@@ -36,7 +36,7 @@ type Reader = {
 
 /** Read size into a destination: small enough to still be in the CPU cache when the reader hashes it. */
 const readAtOnceBytes = 1024 * 1024;
-const nowhere = new Uint8Array(0);
+const emptyBuffer = new Uint8Array(0);
 
 export class HttpClientResponse {
   readonly status: number;
@@ -84,7 +84,7 @@ export class HttpClientResponse {
    */
   consume(
     onChunk: (bytes: Uint8Array) => void | Promise<void>,
-    { into = nowhere, lengthMax = Number.POSITIVE_INFINITY }: ConsumeOptions = {},
+    { into = emptyBuffer, lengthMax = Number.POSITIVE_INFINITY }: ConsumeOptions = {},
   ): Promise<void> {
     return new Promise((resolve, reject) => {
       let placedBytes = 0;

@@ -179,7 +179,7 @@ test("a body until the close is whole when the peer ends, broken when it resets"
   await assert.rejects(async () => (await client.request({ method: "GET", url })).text(100), coded("unavailable"));
 });
 
-test("garbage, endless heads and silence are told apart", async (context) => {
+test("garbage, endless headers and silence give different errors", async (context) => {
   const url = await serveRaw(context, (socket) => {
     socket.once("data", (chunk) => {
       const request = chunk.toString();
@@ -317,7 +317,7 @@ test("an abort ends the wait for the head and the reading of the body with its r
   assert.equal(client.connectionCount, 0);
 });
 
-test("who gives a body up hears how much of it had come for nothing, and of a whole one nothing", async (context) => {
+test("an abandoned body reports its wasted bytes, and a complete one reports none", async (context) => {
   const [sentBytes, readBytes] = [40_000, 10_000];
   const sent = Promise.withResolvers<void>();
   const url = await serveRaw(context, (socket) => {

@@ -113,7 +113,7 @@ test("a forged, altered, misdirected or expired token is rejected, and no error 
   assert.equal((await issuers.check(good)).name, "ann");
 });
 
-test("changed keys are found, strangers cause no questions, and known keys go on while the issuer is away", async () => {
+test("rotated keys are found, unknown issuers cause no requests, and known keys work while the issuer is down", async () => {
   const issuers = issuersWith();
   await issuers.check(await sign(first, "1"));
   published = [await published1(second, "2")];

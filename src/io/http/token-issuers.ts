@@ -92,10 +92,10 @@ export class TokenIssuers {
     }
     const issuer = this.#issuers.get(unverified.iss ?? "");
     if (issuer === undefined) {
-      const whose = JSON.stringify(String(unverified.iss).slice(0, 200));
+      const quotedIssuer = JSON.stringify(String(unverified.iss).slice(0, 200));
       throw new HeadpondError(
         "unauthenticated",
-        `tokens of ${whose} are not accepted: access.issuers does not list this issuer`,
+        `tokens of ${quotedIssuer} are not accepted: access.issuers does not list this issuer`,
       );
     }
     const owner = ownerOf(await this.#verify(token, issuer), issuer, [...this.#issuers.values()]);

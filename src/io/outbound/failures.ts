@@ -60,25 +60,25 @@ function destination({ origin, proxy, isAtProxy }: Omit<Attempt, "isOutbound">):
 function explain(error: Error, attempt: Attempt): string {
   // If all addresses of a name fail, Node's error has no message of its own.
   const errors = error instanceof AggregateError ? (error.errors as Error[]) : [error];
-  const said = errors.map(({ message }) => message).join(", ");
+  const detail = errors.map(({ message }) => message).join(", ");
   const codes = errors.map((each) => errnoOf(each) ?? "");
   const [code = ""] = codes;
-  if (!attempt.isOutbound) return said;
-  if (codes.includes("ECONNREFUSED")) return `${said}: check the port, and that the server is running`;
+  if (!attempt.isOutbound) return detail;
+  if (codes.includes("ECONNREFUSED")) return `${detail}: check the port, and that the server is running`;
   if (code === "ENOTFOUND" || code === "EAI_AGAIN") {
     return `the name cannot be resolved (${code}): check its spelling and this machine's DNS${proxyHint(attempt)}`;
   }
-  if (unreachableCodes.includes(code)) return `${said}: check the route and firewalls${proxyHint(attempt)}`;
+  if (unreachableCodes.includes(code)) return `${detail}: check the route and firewalls${proxyHint(attempt)}`;
   if (unknownAuthorityCodes.includes(code)) {
     const remedy = "name the CA's PEM file in SSL_CERT_FILE, or in option ca of the mount or issuer";
     return [`its certificate is from an unknown CA (${code}): ${remedy}`, ...(attempt.trustProblems ?? [])].join("; ");
   }
   if (code === "CERT_HAS_EXPIRED" || code === "CERT_NOT_YET_VALID") {
-    return `${said}: renew it, or correct this machine's clock`;
+    return `${detail}: renew it, or correct this machine's clock`;
   }
-  if (code === "ERR_TLS_CERT_ALTNAME_INVALID") return `${said.slice(0, 500)}: use a name that the certificate has`;
-  if (code === "ECONNRESET") return `${said}: a firewall may block the connection${proxyHint(attempt)}`;
-  return speaksNoTls(error) ? "it does not use TLS on this port: write http://, or correct the port" : said;
+  if (code === "ERR_TLS_CERT_ALTNAME_INVALID") return `${detail.slice(0, 500)}: use a name that the certificate has`;
+  if (code === "ECONNRESET") return `${detail}: a firewall may block the connection${proxyHint(attempt)}`;
+  return speaksNoTls(error) ? "it does not use TLS on this port: write http://, or correct the port" : detail;
 }
 
 function proxyHint({ origin, proxy }: Attempt): string {

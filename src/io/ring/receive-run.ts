@@ -88,8 +88,8 @@ async function receiveBlocks(
   };
   const receiveBlock = async (isLast: boolean): Promise<ReceiveOutcome | undefined> => {
     do {
-      const room = (await writer.room())?.subarray(0, progress.allowedBytes);
-      if (room === undefined || (await source.readInto(room, onBytes)) < room.length) return "short";
+      const free = (await writer.room())?.subarray(0, progress.allowedBytes);
+      if (free === undefined || (await source.readInto(free, onBytes)) < free.length) return "short";
       await progress.pace();
     } while (!writer.isBlockFull);
     let expected: Uint8Array | undefined = checksums === "tail" ? new Uint8Array(checksumBytes) : undefined;

@@ -1,6 +1,5 @@
 /** Files past this process, through the HTTP server as workers use it. */
 
-import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import fs from "node:fs";
 import net from "node:net";
@@ -10,6 +9,7 @@ import { type TestContext, test } from "node:test";
 import { type ErrorCode, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { polling } from "../../testing/until.ts";
 import { NodeDisk } from "../disk/node-disk.ts";
 import { HttpClient } from "../http/client.ts";
 import { type HttpHandler, type HttpLimits, HttpServer } from "../http/server.ts";
@@ -86,7 +86,6 @@ const coded =
   (...codes: ErrorCode[]) =>
   (error: unknown): boolean =>
     isHeadpondError(error, ...codes);
-
 
 /** A client that sends a request and reads nothing of the answer. */
 function deafClient(context: TestContext, port: number, path: string): net.Socket {

@@ -2,7 +2,7 @@
  * Sends part of a response body: file ranges, bytes in memory, and runs that are still arriving in a ring. Runs on an I/O
  * thread, or on the calling one. A plain socket gets files by sendfile(2), and memory without a copy in this process.
  *
- * Node can wait for room in a socket only by writing to it. So when a socket is full, the next few bytes go through
+ * Node can wait for space in a socket only by writing to it. So when a socket is full, the next few bytes go through
  * Node. The thread never blocks on the disk: pages that are not cached are read ahead in the thread pool.
  */
 
@@ -67,7 +67,7 @@ const directPieceBytes = 4 * MiB;
 const copiedPieceBytes = 256 * KiB;
 const crowdedPieceBytes = 64 * KiB;
 const crowdedSends = 64;
-/** What is written through Node to wait for room in a socket. */
+/** What is written through Node to wait for space in a socket. */
 const waitBytes = 4 * KiB;
 /** A file that is not in the page cache is read in windows, this many ahead. */
 const windowBytes = 4 * MiB;

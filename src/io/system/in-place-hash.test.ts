@@ -33,7 +33,7 @@ test("known sums: nothing, and the specification's own vector", () => {
   assert.equal(hex(new InPlaceHash(buffer).digest(3)), "44bc2cf5ad770999");
 });
 
-test("two hashes over one memory do not disturb each other, and one begins again when told to", () => {
+test("two hashes over one memory do not disturb each other, and one can be reset", () => {
   const buffer = alignedBuffer(100_000);
   buffer.set(new Random(seed).bytes(buffer.length));
   const whole = new InPlaceHash(buffer);

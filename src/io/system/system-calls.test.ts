@@ -12,7 +12,7 @@ import { systemCalls } from "./system-calls.ts";
 const calls = await systemCalls();
 const skip = calls === undefined && "this machine has no koffi, or is no Linux";
 
-test("to look whether bytes are in memory does not bring them there; to need them does", { skip }, async (context) => {
+test("a check whether bytes are in memory does not load them, and a prefetch does", { skip }, async (context) => {
   const directory = fs.mkdtempSync(join(tmpdir(), "headpond-calls-"));
   context.after(() => fs.rmSync(directory, { recursive: true }));
   const written = await new NodeDisk().open(`${directory}/f`, "create", { direct: true });

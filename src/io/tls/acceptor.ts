@@ -28,7 +28,7 @@ export class TlsAcceptor {
   readonly #server: tls.Server;
   #version: number;
 
-  /** `eventsOf` selects who is told about a TLS socket. */
+  /** `eventsOf` selects which listener is notified about a TLS socket. */
   constructor(
     { identity, asksForCertificate, handshakeTimeoutMs }: AcceptorSettings,
     eventsOf: (socket: net.Socket) => AcceptorEvents | undefined,

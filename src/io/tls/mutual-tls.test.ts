@@ -89,7 +89,7 @@ test("parts of one cluster talk by TLS, by name and by address", async (context)
   assert.equal(await say(new TcpNetwork({ tls: part(person) }), port), "hello");
 });
 
-test("who speaks plain text, or shows a certificate that is foreign or has expired, is refused and told why", async (context) => {
+test("a peer with plain text, or a foreign or expired certificate, is refused with the reason", async (context) => {
   const port = await echo(context, part());
   await assert.rejects(say(new TcpNetwork(), port), refused(/takes TLS only: set tls\.ca/));
   await assert.rejects(
@@ -230,12 +230,12 @@ test("a client that sends nothing or abandons its handshake is disconnected", { 
   const server = net.createServer((socket) => listener.receive(socket));
   await listenOn(server, anyPort);
   context.after(() => server.close());
-  for (const said of [[], [0x16], [0x16, 3, 1]]) {
+  for (const output of [[], [0x16], [0x16, 3, 1]]) {
     const socket = net.connect(boundAddress(server).port, "127.0.0.1");
     context.after(() => socket.destroy());
     socket.on("error", () => {});
     socket.resume();
-    if (said.length > 0) socket.write(Uint8Array.from(said));
+    if (output.length > 0) socket.write(Uint8Array.from(output));
     await new Promise((resolve) => socket.once("close", resolve));
   }
 });

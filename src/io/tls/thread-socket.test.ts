@@ -1,6 +1,5 @@
 /** TLS connections on I/O threads, behind the listeners that workers use. */
 
-import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import fs from "node:fs";
@@ -11,6 +10,7 @@ import { after, type TestContext, test } from "node:test";
 import tls from "node:tls";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { polling } from "../../testing/until.ts";
 import { HttpClient } from "../http/client.ts";
 import { type HttpHandler, HttpServer, type HttpServerOptions } from "../http/server.ts";
 import { listenShared } from "../http/shared-port.ts";
@@ -87,7 +87,6 @@ async function dial(context: TestContext, port: number, says = ""): Promise<tls.
   socket.write(says);
   return socket;
 }
-
 
 const openSockets = (): number =>
   fs.readdirSync("/proc/self/fd").filter((name) => {
@@ -213,7 +212,7 @@ test("readers that stall or leave, and strangers that say nonsense, leave nothin
   await until("their sockets are closed", () => openSockets() <= before);
 });
 
-test("a server hears that its client is gone, also while neither of them reads", { skip }, async (context) => {
+test("a server notices that its client is gone, also while neither of them reads", { skip }, async (context) => {
   const threads = await openThreads(context);
   let signal: AbortSignal | undefined;
   const port = await serve(context, threads, async (request, response) => {

@@ -35,7 +35,7 @@ const frameBytesMax = 64 * 1024;
 export class LeaderProbe {
   readonly #options: LeaderProbeOptions;
   readonly #closing = new AbortController();
-  #connection: { readonly outbox: Outbox; readonly end: () => void; wasHeard: boolean } | undefined;
+  #connection: { readonly outbox: Outbox; readonly end: () => void; hasReceived: boolean } | undefined;
   #attempt: AbortController | undefined;
   #timer: Timer | undefined;
   #hasResponded = false;
@@ -97,10 +97,10 @@ export class LeaderProbe {
 
   #converse(connection: Connection): void {
     const outbox = new Outbox(connection);
-    const current = { outbox, end: () => connection.destroy(), wasHeard: false };
+    const current = { outbox, end: () => connection.destroy(), hasReceived: false };
     this.#connection = current;
     connection.onData = () => {
-      current.wasHeard = true;
+      current.hasReceived = true;
       this.#hasResponded = true;
       this.#report(false, "");
     };
@@ -109,7 +109,7 @@ export class LeaderProbe {
       if (this.#connection !== current) return;
       this.#connection = undefined;
       // A working connection broke. An immediate retry shows whether the leader is still there.
-      if (current.wasHeard && !this.#closing.signal.aborted) this.#connect();
+      if (current.hasReceived && !this.#closing.signal.aborted) this.#connect();
     };
     outbox.ensure(preface.length);
     outbox.position += preface.copy(outbox.buffer, outbox.position);

@@ -23,13 +23,13 @@ function node(mark: string, number: number): CandidateNode {
 const marksOf = (nodes: readonly CandidateNode[]): string => nodes.map(({ name }) => name).join(" ");
 const leads = (mark: string, successor?: string) => ({ id: `id-${mark}`, mark, epoch: 7, successor });
 
-test("the oldest leads when nobody has said that it does, or who said so is gone", () => {
+test("the oldest candidate leads if none has claimed leadership, or the claimant is gone", () => {
   const nodes = [node("c", 3), node("a", 1), node("b", 2)];
   assert.equal(marksOf(rank(nodes, undefined).order), "a-1 b-2 c-3");
   assert.equal(marksOf(rank(nodes, leads("gone")).order), "a-1 b-2 c-3");
 });
 
-test("who said last that it leads keeps its place, however old the others are, and in another session", () => {
+test("the latest claimant stays leader, however old the others are, and in another session", () => {
   const nodes = [node("a", 1), node("b", 2), node("c", 3)];
   assert.equal(marksOf(rank(nodes, leads("c")).order), "c-3 a-1 b-2");
   assert.equal(marksOf(rank([...nodes, node("a", 9)], leads("a")).order), "a-1 a-9 b-2 c-3");
@@ -41,7 +41,7 @@ test("a successor that was named goes before all, as long as it is there", () =>
   assert.equal(marksOf(rank(nodes, leads("gone", "too")).order), "a-1 b-2 c-3");
 });
 
-test("each watches the one before it, the first nobody, and nobody itself", () => {
+test("each candidate watches its predecessor, the first watches none, and none watches itself", () => {
   const { order } = rank([node("a", 1), node("b", 2), node("c", 3), node("b", 4)], leads("b"));
   assert.equal(marksOf(order), "b-2 b-4 a-1 c-3");
   assert.equal(nodeBefore(order, "b"), undefined);
@@ -107,7 +107,7 @@ test("what no master of this release wrote is refused by what it holds", () => {
   assert.throws(() => decodeClusterId(Buffer.from("null")), { code: "corrupt" });
 });
 
-test("names of other nodes are nobody's", () => {
+test("names of other nodes belong to no candidate", () => {
   const mark = "0123456789abcdef0123456789abcdef";
   assert.deepEqual(parseCandidateName(`${mark}-0000000042`), { mark, number: 42 });
   assert.deepEqual(parseCandidateName(`${mark}--2147483648`), { mark, number: -2147483648 });

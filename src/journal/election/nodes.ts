@@ -47,7 +47,7 @@ export type Ranking = {
   readonly order: readonly CandidateNode[];
   /** The last announced leader, if it is still a candidate. */
   readonly leader: CandidateNode | undefined;
-  /** The same one, and the epoch that it said. */
+  /** The same one, and the epoch that it announced. */
   readonly leads: { readonly id: string; readonly epoch: number } | undefined;
 };
 

@@ -1,6 +1,5 @@
 /** Elections among masters that are objects of this process, by a real ensemble: who should lead, when, and what it costs. */
 
-import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -15,6 +14,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { CuttableNetwork } from "../../testing/memory/cuttable-network.ts";
 import { hasZooKeeper, withZooKeeper, type ZooKeeperEnsemble } from "../../testing/processes/zookeeper-ensemble.ts";
+import { polling } from "../../testing/until.ts";
 import { creatorAcl, openAcl, permission } from "../../zookeeper/protocol.ts";
 import { ZooKeeper } from "../../zookeeper/zookeeper.ts";
 import type { ElectionView } from "./election.ts";
@@ -298,7 +298,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       await until(() => m1.leads && m1.epochs.length === 2);
     }));
 
-  test("while ZooKeeper is down the leader goes on, nobody else leads, and it keeps its place afterwards", () =>
+  test("while ZooKeeper is down the leader continues, no other master leads, and it stays leader afterwards", () =>
     cluster(["m1", "m2", "m3"], async (masters) => {
       const [m1, m2, m3] = masters as [Master, Master, Master];
       await until(() => m1.leads);
@@ -398,4 +398,3 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
 function randomSeed(): number {
   return Math.floor(Math.random() * 2 ** 32);
 }
-

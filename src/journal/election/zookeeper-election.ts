@@ -321,9 +321,9 @@ export class ZooKeeperElection implements Election {
         continue;
       }
       const isHinted = this.#probe?.probe.isGone === true && isNextInLine(ranking, this.#mark);
-      const isNews = (isHinted || before === undefined) && !this.#view.shouldLead;
+      const isNewLeader = (isHinted || before === undefined) && !this.#view.shouldLead;
       // A possibly stale ranking never elects this master.
-      if (isNews && !isListed) {
+      if (isNewLeader && !isListed) {
         this.#mustList = true;
         continue;
       }

@@ -90,7 +90,7 @@ export function describeFinding({ file, offset, index, message }: Omit<Finding, 
   return `${file}: offset ${offset}${index === undefined ? "" : `, index ${index}`}: ${message}`;
 }
 
-/** The damage that an error tells of. `about`: the file that it is in if the error names none. */
+/** The damage that an error describes. `about`: the file that it is in if the error names none. */
 export function findingOf(error: HeadpondError, about: string): Finding {
   const named = error.details?.["file"];
   const file = typeof named === "string" ? named : about;

@@ -61,7 +61,7 @@ async function makeWal(options: {
   return { disk, names, count };
 }
 
-type Look = {
+type Inspection = {
   readonly damage: readonly Finding[];
   readonly notes: readonly Finding[];
   readonly intact: number;
@@ -77,7 +77,7 @@ function isIntact({ index, term, payload }: WalRecord): boolean {
 }
 
 /** Reads everything. `intact`: how many entries from the first on are there with the content they were written with. */
-async function look(disk: MemoryDisk): Promise<Look> {
+async function inspectLog(disk: MemoryDisk): Promise<Inspection> {
   const findings: Finding[] = [];
   let intact = 0;
   const state = await readWal({
@@ -106,14 +106,14 @@ async function flip(disk: MemoryDisk, path: string, offset: number, mask: number
 
 test("an undamaged log has no findings, and gives back what was appended", async () => {
   const { disk, count } = await makeWal({ witness: true });
-  const { damage, notes, intact, state } = await look(disk);
+  const { damage, notes, intact, state } = await inspectLog(disk);
   assert.deepEqual([damage, notes, intact], [[], [], count]);
   assert.deepEqual(state.index.hardState, { term: 3, vote: new Uint8Array(Buffer.from("m1")) });
 });
 
 test("a flip of any byte of any segment is found and named, unless it is in dead space", async () => {
   const { disk, names, count } = await makeWal({ witness: true });
-  const sound = await look(disk);
+  const sound = await inspectLog(disk);
   // In dead space: behind the seal, and from the mark at the very end on.
   const deadFrom = names.map(
     (_, at) => sound.state.segments[at + 1]?.header.previousEnd ?? sound.state.tail.offset - 32,
@@ -127,7 +127,7 @@ test("a flip of any byte of any segment is found and named, unless it is in dead
       if (filler && offset % 61 !== 0) continue;
       const mask = 1 << (offset % 8);
       await flip(disk, path, offset, mask);
-      const { damage, intact } = await look(disk);
+      const { damage, intact } = await inspectLog(disk);
       await flip(disk, path, offset, mask);
       const where = `${name} offset ${offset}`;
       if (offset >= (deadFrom[at] as number)) {
@@ -143,17 +143,17 @@ test("a flip of any byte of any segment is found and named, unless it is in dead
     }
   }
   assert.ok(found > 10_000, `${found} flips were found`);
-  assert.deepEqual((await look(disk)).damage, []);
+  assert.deepEqual((await inspectLog(disk)).damage, []);
 });
 
 test("without a witness, damage can take the last batch and never more", async () => {
   const { disk, names, count } = await makeWal({ witness: false, lastBatch: 3 });
   const path = `${directory}/${names.at(-1)}`;
-  const end = (await look(disk)).state.tail.offset;
+  const end = (await inspectLog(disk)).state.tail.offset;
   let torn = 0;
   for (let offset = 4096; offset < end; offset++) {
     await flip(disk, path, offset, 0x40);
-    const { damage, intact } = await look(disk);
+    const { damage, intact } = await inspectLog(disk);
     await flip(disk, path, offset, 0x40);
     if (damage.length === 0) {
       torn++;
@@ -174,7 +174,7 @@ test("a file cut short or extended at any length is found", async () => {
       const file = await disk.open(path, "write");
       await file.truncate(length);
       await file.close();
-      const { damage } = await look(disk);
+      const { damage } = await inspectLog(disk);
       assert.ok(
         damage.some((finding) => finding.file === path),
         `${path} with ${length} bytes: ${JSON.stringify(damage)}`,
@@ -194,7 +194,7 @@ test("swapped segments are found", async () => {
     await disk.rename(first, "/other");
     await disk.rename(second, first);
     await disk.rename("/other", second);
-    const { damage } = await look(disk);
+    const { damage } = await inspectLog(disk);
     for (const path of [first, second]) {
       assert.ok(
         damage.some(({ file, message }) => file === path && message.startsWith("misplaced segment")),
@@ -208,7 +208,7 @@ test("a missing segment is found: in the middle and at the end", async () => {
   for (const gone of [1, 2]) {
     const { disk, names } = await makeWal({ witness: true });
     await disk.unlink(`${directory}/${names[gone]}`);
-    const { damage } = await look(disk);
+    const { damage } = await inspectLog(disk);
     assert.ok(
       damage.some(({ message }) => message.startsWith("missing segment")),
       `segment ${gone}: ${JSON.stringify(damage)}`,
@@ -216,7 +216,7 @@ test("a missing segment is found: in the middle and at the end", async () => {
   }
   const { disk, names } = await makeWal({ witness: true });
   for (const name of names) await disk.unlink(`${directory}/${name}`);
-  assert.match((await look(disk)).damage[0]?.message ?? "", /the log is missing/);
+  assert.match((await inspectLog(disk)).damage[0]?.message ?? "", /the log is missing/);
 });
 
 test("a segment of another cluster or of another log is found", async () => {
@@ -240,7 +240,7 @@ test("a segment of another cluster or of another log is found", async () => {
   await source.read(bytes, 0);
   const target = await disk.open(path, "write");
   await target.write(bytes, 0);
-  assert.ok((await look(disk)).damage.some(({ file }) => file === path));
+  assert.ok((await inspectLog(disk)).damage.some(({ file }) => file === path));
 });
 
 test("two records of the same size that change places are found", async () => {
@@ -252,7 +252,7 @@ test("two records of the same size that change places are found", async () => {
   await file.read(b, 4096 + 136);
   await file.write(b, 4096);
   await file.write(a, 4096 + 136);
-  const { damage } = await look(disk);
+  const { damage } = await inspectLog(disk);
   assert.equal(damage[0]?.file, path);
   assert.equal(damage[0]?.offset, 4096);
 });
@@ -284,18 +284,18 @@ test("a recycled segment's former records are never taken for new ones", async (
 test("a batch torn with holes ends the log at its first hole, and what survived behind it does not come back", async () => {
   const { disk, names, count } = await makeWal({ witness: false, lastBatch: 4 });
   const path = `${directory}/${names.at(-1)}`;
-  const end = (await look(disk)).state.tail.offset;
+  const end = (await inspectLog(disk)).state.tail.offset;
   // The second of the last four records never reached the disk; the others did.
   const file = await disk.open(path, "write");
   await file.write(new Uint8Array(136), end - 3 * 136);
   await file.datasync();
   await file.close();
-  const torn = await look(disk);
+  const torn = await inspectLog(disk);
   assert.deepEqual([torn.damage, torn.notes.length, torn.intact], [[], 1, count - 3]);
   const wal = await openWal(disk);
   assert.equal(wal.lastIndex, count - 3);
   await wal.append([entry(count - 2)]);
-  const after = await look(disk);
+  const after = await inspectLog(disk);
   assert.deepEqual([after.damage, after.notes, after.intact], [[], [], count - 2]);
   await wal.close();
 });

@@ -204,7 +204,7 @@ test("a crash at any operation after a log restart finds no segment that was wri
   }
 });
 
-test("segments that the start did not look into are read all the same, and their damage is found then", async () => {
+test("segments that were not scanned at startup are still read, and their damage is found then", async () => {
   const disk = new MemoryDisk();
   await create(disk);
   const wal = await open(disk);
@@ -228,7 +228,7 @@ test("segments that the start did not look into are read all the same, and their
   await assert.rejects(open(disk), (error) => isHeadpondError(error, "corrupt"));
 });
 
-test("a log that is opened for its terms looks into the segments in which something changes, and into no others", async () => {
+test("a log that is opened for its terms scans only the segments in which something changes", async () => {
   const random = new Random(seed);
   const memory = new MemoryDisk();
   await create(memory);
@@ -500,7 +500,7 @@ test("power that fails after a process was killed loses nothing that the next pr
   assert.ok(rolls > 100);
 });
 
-test("where writes into prepared room take new room, a full disk refuses, keeps what was acknowledged, and nothing refused comes to life", async () => {
+test("where overwrites need new space, a full disk refuses, keeps what was acknowledged, and revives nothing refused", async () => {
   const segmentBytes = 32 * KiB;
   for (let round = 0; round < 60; round++) {
     const random = new Random(seed + round);

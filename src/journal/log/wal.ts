@@ -66,7 +66,7 @@ export type WalOptions = {
   readonly directory: string;
   readonly clusterId: ClusterId;
   readonly limits: WalLimits;
-  /** Terms and memberships of the whole log are wanted: a start also looks into the segments in which they change. */
+  /** Terms and memberships of the whole log are wanted: a start also scans the segments in which they change. */
   readonly needsTerms?: boolean;
   /** Called once, when the log can no longer be trusted: the process should end. */
   readonly onFatal: (error: HeadpondError) => void;
@@ -384,12 +384,12 @@ export class Wal {
     const { segmentBytes, sequence } = segment.header;
     const salt = segmentSalt(sequence);
     const start = this.#offset;
-    const room = Math.min(segmentBytes - sealBytes - start, this.#options.limits.batchBytes);
+    const availableBytes = Math.min(segmentBytes - sealBytes - start, this.#options.limits.batchBytes);
     let used = 0;
     const sums = [this.#crc];
     for (const record of records) {
       const bytes = recordBytes(record.payload.length);
-      if (used + bytes > room) break;
+      if (used + bytes > availableBytes) break;
       if (used + bytes > this.#buffer.bytes.length) this.#grow(used, used + bytes);
       sums.push(encodeRecord(this.#buffer, used, record, this.#durableEnd, salt, sums.at(-1) as number));
       used += bytes;
@@ -476,7 +476,7 @@ export class Wal {
     await this.#goOn(file, segment);
   }
 
-  /** Makes a spare the next segment, durable under its name. Throws `no-space` when there is none, or no room for its new head. */
+  /** Makes a spare the next segment, durable under its name. Throws `no-space` when there is none, or no space for its new head. */
   async #publish(
     place: Pick<SegmentHeader, "firstIndex" | "previousTerm" | "seed" | "previousEnd" | "fresh">,
   ): Promise<{ readonly file: DiskFile; readonly segment: Segment }> {
@@ -542,7 +542,7 @@ export class Wal {
     }
   }
 
-  /** Marks a segment that the start did not look into. */
+  /** Marks a segment that the start did not scan. */
   async #walk(coarse: Mark): Promise<void> {
     const { segment } = coarse;
     segment.readers++;

@@ -73,16 +73,16 @@ export class MoveCopy {
     return new Promise((resolve, reject) => {
       // Others may have completed a target that is common to all.
       const hasAll = (): boolean => this.#hasMark || (this.#problem === undefined && this.#copiedIndex >= index);
-      const look = (): void => {
+      const checkCondition = (): void => {
         if (!hasAll() && !signal.aborted) return;
-        this.#waiters.delete(look);
-        signal.removeEventListener("abort", look);
+        this.#waiters.delete(checkCondition);
+        signal.removeEventListener("abort", checkCondition);
         if (hasAll()) resolve();
         else reject(signal.reason as Error);
       };
-      this.#waiters.add(look);
-      signal.addEventListener("abort", look);
-      look();
+      this.#waiters.add(checkCondition);
+      signal.addEventListener("abort", checkCondition);
+      checkCondition();
     });
   }
 
@@ -125,7 +125,7 @@ export class MoveCopy {
         this.#copiedIndex = await target.begin(base);
         logger.info("the journal is copied for a move", { move: plan.move, to: plan.to, from: this.#copiedIndex });
         this.#problem = undefined;
-        for (const look of this.#waiters) look();
+        for (const checkCondition of this.#waiters) checkCondition();
         await this.#follow(this.#copiedIndex + 1, signal);
       } catch (error) {
         if (signal.aborted) return;
@@ -197,6 +197,6 @@ export class MoveCopy {
     if (last === undefined) return;
     this.#copiedIndex = last.index;
     this.#hasMark = marks.read(last.payload)?.generation === generation;
-    if (this.#hasMark) for (const look of this.#waiters) look();
+    if (this.#hasMark) for (const checkCondition of this.#waiters) checkCondition();
   }
 }

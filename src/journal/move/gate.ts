@@ -48,7 +48,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
    * ends at the mark, because later entries would have been applied under the new journal. Call this after recovery,
    * which may replace the state.
    */
-  look(): void {
+  checkRecoveredState(): void {
     if (this.#isChecked) return;
     this.#isChecked = true;
     const { marks, generation } = this.#options;
@@ -67,7 +67,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
 
   apply(entries: readonly Entry[]): Result[] {
     const { machine, marks, generation } = this.#options;
-    this.look();
+    this.checkRecoveredState();
     if (this.#cut === undefined) {
       const at = entries.findIndex(({ payload }) => marks.read(payload)?.generation === generation + 1);
       if (at < 0) return machine.apply(entries);
@@ -111,7 +111,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
     if (this.#cut !== undefined) throw ended(this.#cut);
     this.#isChecked = false;
     await this.#options.machine.reset(path);
-    this.look();
+    this.checkRecoveredState();
   }
 
   #close(mark: MoveMark): void {

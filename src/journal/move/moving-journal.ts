@@ -156,7 +156,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
       throw error;
     }
     this.#resumed.resolve();
-    this.#current().gate.look();
+    this.#current().gate.checkRecoveredState();
     // Finishes the work of an earlier run, starting in a microtask. The state must not be read before.
     await Promise.resolve();
     await this.#moving;

@@ -132,7 +132,7 @@ export class SharedMoveTarget implements MoveTarget {
     await records.open(signal);
     while (records.newest === undefined && !leads() && clock.monotonicMs() < endMs) {
       await clock.sleep(recordPollMs, signal);
-      await records.look(signal);
+      await records.refresh(signal);
     }
     if (records.newest !== undefined) return;
     if ((await this.#objects.repeat(() => readSharedCluster(store, signal), signal)) === undefined) {

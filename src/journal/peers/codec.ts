@@ -44,7 +44,7 @@ export function messageBytes(message: Message): number {
     : smallMessageBytes;
 }
 
-/** Writes the message, its entries aside, and returns where it ends. There must be room. */
+/** Writes the message, its entries aside, and returns where it ends. There must be space. */
 export function encodeMessage(bytes: Buffer, start: number, message: Message): number {
   let at = bytes.writeUInt8(messageType[message.type], start);
   at = writePosition(bytes, at, message.term);

@@ -42,7 +42,7 @@ export class PeerConnection {
   #gathered: Uint8Array[] = [];
   #gatheredBytes = 0;
   #silentTicks = 0;
-  #wasHeard = true;
+  #hasReceived = true;
   #reason: string | undefined;
   #isClosed = false;
 
@@ -107,8 +107,8 @@ export class PeerConnection {
 
   /** Called at every beat of the owner's keep-alive timer. */
   tick(): void {
-    this.#silentTicks = this.#wasHeard ? 0 : this.#silentTicks + 1;
-    this.#wasHeard = false;
+    this.#silentTicks = this.#hasReceived ? 0 : this.#silentTicks + 1;
+    this.#hasReceived = false;
     if (this.#silentTicks >= this.silentTicksMax) {
       this.destroy("the peer stopped responding");
       return;
@@ -166,7 +166,7 @@ export class PeerConnection {
   #take(frame: Frame): void {
     // The handler of an earlier frame in this chunk may have closed the connection.
     if (this.#isClosed) return;
-    this.#wasHeard = true;
+    this.#hasReceived = true;
     if (frame.kind === frameKind.pong) return;
     if (frame.kind === frameKind.ping) {
       this.write(frameKind.pong, new Uint8Array(0));

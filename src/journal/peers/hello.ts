@@ -58,7 +58,7 @@ export function readRefusal(head: Uint8Array): string {
   return textOf(parse(head), "reason");
 }
 
-/** Why `self` must not talk to the one that said `hello`, as far as the hello alone tells. */
+/** Why `self` must not talk to the one that sent `hello`, judged by the hello alone. */
 export function refusalOfHello(self: PeerIdentity, hello: Hello): string | undefined {
   const { peer, protocolMin, protocolMax, to } = hello;
   if (protocolMin > peerProtocol.max || protocolMax < peerProtocol.min)

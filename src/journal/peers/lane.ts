@@ -53,7 +53,7 @@ export class PeerLane {
     return this.#address;
   }
 
-  /** The peer has just been heard of: it is worth an attempt now. */
+  /** The peer has just sent a message: it is worth an attempt now. */
   hurry(): void {
     this.#wake?.();
   }

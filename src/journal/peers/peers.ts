@@ -19,7 +19,7 @@ export type PeerIdentity = {
   readonly address?: string;
 };
 
-/** What a master tells the others about itself, once a second and when it changes. */
+/** What a master reports to the others about itself, once a second and when it changes. */
 export type PeerReport = {
   /** `host:port` for clients and workers. */
   readonly rpc: string;
@@ -38,7 +38,7 @@ export type PeerReport = {
   readonly sees?: Readonly<Record<NodeId, string>> | undefined;
   /** As a founder that has met all others: the disks that founded the cluster, by member. Absent: it has not, or is no founder. */
   readonly founded?: Readonly<Record<NodeId, string>> | undefined;
-  /** The log's disk has no room for more. Absent: false. */
+  /** The log's disk has no space for more. Absent: false. */
   readonly full?: boolean;
   /** Members that it found elsewhere than the membership says: `host:port` by id. Absent: none. */
   readonly moved?: Readonly<Record<NodeId, string>>;

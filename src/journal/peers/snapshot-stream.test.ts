@@ -190,7 +190,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual([m1.sent, m2.received.length], [["m2"], 1]);
   });
 
-  it("the receiver dies in the middle of a chunk: the sender hears of it, and the next transfer goes on where it stopped", async () => {
+  it("the receiver dies in the middle of a chunk: the sender notices, and the next transfer resumes where it stopped", async () => {
     const { disk, file, content } = await checkpoint(4 * MiB);
     const receiving = await receiverDisk();
     const sentChunks: number[] = [];
@@ -292,7 +292,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     { name: "broken", code: "EIO", pattern: /EIO/ },
   ]) {
     for (const operation of ["write", "datasync", "rename", "syncDirectory"] as const) {
-      it(`the receiver's disk is ${name} at ${operation}: the sender is told why, and nothing is left behind`, async () => {
+      it(`the receiver's disk is ${name} at ${operation}: the sender gets the reason, and nothing is left behind`, async () => {
         const { disk, file, content } = await checkpoint(2 * MiB);
         const receiving = await receiverDisk();
         const faulty = new FaultyDisk({ disk: receiving, clock });
@@ -315,7 +315,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     }
   }
 
-  it("a checkpoint for which there is no room is refused before a byte of it is sent", async () => {
+  it("a checkpoint for which there is no space is refused before a byte of it is sent", async () => {
     const { disk, file } = await checkpoint(2 * MiB);
     let chunks = 0;
     const wrap = (plain: Network): Network => meddled(plain, (bytes) => (chunks++, bytes));

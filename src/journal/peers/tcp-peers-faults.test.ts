@@ -50,7 +50,7 @@ function rounds(master: TestMaster): number[] {
 }
 
 describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
-  it("a master of another cluster is refused, and both are told what is wrong", async () => {
+  it("a master of another cluster is refused, and both sides get the reason", async () => {
     const world = new World();
     const m1 = await world.master("m1");
     const m2 = await world.master("m2", { identity: { clusterId: "c2" } });
@@ -162,7 +162,7 @@ describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
 });
 
 describe(`masters whose connections break (SEED=${seed})`, () => {
-  it("a broken connection is told at once and made again at once", async () => {
+  it("a broken connection is reported and reopened at once", async () => {
     const world = new World();
     const [m1, m2] = (await world.cluster(["m1", "m2"])) as [TestMaster, TestMaster];
     world.network.cut("m1", "m2");
@@ -208,7 +208,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
     assert.deepEqual([back.connected.length, m1.connected.length, m3.connected.length], [2, 3, 3]);
   });
 
-  it("a master that is down, or not yet up, is not looked for elsewhere; one that is heard and not found is", async () => {
+  it("a master that is down, or not yet up, is not searched for elsewhere; one that sends but is not found is", async () => {
     const world = new World();
     const identity = { address: "elsewhere:7072" };
     const m1 = await world.master("m1");
@@ -309,7 +309,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
 });
 
 describe("what masters send each other", () => {
-  it("what does not fit into the queue of a peer that takes nothing is dropped and told, and heartbeats still have room", async () => {
+  it("messages that overflow a stalled peer's queue are dropped and reported, and heartbeats still fit", async () => {
     const world = new World();
     const limits = { queueBytes: 4 * MiB, silentTicksMax: { control: 1000, log: 1000, snapshot: 1000 } };
     const [m1, m2] = (await world.cluster(["m1", "m2"], { limits })) as [TestMaster, TestMaster];
@@ -386,7 +386,7 @@ describe("what masters send each other", () => {
     assert.equal(writes.length, 1);
   });
 
-  it("a master that knows nobody answers, and reports, by the connection it was dialled by", async () => {
+  it("a master that knows no peers answers, and reports, on the incoming connection", async () => {
     const world = new World();
     const [leader, joining] = [await world.master("m1"), await world.master("m9")];
     joining.peers.report({ ...anyReport, sees: { m9: "disk-9" } });

@@ -357,7 +357,7 @@ export class TcpPeers implements Peers {
     return sender;
   }
 
-  /** One connection to each peer by which small things are told. */
+  /** One connection to each peer for small messages. */
   *#controls(): Generator<PeerConnection> {
     const ids = new Set([...this.#links.keys(), ...(this.#listener?.guestIds() ?? [])]);
     for (const id of ids) {

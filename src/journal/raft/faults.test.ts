@@ -103,7 +103,7 @@ test("hazard 11: a leader whose disk hangs gives way within two election timeout
   });
 });
 
-test("a full disk: the master refuses with no-space, and goes on by itself when there is room", async () => {
+test("a full disk: the master refuses with no-space, and goes on by itself when there is space", async () => {
   await withFaults(
     async ({ group }) => {
       const leader = await group.described();
@@ -137,7 +137,7 @@ async function retry(group: RaftGroup, run: () => Promise<void>): Promise<void> 
   throw new Error("it never went well");
 }
 
-test("a leader whose disk is full hands over to one that has room", async () => {
+test("a leader whose disk is full hands over to one that has space", async () => {
   await withFaults(async ({ group }) => {
     const leader = await group.described();
     const disk = group.disk(leader.id);
@@ -202,7 +202,7 @@ test("hazard 27: the first failed flush ends a master; nothing that it had not o
   );
 });
 
-test("hazard 26: a damaged record in the middle of the log is told as damage, never cut off as a torn tail", async () => {
+test("hazard 26: a damaged record in the middle of the log is reported as damage, never cut off as a torn tail", async () => {
   await withFaults(async (faulty) => {
     const { group, random } = faulty;
     const leader = await group.described();
@@ -447,7 +447,7 @@ test("a read at a standby sees all that was acknowledged before it, and says how
   });
 });
 
-test("a standby that nobody has read from knows how old its state is when the others are lost, until it is restarted", async () => {
+test("a standby without readers knows the age of its state when the others are lost, until it is restarted", async () => {
   await withFaults(async ({ group }) => {
     const leader = await group.described();
     await group.settled();

@@ -9,7 +9,7 @@ import type { Master } from "../../testing/memory/raft-group.ts";
 import { propose, proposeSomewhere, three, withGroup } from "../../testing/memory/running-raft-group.ts";
 import { RaftIdentity, readIdentity, writeIdentity } from "./identity.ts";
 
-test("founders elect a leader when they have met; it writes down everybody's disk and addresses", async () => {
+test("initial members elect a leader when they have met, and it records every member's disk and addresses", async () => {
   await withGroup(three, async (group) => {
     await group.described();
     await group.settled();
@@ -25,7 +25,7 @@ test("founders elect a leader when they have met; it writes down everybody's dis
   });
 });
 
-test("founders that have not all met elect nobody", async () => {
+test("initial members that have not all met elect no leader", async () => {
   await withGroup(
     three,
     async (group) => {

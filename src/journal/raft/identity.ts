@@ -102,7 +102,7 @@ export class RaftIdentity {
   #file: RaftIdentityFile;
   /** Its own disk, and the peers' as of their last connection; a new object whenever that changes. */
   #view: Disks;
-  /** The same, as the others said last. Absent: that one has not said that it is fresh. */
+  /** The same, as the others last reported. Absent: that one has not said that it is fresh. */
   readonly #views = new Map<NodeId, Disks>();
   /** The founders' disks, once they are sure; no other one is talked to from then on. */
   #met: Disks | undefined;
@@ -173,7 +173,7 @@ export class RaftIdentity {
     );
   }
 
-  /** The disks that founded the cluster, as the others are told. */
+  /** The disks that founded the cluster, as sent to the others. */
   get founded(): Disks | undefined {
     return this.#file.met;
   }

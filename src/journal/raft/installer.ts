@@ -23,7 +23,7 @@ export type RaftInstallerOptions = {
   readonly writer: RaftWriter;
   readonly applier: Pick<Applier<unknown>, "drained">;
   readonly checkpointer: Checkpointer;
-  /** State and log are those of the checkpoint; the core is told right after. */
+  /** State and log are those of the checkpoint; the core is notified right after. */
   readonly onInstalled: (index: number) => void;
   readonly wake: () => void;
   readonly onFatal: (error: HeadpondError) => void;

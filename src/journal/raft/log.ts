@@ -88,7 +88,7 @@ export class RaftLogStorage implements LogStorage {
     return "loading";
   }
 
-  /** The writes have ended, in this order; the core is told next. */
+  /** The writes have ended, in this order; the core is notified next. */
   wrote(works: readonly AppendWork[]): void {
     for (const { truncateFrom, entries } of works) {
       if (truncateFrom !== undefined) this.#truncate(truncateFrom);

@@ -164,7 +164,7 @@ test("leadership is handed over on demand, to the one that was named or to the b
   });
 });
 
-test("a transfer to a master that stands still is over soon, and who is removed then is told so all the same", async () => {
+test("a transfer to a stalled master ends soon, and a master that is removed then is still notified", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const hung = standbyOf(group, leader);
@@ -216,7 +216,7 @@ test("what cannot be changed is refused, and says why", async () => {
   });
 });
 
-test("a master with another cluster's data, or under another's name, is refused and told so", async () => {
+test("a master with another cluster's data, or under another's name, is refused with the reason", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const standby = standbyOf(group, leader);
@@ -229,7 +229,7 @@ test("a master with another cluster's data, or under another's name, is refused 
   });
 });
 
-test("only who comes back with another disk is told to empty it, not who was dialled by a wrong address", () => {
+test("only a master that returns with another disk is asked to empty it, not one dialled at a wrong address", () => {
   const file = { id: "m1", incarnation: "disk-1", founders: undefined, met: { m2: "disk-2" } };
   const clusterId = "ours" as ClusterId;
   const identity = new RaftIdentity({ disk: new MemoryDisk(), directory: "/", clusterId, file, address: undefined });
@@ -243,7 +243,7 @@ test("only who comes back with another disk is told to empty it, not who was dia
   }
 });
 
-test("a learner that nobody has met is not promoted, however short the log is", async () => {
+test("a learner that was never reached is not promoted, however short the log is", async () => {
   await withGroup(["m1"], async (group) => {
     const leader = await group.leader();
     const { cluster } = leader.journal;
@@ -274,7 +274,7 @@ test("a learner that is removed while it is waited for does not become a voter",
   });
 });
 
-test("a master that was removed while it was away is told so when it comes back, by the leader alone", async () => {
+test("a master that was removed while it was away is notified on its return, by the leader alone", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const gone = standbyOf(group, leader);

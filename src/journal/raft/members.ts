@@ -95,8 +95,8 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     return membersOf(configuration).map((id) => {
       const described = configuration.members[id];
       const isSelf = id === identity.self.id;
-      const heard = this.#reports.get(id);
-      const report = isSelf ? self : heard?.report;
+      const received = this.#reports.get(id);
+      const report = isSelf ? self : received?.report;
       const hasDigest = report !== undefined && report.digestIndex > 0;
       return {
         id,
@@ -110,10 +110,10 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
         digest: hasDigest ? report.digest : undefined,
         featureLevel: report?.featureLevel,
         software: known(report?.software),
-        clockEpochMs: heard?.report.wallMs === undefined ? undefined : heard.report.wallMs - heard.atMs,
+        clockEpochMs: received?.report.wallMs === undefined ? undefined : received.report.wallMs - received.atMs,
         refused: this.#refusalOf(id, nowMs),
         awaited: !isSelf && described?.incarnation === "" && !this.#connected.has(id),
-        reachable: isSelf || (this.#connected.has(id) && nowMs - (heard?.atMs ?? 0) < limits.silentMs),
+        reachable: isSelf || (this.#connected.has(id) && nowMs - (received?.atMs ?? 0) < limits.silentMs),
       };
     });
   }
@@ -393,18 +393,18 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     const { clock } = this.#options;
     const endMs = clock.monotonicMs() + timeoutMs;
     return new Promise((resolve, reject) => {
-      const look = (): void => {
+      const checkCondition = (): void => {
         const holds = condition();
         const isOver = holds || this.#closed || signal?.aborted === true || clock.monotonicMs() >= endMs;
         if (!isOver) return;
-        this.#watchers.delete(look);
+        this.#watchers.delete(checkCondition);
         if (holds) resolve(true);
         else if (this.#closed) reject(new HeadpondError("unavailable", "the journal was closed"));
         else if (signal?.aborted === true) reject(signal.reason as Error);
         else resolve(false);
       };
-      this.#watchers.add(look);
-      look();
+      this.#watchers.add(checkCondition);
+      checkCondition();
     });
   }
 

@@ -35,7 +35,7 @@ const append = (to: string, index: number): Message => {
 };
 const readReply = (to: string, index: number): Message => ({ ...from, to, type: "read-reply", request: 1, index });
 
-test("news of a commit waits for the tick, and only the newest is told", () => {
+test("a commit update waits for the tick, and only the newest is sent", () => {
   const { send } = recorded();
   assert.deepEqual(send(commit("m2", 7), commit("m3", 7)), []);
   assert.deepEqual(send(commit("m2", 9)), []);
@@ -43,7 +43,7 @@ test("news of a commit waits for the tick, and only the newest is told", () => {
   assert.deepEqual(send(), []);
 });
 
-test("an append and a heartbeat tell it along, so that nothing is left for the tick", () => {
+test("an append and a heartbeat carry the update, so that nothing is left for the tick", () => {
   const { send } = recorded();
   assert.deepEqual(send(commit("m2", 7), commit("m3", 7)), []);
   assert.deepEqual(send(append("m2", 8)), ["m2 append 8"]);
@@ -51,13 +51,13 @@ test("an append and a heartbeat tell it along, so that nothing is left for the t
   assert.deepEqual(send(), []);
 });
 
-test("an append before the news in one turn does not make the news forgotten", () => {
+test("an append before the update in one tick does not drop the update", () => {
   const { send } = recorded();
   assert.deepEqual(send(append("m2", 7), commit("m2", 8)), ["m2 append 7"]);
   assert.deepEqual(send(), ["m2 commit 8"]);
 });
 
-test("a follower whose read may go on is told at once what the read waits for, whichever was said first", () => {
+test("a follower whose read may proceed gets the commit that it waits for at once, in either order", () => {
   const { send } = recorded();
   assert.deepEqual(send(commit("m2", 7), commit("m3", 7)), []);
   assert.deepEqual(send(readReply("m2", 7)), ["m2 read-reply", "m2 commit 7"]);

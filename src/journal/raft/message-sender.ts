@@ -59,10 +59,10 @@ export class MessageSender {
     // Last, because the core may have said first that a read may go on, and then what it waits for.
     for (const message of messages) {
       if (message.type !== "read-reply") continue;
-      const news = this.#held.get(message.to);
-      if (news === undefined) continue;
+      const commitUpdate = this.#held.get(message.to);
+      if (commitUpdate === undefined) continue;
       this.#held.delete(message.to);
-      now.push(news);
+      now.push(commitUpdate);
     }
     return now;
   }

@@ -416,7 +416,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     const nowMs = this.#options.clock.monotonicMs();
     if (identity.mayVote(core.configuration.configuration)) core.admit();
     this.#offer(core, nowMs);
-    const context = this.#barriers.takeQuestion() ?? this.#barriers.takeRefresh(nowMs, core.leader !== undefined);
+    const context = this.#barriers.takeRequest() ?? this.#barriers.takeRefresh(nowMs, core.leader !== undefined);
     if (context !== undefined) core.readIndex(context, nowMs);
     const ready = core.ready();
     if (ready.roleChange !== undefined) this.#logger.info("role", ready.roleChange);

@@ -33,7 +33,7 @@ export type RaftJournalOptions<Result> = {
   readonly clusterId?: ClusterId;
   /** Must be the one that the directory was formatted for. */
   readonly id: NodeId;
-  /** `host:port` where the other masters reach this journal, if that is known: it may have moved since they were told. */
+  /** `host:port` where the other masters reach this journal, if that is known: it may have moved since they got it. */
   readonly address?: string;
   readonly machine: StateMachine<Result>;
   readonly peers: Peers;
@@ -46,7 +46,7 @@ export type RaftJournalOptions<Result> = {
    * journal's leader campaigns as soon as a majority is connected.
    */
   readonly succession?: "led" | "followed" | undefined;
-  /** Told to the other masters. */
+  /** Sent to the other masters. */
   readonly software?: string;
   readonly featureLevel?: number;
   /** The id of this boot of the computer; by default the kernel is asked. */
@@ -208,7 +208,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
   const compareStates = (): void => {
     // While it is being replaced there is no state.
     if (!installer.isIdle) return;
-    digests.look({ index: machine.applied.index, digest: () => machine.digest() }, limits.digestRestMs);
+    digests.tick({ index: machine.applied.index, digest: () => machine.digest() }, limits.digestRestMs);
   };
   return { ...place, ...installing, config, installer, digests, compareStates, divergence, members };
 }

@@ -83,7 +83,7 @@ export class RaftWriter {
         if (!(await this.#write(works))) return;
       }
     } catch (error) {
-      // The log has told its owner, unless this is a mistake of ours.
+      // The log has notified its owner, unless this is a mistake of ours.
       if (this.#options.wal.failure === undefined) this.#options.onFatal(toHeadpondError(error));
     } finally {
       this.#running = undefined;
@@ -123,9 +123,9 @@ export class RaftWriter {
         return count;
       } catch (error) {
         if (!isHeadpondError(error, "no-space")) throw error;
-        const isNews = this.#noSpace === undefined;
+        const isFirstRefusal = this.#noSpace === undefined;
         this.#noSpace = error;
-        if (isNews) onNoSpace();
+        if (isFirstRefusal) onNoSpace();
         try {
           await clock.sleep(retryMs, this.#end.signal);
         } catch {

@@ -97,7 +97,7 @@ export class SharedCheckpointer {
     const startMs = clock.monotonicMs();
     const own = await checkpoints.write(machine);
     const { index, bytes } = own;
-    await records.look(signal);
+    await records.refresh(signal);
     if ((records.newest?.index ?? 0) < index) {
       await this.#options.confirm();
       await this.#publish(own);

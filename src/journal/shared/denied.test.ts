@@ -1,4 +1,4 @@
-/** A store that one master may not write to any more, and one that has no room for anybody. */
+/** A store that one master may not write to any more, and one that has no space for anybody. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -72,7 +72,7 @@ test("a primary whose store is full can be stopped: it leaves the end of its epo
   }
 });
 
-test("who should lead and finds the store full says so, and leads when there is room", async () => {
+test("an elected master that finds the store full reports it, and leads when there is space", async () => {
   const clock = new RunningClock();
   const group = new SharedGroup({ clock, random: new Random(seed), ids: ["m1", "m2"] });
   try {

@@ -31,12 +31,12 @@ export class SharedDigests {
   readonly #options: SharedDigestsOptions;
   readonly #judge: Digests;
   #running: Promise<void> | undefined;
-  /** The newest, not told yet. */
+  /** The newest, not sent yet. */
   #due: { readonly index: number; readonly digest: string } | undefined;
   #timer: Timer | undefined;
   /** The rounds that are left for the newest digest. */
   #asksLeft = 0;
-  /** What the others said of their states, by id. */
+  /** What the others reported about their states, by id. */
   readonly #others = new Map<string, { readonly index: number; readonly digest: string }>();
 
   constructor(options: SharedDigestsOptions) {
@@ -101,7 +101,7 @@ export class SharedDigests {
       }
       await this.#ask();
     } catch (error) {
-      // The next one is told and asked for in its turn.
+      // The next one is sent and requested in its turn.
       if (!signal.aborted) logger.warn("digests not compared", { error: toHeadpondError(error).message });
     }
     this.#running = undefined;

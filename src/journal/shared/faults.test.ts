@@ -41,7 +41,7 @@ function textsOf({ machine }: SharedMaster): string[] {
   return machine.list.map(({ text }) => text);
 }
 
-test("a master that is killed at any call to the store loses nothing acknowledged and hinders nobody", async () => {
+test("a master that is killed at any call to the store loses nothing acknowledged and blocks no other", async () => {
   for (let calls = 1; calls <= 60; calls++) {
     await withGroup(
       { ids: ["m1", "m2"], limits: { checkpointEveryEntries: 4 } },
@@ -188,7 +188,7 @@ test("a primary that stands still at any call to the store, and goes on when ano
   }
 });
 
-test("a full store refuses what was not written, without a trace, and goes on when there is room", () =>
+test("a full store refuses what was not written, without a trace, and goes on when there is space", () =>
   withGroup(
     { ids: ["m1"] },
     async (group) => {
@@ -305,7 +305,7 @@ test("a standby serves linearizable reads without a primary, and knows how fresh
     assert.equal(second.journal.role, "standby");
   }));
 
-test("what a standby reads may be removed between its look at the checkpoints and its read: it looks again", () =>
+test("what a standby reads may be removed after it has listed the checkpoints: it lists them again", () =>
   withGroup(
     { ids: ["m1", "m2"] },
     async (group, clock) => {
@@ -344,7 +344,7 @@ test("what a standby reads may be removed between its look at the checkpoints an
     false,
   ));
 
-test("two looks at the checkpoints at once count each record once", () =>
+test("two concurrent refreshes of the checkpoints count each record once", () =>
   withGroup({ ids: ["m1"] }, async (group) => {
     const master = await group.leader();
     const objects = new SharedObjects({
@@ -360,7 +360,7 @@ test("two looks at the checkpoints at once count each record once", () =>
     for (let n = 0; n < 6; n++) {
       await write(master, `n${n}`);
       await master.journal.checkpoint();
-      await Promise.all([records.look(signal), records.look(signal), records.look(signal)]);
+      await Promise.all([records.refresh(signal), records.refresh(signal), records.refresh(signal)]);
       assert.equal(records.newest?.index, n + 1);
       assert.equal(records.before?.index, n === 0 ? undefined : n);
     }
@@ -516,7 +516,7 @@ test("a master whose state differs from the others' finds out, and serves and le
     assert.equal(again.diverged.length, 1);
   }));
 
-test("a master that has not heard yet that its state differs makes no checkpoint for others of it", () =>
+test("a master that does not know yet that its state differs publishes no checkpoint of it", () =>
   withGroup(
     { limits: { digestEveryEntries: 10 } },
     async (group, clock) => {

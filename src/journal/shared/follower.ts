@@ -83,7 +83,7 @@ export class SharedFollower {
     const bytes = objects.encode(objectKind.seal, name, mark, { lastIndex: at.index });
     const created = await objects.create(name, bytes, mark, signal);
     if (!created.own) return;
-    await records.look(signal);
+    await records.refresh(signal);
     if (records.mayBeGone(at)) await this.#rebuild("the log that it needs was cut", signal);
     else this.#cursor = { epoch: at.epoch + 1, slot: 1, index: at.index };
   }

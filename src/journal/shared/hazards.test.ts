@@ -219,7 +219,7 @@ test("hazard 38: a primary that the election has lost goes on as long as storage
     const first = await group.leader();
     await write(first, "a");
     group.elections.isReachable = false;
-    group.elections.tell();
+    group.elections.notifyAll();
     await write(first, "without an election");
     await first.journal.readBarrier();
     assert.equal(first.journal.role, "leader");

@@ -81,7 +81,7 @@ export class SharedHistory {
       // Reads several slots at once, because slots may be small and the reader far behind.
       const names = Array.from({ length: slotsAtOnce }, (_, n) => slotName({ epoch, slot: slot + n }));
       const contents = await Promise.all(names.map((name) => objects.read(name, signal)));
-      await records.look(signal);
+      await records.refresh(signal);
       if (contents[0] === undefined || records.mayBeGone(cursor))
         throw compacted(fromIndex, records.before?.index ?? records.beginning?.index ?? 0);
       const found: Entry[] = [];

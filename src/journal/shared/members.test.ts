@@ -34,7 +34,7 @@ test("an elected master is not the leader until it announces it", async () => {
   assert.deepEqual([m2.members.leaderId, m3.members.leaderId], ["m1", "m1"]);
 });
 
-test("the leader of an epoch that is over is nobody's leader", async () => {
+test("the leader of an ended epoch is not followed", async () => {
   const { m1, m2, m3, epochs } = await threeMasters();
   m1.election.announce(1);
   // It has read of a later epoch in the log.
@@ -42,7 +42,7 @@ test("the leader of an epoch that is over is nobody's leader", async () => {
   assert.deepEqual([m2.members.leaderId, m3.members.leaderId], ["m1", undefined]);
 });
 
-test("who hands over sends nobody to itself", async () => {
+test("a leader that hands over redirects no client to itself", async () => {
   const { m1, m2, leading } = await threeMasters();
   leading.add("m1");
   m1.election.announce(1);
@@ -50,7 +50,7 @@ test("who hands over sends nobody to itself", async () => {
   assert.equal(m2.members.notLeader().details?.["leader"], "m1:7070");
 });
 
-test("who has heard nothing from the election's service knows of itself", async () => {
+test("a master without an update from the election service knows only itself", async () => {
   const elections = new MemoryElections();
   elections.isReachable = false;
   const election = elections.join("m1");

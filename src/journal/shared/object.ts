@@ -137,7 +137,7 @@ function readHead(name: string, text: string): ObjectHead {
     const head = JSON.parse(text) as ObjectHead;
     if (typeof head.cluster === "string" && typeof head.name === "string" && typeof head.mark === "string") return head;
   } catch {
-    // Said below.
+    // Reported below.
   }
   throw damaged(name, fixedBytes, "its head is invalid");
 }

@@ -93,12 +93,12 @@ export class SharedObjects {
         if (!isRefused) isUnknown = true;
         if (signal.aborted) throw error;
         const found = await this.readOnce(name, signal);
-        if (found !== undefined) return whose(found, mark);
+        if (found !== undefined) return outcomeOfMark(found, mark);
         throw new HeadpondError("unavailable", `${name}: ${toHeadpondError(error).message}`, { cause: error });
       }
       if (answer === "created") return { own: true };
       const found = await this.readOnce(name, signal);
-      if (found !== undefined) return whose(found, mark);
+      if (found !== undefined) return outcomeOfMark(found, mark);
       // It was removed meanwhile: the next attempt tells.
       throw new HeadpondError("unavailable", `${name} is said to exist and cannot be read`);
     }, signal);
@@ -130,6 +130,6 @@ export class SharedObjects {
   }
 }
 
-function whose(found: SharedObjectContent, mark: string): Created {
+function outcomeOfMark(found: SharedObjectContent, mark: string): Created {
   return found.head.mark === mark ? { own: true } : { own: false, found };
 }

@@ -69,7 +69,7 @@ export class SharedReader {
       const found = contents.findIndex((content) => content?.kind !== objectKind.slot);
       this.#ahead = Math.max(found + 1, this.#ahead * aheadKept);
     }
-    await records.look(signal);
+    await records.refresh(signal);
     if (records.mayBeGone(from)) return "gone";
     const slots: SharedSlot[] = [];
     let next = from;

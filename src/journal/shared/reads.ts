@@ -44,7 +44,7 @@ export class SharedReads {
   /** Of a primary: all that were asked for in one turn share one read of the epoch. */
   answer({ fence, writer }: SharedLeaderEpoch): void {
     const { appliedIndex, notLeader } = this.#options;
-    const context = this.#barriers.takeQuestion();
+    const context = this.#barriers.takeRequest();
     if (context === undefined) return;
     const { lastIndex } = writer;
     const refuse = (): void => this.#barriers.refused(context, notLeader());
@@ -58,7 +58,7 @@ export class SharedReads {
   /** Of a standby: `step` reads and applies some of the log, and says whether that was all that was there at its call. */
   async during(step: () => Promise<boolean>): Promise<boolean> {
     const askedAtMs = this.#options.clock.monotonicMs();
-    const context = this.#barriers.takeQuestion();
+    const context = this.#barriers.takeRequest();
     let isAll = false;
     try {
       isAll = await step();

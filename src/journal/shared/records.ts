@@ -38,7 +38,7 @@ export class SharedRecords {
     this.#objects = objects;
   }
 
-  /** As of the last look. */
+  /** As of the last refresh. */
   get newest(): SharedRecord | undefined {
     return this.#newest;
   }
@@ -70,16 +70,16 @@ export class SharedRecords {
     // The two newest are wanted; one more, should a hint be of something that is not there yet.
     this.#lastRead = Math.max(0, hint - 3);
     if (this.#lastRead > 0 && (await this.#read(this.#lastRead, signal)) === undefined) this.#lastRead = 0;
-    await this.look(signal);
+    await this.refresh(signal);
   }
 
   /** Reads the records after the last known one. Returns whether there were any. */
-  async look(signal: AbortSignal): Promise<boolean> {
+  async refresh(signal: AbortSignal): Promise<boolean> {
     for (let found = false; ; found = true) {
       const number = this.#lastRead + 1;
       const record = await this.#read(number, signal);
       if (record === undefined) return found;
-      // Several may look at once.
+      // Several refreshes may run at once.
       if (this.#lastRead >= number) continue;
       this.#lastRead = number;
       if (this.#newest !== undefined && !coversMore(record, this.#newest)) continue;
@@ -88,21 +88,21 @@ export class SharedRecords {
     }
   }
 
-  /** Whether the place may have been taken away by garbage collection, as of the last look. */
+  /** Whether the place may have been taken away by garbage collection, as of the last refresh. */
   mayBeGone(place: Place): boolean {
     return this.#before !== undefined && isAtOrBefore(place, this.#before.upTo);
   }
 
   /** Whether it counts now. False: another one came before, or covers as much. Durable when it resolves. */
   async add(about: Omit<SharedRecord, "number">, mark: string, signal: AbortSignal): Promise<SharedRecord | undefined> {
-    await this.look(signal);
+    await this.refresh(signal);
     if (this.#newest !== undefined && !coversMore(about, this.#newest)) return undefined;
     const number = this.#lastRead + 1;
     const name = recordName(number);
     const { upTo, ...fields } = about;
     const bytes = this.#objects.encode(objectKind.checkpoint, name, mark, { ...fields, ...upTo });
     const created = await this.#objects.create(name, bytes, mark, signal);
-    await this.look(signal);
+    await this.refresh(signal);
     return created.own ? { number, ...about } : undefined;
   }
 

@@ -48,13 +48,13 @@ export class SharedState {
     const { machine, records, logger } = this.#options;
     if (machine.applied.index > 0) logger.warn("the state is replaced by checkpoint and log", { reason });
     for (;;) {
-      await records.look(signal);
+      await records.refresh(signal);
       const { newest, before } = records;
       for (const record of [newest, before]) {
         if (record !== undefined && (await this.#install(record, signal))) return cursorBehind(record);
       }
       // A checkpoint that was the newest may be gone because there are newer ones.
-      if (await records.look(signal)) continue;
+      if (await records.refresh(signal)) continue;
       const { beginning } = records;
       if (beginning?.index === 0) {
         await this.#replace(undefined);
@@ -96,7 +96,7 @@ export class SharedState {
   async #install(record: SharedRecord, signal: AbortSignal): Promise<boolean> {
     const { logger } = this.#options;
     try {
-      const checkpoint = await this.#bring(record, signal);
+      const checkpoint = await this.#fetchCheckpoint(record, signal);
       if (checkpoint === undefined) return false;
       await this.#replace(checkpoint);
       return true;
@@ -116,7 +116,7 @@ export class SharedState {
   }
 
   /** The own copy, or a new one. `undefined`: it is not in the store any more. Throws `corrupt`. */
-  async #bring(record: SharedRecord, signal: AbortSignal): Promise<Checkpoint | undefined> {
+  async #fetchCheckpoint(record: SharedRecord, signal: AbortSignal): Promise<Checkpoint | undefined> {
     const { disk, place, objects } = this.#options;
     const { checkpoints } = place;
     const { index, term, digest, bytes, xxh64, state } = record;

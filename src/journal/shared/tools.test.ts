@@ -156,7 +156,7 @@ test("a shared log is restored into a new store as of any index, and goes on fro
     );
   }));
 
-test("two shared logs that differ in a command are told apart at the entry", () =>
+test("two shared logs that differ in a command are distinguished at the entry", () =>
   withLog(async (group) => {
     const other = new MemorySharedStore();
     for (const [name, object] of group.store.objects) other.objects.set(name, Buffer.from(object));

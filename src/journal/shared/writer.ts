@@ -86,7 +86,7 @@ export class SharedWriter {
     return this.#slots[0]?.sentAtMs;
   }
 
-  /** Sends what waits, as far as there is room. */
+  /** Sends what waits, as far as there is space. */
   pump(): void {
     const { proposals, limits, clock, signal } = this.#options;
     if (signal.aborted) return;
@@ -184,7 +184,7 @@ export class SharedWriter {
     this.pump();
   }
 
-  /** Slots for which there was no room: they were never sent, or, if a later one is there, are sent again. */
+  /** Slots for which there was no space: they were never sent, or, if a later one is there, are sent again. */
   #settle(): void {
     const { proposals, clock, limits, onNoSpace } = this.#options;
     const first = this.#slots.findIndex(({ state }) => typeof state === "object");

@@ -1,9 +1,9 @@
-import { polling } from "../../testing/until.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { NodeClock } from "../../io/node-clock.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { polling } from "../../testing/until.ts";
 import type { Entry } from "../journal.ts";
 import { Applier } from "./applier.ts";
 
@@ -57,7 +57,6 @@ function applier(machine: SlowMachine, isStandby: () => boolean, onDone: (index:
 async function turns(count: number): Promise<void> {
   for (let n = 0; n < count; n++) await clock.nextTurn();
 }
-
 
 test("a standby whose state cannot follow waits for it, and goes on when it is level", async () => {
   const machine = new SlowMachine(new MemoryDisk());

@@ -51,7 +51,7 @@ export class Barriers {
   }
 
   /** A context for one read-index request on behalf of all waiting reads; `undefined` if there are none. */
-  takeQuestion(): number | undefined {
+  takeRequest(): number | undefined {
     if (this.#queue.length === 0) return undefined;
     const context = ++this.#lastContext;
     this.#asked.set(context, { waiters: this.#queue, calledAtMs: this.#queuedAtMs });

@@ -63,14 +63,14 @@ export class Digests {
    * Called periodically. Also compares a state that was idle for `restMs`, because the next digest index may be weeks
    * away.
    */
-  look({ index, digest }: DigestedState, restMs: number): void {
+  tick({ index, digest }: DigestedState, restMs: number): void {
     const nowMs = this.#options.clock.monotonicMs();
     if (index !== this.#seen.index) this.#seen = { index, sinceMs: nowMs };
     if (nowMs - this.#seen.sinceMs >= restMs && index > this.#newest.digestIndex) this.own(index, digest());
     this.judge();
   }
 
-  /** Looks at the differences that are there; called whenever something was noted. */
+  /** Checks the known differences; called whenever something was noted. */
   judge(): void {
     const { id, clock, waitMs, leader } = this.#options;
     if (this.#isReported || this.#sinceMs.size === 0) return;
@@ -82,15 +82,15 @@ export class Digests {
         continue;
       }
       const voters = this.#options.voters();
-      const told = voters.flatMap((voter) => this.#digests.get(voter)?.get(index) ?? []);
-      const against = majorityOf(told, voters.length);
+      const reported = voters.flatMap((voter) => this.#digests.get(voter)?.get(index) ?? []);
+      const against = majorityOf(reported, voters.length);
       if (against === mine) {
         this.#sinceMs.delete(index);
         continue;
       }
       const head = leader();
       const leaders = head === undefined || head === id ? undefined : this.#digests.get(head)?.get(index);
-      const isDecided = told.length === voters.length || clock.monotonicMs() - sinceMs >= waitMs;
+      const isDecided = reported.length === voters.length || clock.monotonicMs() - sinceMs >= waitMs;
       const better = against ?? (isDecided && leaders !== mine ? leaders : undefined);
       if (better === undefined) continue;
       this.#isReported = true;

@@ -54,7 +54,7 @@ test("each proposal gets the result of its own entry, however the entries are sl
   assert.deepEqual([proposals.count, proposals.bytes], [0, 0]);
 });
 
-test("what the log had no room for waits again, before what came later", async () => {
+test("entries that did not fit into the log wait again, ahead of later ones", async () => {
   const proposals = new Proposals<string>();
   const fates = new Map<string, string>();
   propose(proposals, fates, "a", "b", "c");

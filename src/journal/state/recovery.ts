@@ -18,7 +18,7 @@ export type RecoverStateOptions = {
   readonly trust: StateTrust;
   readonly machine: StateMachine<unknown>;
   readonly logger: Logger;
-  /** What it means that the log has lost its end, and what to do: told with the evidence. */
+  /** What it means that the log has lost its end, and what to do: reported with the evidence. */
   readonly lossMeans: string;
 };
 

@@ -58,7 +58,7 @@ function holdsOn(serverName: S3ServerName, server: S3Server): void {
     for (const { name: claim, run } of sharedStoreContract(name, makeHarness, seed)) test(claim, run);
   }
 
-  test(`shared bucket on ${serverName}: a bucket that does not exist is told by name, wrong keys are denied`, async () => {
+  test(`shared bucket on ${serverName}: a missing bucket is named in the error, and wrong keys are denied`, async () => {
     const nowhere = await open("s3://no-such-bucket");
     for (const call of [() => nowhere.read("epochs/1"), () => nowhere.create("epochs/1", new Uint8Array(1))]) {
       await assert.rejects(

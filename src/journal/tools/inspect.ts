@@ -173,7 +173,7 @@ export async function* inspectJournal(
 
 /**
  * Checks every byte that matters, of segments, checkpoints and the files beside them, and lists all that is wrong. Throws `not-found` only. On
- * a journal in use, what was being written during the first look is gone in the second: only what both see is damage.
+ * a journal in use, what was being written during the first scan is gone in the second: only what both see is damage.
  */
 export async function verifyJournal(disk: Disk, directory: string): Promise<VerifyReport> {
   const first = await verifyOnce(disk, directory);

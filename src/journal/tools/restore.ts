@@ -175,7 +175,7 @@ async function build(options: RestoreOptions, toIndex: number): Promise<{ index:
     await formatJournal({ ...log, raft: { id, incarnation, founders: { [id]: address } } });
   }
   const { checkpoint } = source;
-  if (checkpoint !== undefined) await bringCheckpoint(options, checkpoint);
+  if (checkpoint !== undefined) await copyCheckpoint(options, checkpoint);
   const wal = await Wal.open({
     disk,
     clock,
@@ -208,7 +208,7 @@ function toRecord({ index, term, payload }: Entry): WalRecord {
   return { type: recordType.entry, index, term, payload };
 }
 
-async function bringCheckpoint({ disk, directory }: RestoreOptions, checkpoint: SourceCheckpoint): Promise<void> {
+async function copyCheckpoint({ disk, directory }: RestoreOptions, checkpoint: SourceCheckpoint): Promise<void> {
   const copy = `${checkpointDirectory(directory)}/arriving`;
   const from = await disk.open(checkpoint.path, "read");
   const to = await disk.open(copy, "create");

@@ -209,7 +209,7 @@ export class SharedLogAtRest {
     for (let at = from; ; ) {
       const name = slotName(at);
       const content = await this.#objects.read(name, signal);
-      await this.#records.look(signal);
+      await this.#records.refresh(signal);
       if (this.#records.mayBeGone(at)) {
         throw new HeadpondError("compacted", `${name} was cut from the log meanwhile: try again`);
       }
@@ -261,14 +261,14 @@ export class SharedLogAtRest {
     try {
       const arrived = await this.#objects.repeat(() => store.download(name, scratch, signal), signal);
       if (arrived === undefined) {
-        await this.#records.look(signal);
+        await this.#records.refresh(signal);
         if (!this.checkpoints.some(({ path }) => path === name)) return;
         throw new HeadpondError("corrupt", `${name}: the state is missing, its record is there`);
       }
       const sum = await sumFile(disk, scratch);
       if (sum.bytes === bytes && sum.xxh64 === xxh64) return;
-      const says = `it has ${sum.bytes} bytes with xxh64 ${sum.xxh64}, its record says ${bytes} with ${xxh64}`;
-      throw new HeadpondError("corrupt", `${name}: ${says}`, { details: { file: name, offset: 0 } });
+      const detail = `it has ${sum.bytes} bytes with xxh64 ${sum.xxh64}, its record says ${bytes} with ${xxh64}`;
+      throw new HeadpondError("corrupt", `${name}: ${detail}`, { details: { file: name, offset: 0 } });
     } finally {
       await disk.removeTree(scratch);
     }

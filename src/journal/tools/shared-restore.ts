@@ -53,7 +53,7 @@ export async function restoreSharedJournal(options: SharedRestoreOptions): Promi
   await checkEmpty(store, signal);
   // A log that is whole needs no checkpoint, and begins where logs begin.
   const epoch = checkpoint === undefined ? 1 : (await lastTermOf(source, toIndex)) + 1;
-  if (checkpoint !== undefined) await bringCheckpoint(options, checkpoint, objects, epoch);
+  if (checkpoint !== undefined) await copyCheckpoint(options, checkpoint, objects, epoch);
   const create = async (
     kind: ObjectKind,
     name: string,
@@ -132,7 +132,7 @@ async function lastTermOf(source: RestoreSource, toIndex: number): Promise<numbe
   return last;
 }
 
-async function bringCheckpoint(
+async function copyCheckpoint(
   { disk, clock, mark, signal }: SharedRestoreOptions,
   checkpoint: SourceCheckpoint,
   objects: SharedObjects,

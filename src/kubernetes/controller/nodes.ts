@@ -9,7 +9,7 @@ import { nodeLabelPrefix } from "./cached-model.ts";
 /** A node pool may give new nodes this taint. With the value `models`, they also wait for their models. */
 export const startupTaint = "headpond.dev/not-ready";
 
-/** Deleted Nodes that are remembered until the masters have been told. */
+/** Deleted Nodes that are remembered until the masters have been notified. */
 const deletedNodesMax = 10_000;
 
 /** The nodes for each label. Undefined leaves a label as it is, because its resource has not been resolved yet. */

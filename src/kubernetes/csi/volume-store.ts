@@ -51,7 +51,7 @@ export type VolumeRecord = Omit<VolumeRequest, "credentials"> & {
   readonly commit?: string;
   /** Identify the leases of what the pod has downloaded through its mirror. Each is written before it is acquired. */
   readonly fetched?: readonly string[];
-  /** The kubelet was told that the volume is published, although its files may still be loading. */
+  /** The kubelet was informed that the volume is published, although its files may still be loading. */
   readonly isPublished?: boolean;
   /** Written before the FUSE mount is made, once the pod was allowed to read the model and to load it. */
   readonly pinned?: PinnedCommit;

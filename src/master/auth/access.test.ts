@@ -85,7 +85,7 @@ test("a master identifies a caller and returns only that caller's grants", async
   });
 });
 
-test("a token that is wrong, expired or taken back is nobody's", async () => {
+test("a wrong, expired or revoked token identifies no caller", async () => {
   const asks = (token: string): Promise<void> =>
     as(token, async (client) => void (await client.call(methods.identify, {})));
   for (const wrong of ["hp_ann_secret-of-bo", "hp_none_x", "hp_ann_", "hp_", "", "hf_abc", `${tokenOf("ann")}x`]) {
@@ -185,7 +185,7 @@ test("access is not turned on while a live worker could not show that it is a pa
   }
 });
 
-test("an access key is sealed in the journal, told to parts only, and sealed again by a new key", async () => {
+test("an access key is encrypted in the journal, sent only to nodes, and encrypted again under a new key", async () => {
   const secrets = new SecretKeys([newSecretKey()]);
   const master = await TestMaster.start({ secrets });
   const root = master.connect(tokenOf("root"));

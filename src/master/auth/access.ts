@@ -263,7 +263,7 @@ export class Access {
   }
 
   /** Sent to workers with each heartbeat reply. */
-  news(): AccessUpdates {
+  updates(): AccessUpdates {
     const { isOn, version } = this.storedPolicy;
     const update = { isOn, version, key: this.#ticketKey };
     if (this.#enforced.isBehind) return { ...update, isBehind: true };

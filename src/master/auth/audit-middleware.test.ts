@@ -67,7 +67,7 @@ test("changes, refusals and opened files are recorded with who asked, and secret
   }
 });
 
-test("a caller over its rate limit is told when to retry, and others are served", async () => {
+test("a caller over its rate limit gets a retry time, and others are served", async () => {
   const master = await TestMaster.start({ requestsPerSecond: 1 });
   const [root, alice] = [master.connect("hp_root_secret"), master.connect("hp_alice_secret")];
   try {

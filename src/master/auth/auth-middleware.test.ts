@@ -206,10 +206,10 @@ test("a watcher receives only visible changes, and none after its grant is revok
   await root.call(methods.create, { path: "/watched/out/a" });
   await root.call(methods.rename, { from: "/watched/out/a", to: "/watched/in/a" });
   await root.call(methods.rename, { from: "/watched/in/a", to: "/watched/out/b" });
-  const heard = [await stream.next(), await stream.next()].flatMap(({ value }) =>
+  const received = [await stream.next(), await stream.next()].flatMap(({ value }) =>
     (value?.events ?? []).map(({ kind, path, to }) => [kind, path, to]),
   );
-  assert.deepEqual(heard, [
+  assert.deepEqual(received, [
     ["created", "/watched/in/a", undefined],
     ["removed", "/watched/in/a", undefined],
   ]);
@@ -219,14 +219,14 @@ test("a watcher receives only visible changes, and none after its grant is revok
   await next;
 });
 
-test("who watches and may see nothing of what happens hears all the same how far the log is", () => {
+test("a watcher that may see none of the changes still gets the log's position", () => {
   const requester = new Requester(anonymousCaller, { version: 1, isOn: true, grants: [], credentials: new Map() });
   const view = rules.watch.view?.(requester, { path: "/" });
   const event = { kind: "created", path: "/secret", index: 1, timeMs: 0, inodeId: 1 } as const;
   const events = Array.from({ length: 7 }, () => event) as unknown as Item["events"];
-  const heard = Array.from({ length: 200 }, (_, index) => view?.show({ events, index })).filter((item) => item);
+  const received = Array.from({ length: 200 }, (_, index) => view?.show({ events, index })).filter((item) => item);
   assert.deepEqual(
-    heard.map((item) => item?.events),
+    received.map((item) => item?.events),
     [[], []],
     "at the start, and after a thousand hidden changes",
   );
@@ -263,10 +263,10 @@ test("a watcher receives nothing after its token has expired", async () => {
     catchUp: () => undefined,
   });
   const context = { peer: { token: "hp_ann_secret" }, remote: "" } as unknown as RequestContext;
-  const heard = handlers.watch({ path: "/" }, context)[Symbol.asyncIterator]();
-  assert.equal((await heard.next()).done, false);
+  const received = handlers.watch({ path: "/" }, context)[Symbol.asyncIterator]();
+  assert.equal((await received.next()).done, false);
   await clock.advance(60_000);
-  await assert.rejects(async () => heard.next(), { code: "unauthenticated", message: /expired/ });
+  await assert.rejects(async () => received.next(), { code: "unauthenticated", message: /expired/ });
 });
 
 test("a client that calls the methods of workers is refused, an administrator, too", async () => {
@@ -311,7 +311,7 @@ test("a worker reports for itself, and cannot take another's place while that li
   }
 });
 
-test("a worker of a release that knows no callers is not taken while access is on: it would give files to everybody", async () => {
+test("a worker of a release without access control is refused while it is on, because it would serve any caller", async () => {
   const hash = digestHex("sha256", "secret");
   await as("root").call(methods.changeAccess, {
     addCredentials: [{ id: "part-3", name: "gpu-3", hash, isPart: true }],

@@ -56,7 +56,7 @@ test("a state that is older than the stored setting admits only nodes, and does 
     const { state, access, answers } = start(policy, record, isExpected);
     assert.deepEqual(await answers(), ["unavailable", "unavailable", "ok"], what);
     assert.throws(() => access.identify({ isNobody: true }, {} as RequestContext), { code: "unavailable" });
-    assert.equal(access.news().isBehind, true);
+    assert.equal(access.updates().isBehind, true);
     await access.refresh();
     assert.deepEqual(state.saved, []);
     state.policy = { ...on, version: 7 };

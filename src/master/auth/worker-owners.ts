@@ -37,7 +37,7 @@ export class WorkerOwners {
   }
 
   /** Called for each heartbeat while access control is off. */
-  heard(id: WorkerId, context: RequestContext): void {
+  record(id: WorkerId, context: RequestContext): void {
     const worker = this.#registry.get(id);
     if (worker === undefined) return;
     if (this.#access.isPart(context)) this.#strangers.delete(worker);

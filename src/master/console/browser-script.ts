@@ -53,13 +53,13 @@ function run({ document, location, DOMParser }: Browser): void {
       if (value === null) shown.removeAttribute(name);
       else if (value !== shown.getAttribute(name)) shown.setAttribute(name, value);
     }
-    const [olds, news] = [[...shown.childNodes], [...fresh.childNodes]];
-    for (const [i, child] of news.entries()) {
+    const [olds, freshNodes] = [[...shown.childNodes], [...fresh.childNodes]];
+    for (const [i, child] of freshNodes.entries()) {
       const old = olds[i];
       if (old === undefined) shown.append(child);
       else patch(old, child);
     }
-    for (const old of olds.slice(news.length)) old.remove();
+    for (const old of olds.slice(freshNodes.length)) old.remove();
   };
 
   let isLive = true;

@@ -36,7 +36,7 @@ test("what thousands of workers had set aside in a month that is over goes bit b
   nowMs = Date.UTC(2026, 3, 1, 1);
   const budgets = new EgressBudgets({
     ...{ namespace, nowMs: () => nowMs, clock: new ManualClock() },
-    ...{ notices: { tell: () => {} }, logger: silentLogger },
+    ...{ notices: { emit: () => {} }, logger: silentLogger },
   });
   const demands = [{ budget: "eu", least: 100, wanted: 100 }];
   const settle = (meter?: string): number => {

@@ -256,7 +256,7 @@ export class EgressBudgets {
         ? { spentDollars: 0, limitDollars: 0, spentBytes: spent, limitBytes: limit }
         : { spentDollars: spent / 1e6, limitDollars: limit / 1e6 };
     logger.warn(state === "near" ? "a budget is nearly spent" : "a budget is spent", { budget: name, ...amounts });
-    notices.tell({ kind: "budget", budget: name, ...amounts, state, ...(reason === undefined ? {} : { reason }) });
+    notices.emit({ kind: "budget", budget: name, ...amounts, state, ...(reason === undefined ? {} : { reason }) });
     this.#record(spending.budget, { ...history, notified: state });
     return status;
   }

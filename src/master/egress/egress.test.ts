@@ -35,7 +35,7 @@ async function withMaster(run: (test: TestMaster) => Promise<void>): Promise<voi
   }
 }
 
-function tell(
+function reportEgress(
   master: TestMaster,
   { id, incarnation }: FakeWorker,
   meter: string,
@@ -55,14 +55,14 @@ test("reports of many workers are journaled together, each once, and outlive the
     const workers = await Promise.all(["a", "b", "c"].map((id) => FakeWorker.attach(master, { id })));
     const before = master.namespace.applied.index;
     // The answer to one was lost: it is told again.
-    await Promise.all([...workers, ...workers].map((worker) => tell(master, worker, `meter-${worker.id}`, 1)));
+    await Promise.all([...workers, ...workers].map((worker) => reportEgress(master, worker, `meter-${worker.id}`, 1)));
     const entries = master.namespace.applied.index - before;
     assert.ok(entries <= 3, `${entries} entries for three workers`);
     assert.equal((await ask(master)).total.bytes, 3 * 10 ** 9);
     await master.restart();
     for (const worker of workers) await worker.reattach();
-    await Promise.all(workers.map((worker) => tell(master, worker, `meter-${worker.id}`, 1)));
-    await tell(master, workers[0] as FakeWorker, "meter-a", 2);
+    await Promise.all(workers.map((worker) => reportEgress(master, worker, `meter-${worker.id}`, 1)));
+    await reportEgress(master, workers[0] as FakeWorker, "meter-a", 2);
     assert.equal((await ask(master)).total.bytes, 4 * 10 ** 9);
     await Promise.all(workers.map((worker) => worker.close()));
   }));
@@ -71,7 +71,7 @@ test("more bytes than fit into a whole number are still summed up", () =>
   withMaster(async (master) => {
     const worker = await FakeWorker.attach(master, { id: "a" });
     const most = [count({ copyBytes: Number.MAX_SAFE_INTEGER, copyMicroDollars: 0 })];
-    for (const sequence of [1, 2]) await tell(master, worker, "m", sequence, most);
+    for (const sequence of [1, 2]) await reportEgress(master, worker, "m", sequence, most);
     assert.equal((await ask(master)).total.copyBytes, 2 * Number.MAX_SAFE_INTEGER);
     await worker.close();
   }));
@@ -82,7 +82,7 @@ test("the ledger is summed up by what was asked for, with what copies from the s
     for await (const _step of master.client.openStream(methods.sync, { path: "/m", recursive: true }));
     const worker = await FakeWorker.attach(master, { id: "a" });
     const region = { way: "region", from: "aws/eu-west-1", bytes: 2 * 10 ** 9, microDollars: 40_000 } as const;
-    await tell(master, worker, "m", 1, [
+    await reportEgress(master, worker, "m", 1, [
       count({ directory: "/m/acme/tiny/tokenizer" }),
       count({ ...region, copyBytes: 0, copyMicroDollars: 0 }),
       count({
@@ -119,10 +119,10 @@ test("the ledger is summed up by what was asked for, with what copies from the s
     await worker.close();
   }));
 
-test("a month without news is empty, and days without any are shown among others", () =>
+test("a month without traffic is empty, and days without any are shown among others", () =>
   withMaster(async (master) => {
     const worker = await FakeWorker.attach(master, { id: "a" });
-    await tell(master, worker, "m", 1, [count({ hourMs: Date.UTC(2024, 1, 29, 23) }), count()]);
+    await reportEgress(master, worker, "m", 1, [count({ hourMs: Date.UTC(2024, 1, 29, 23) }), count()]);
     const february = { sinceMs: Date.UTC(2024, 1, 1), untilMs: Date.UTC(2024, 2, 1) };
     assert.equal((await ask(master, february)).total.bytes, 10 ** 9);
     assert.equal((await ask(master, { sinceMs: february.untilMs, untilMs: Date.UTC(2024, 3, 1) })).rows.length, 0);
@@ -175,7 +175,7 @@ test("a hard budget is set aside before it is spent, and says who waits for it w
     assert.equal(mounts.kind === "mounts" && mounts.budgets?.[0]?.name, "eu");
     assert.equal((await demand("m1", 100_000, 900_000)).allowances?.[0]?.amount, 500_000, "half of what is left");
     // It reports 0.9 dollars: more than it had.
-    await tell(master, worker, "m1", 1, [count({ microDollars: 900_000 })]);
+    await reportEgress(master, worker, "m1", 1, [count({ microDollars: 900_000 })]);
     master.memory.put("a.safetensors", new Uint8Array(10));
     const { job } = await master.client.call(methods.load, { path: "/m/a.safetensors", to: "all" });
     const refused = (await demand("m2", 200_000)).allowances?.[0];

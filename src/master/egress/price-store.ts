@@ -38,7 +38,7 @@ export class PriceStore implements PriceView {
   }
 
   /** The update for a worker that has `version`; undefined if the worker is up to date. */
-  newsFor(version: number | undefined): PriceTable | undefined {
+  updateFor(version: number | undefined): PriceTable | undefined {
     return version === undefined || version === this.current.version ? undefined : this.#table;
   }
 

@@ -65,7 +65,7 @@ export class HomeFollower {
   #loops: Promise<unknown> = Promise.resolve();
   readonly #pending = new Map<string, Pending>();
   #leads = false;
-  #heardMs = 0;
+  #lastReplyMs = 0;
   #error: string | undefined;
   /** Why the last report failed, although home answers polls. */
   #reportError: string | undefined;
@@ -82,7 +82,7 @@ export class HomeFollower {
     const errors = [this.#reportError, ...[...this.#pending.values()].map(({ error }) => error)];
     const problems = errors.filter((error) => error !== undefined).slice(0, problemsMax);
     const { repliedMs = Number.POSITIVE_INFINITY } = mirror.entries.get(entryKeys.lastReply) ?? {};
-    const silentMs = Math.round(Math.max(clock.monotonicMs() - this.#heardMs, clock.wallMs() - repliedMs));
+    const silentMs = Math.round(Math.max(clock.monotonicMs() - this.#lastReplyMs, clock.wallMs() - repliedMs));
     return {
       silentMs,
       problems,
@@ -95,7 +95,7 @@ export class HomeFollower {
     const { mirror, clock } = this.#deps;
     this.#leads = true;
     this.#term = new AbortController();
-    this.#heardMs = clock.monotonicMs();
+    this.#lastReplyMs = clock.monotonicMs();
     this.#pending.clear();
     mirror.entries.forget();
     const wasCutOff = mirror.entries.get(entryKeys.lastReply) !== undefined;
@@ -132,7 +132,7 @@ export class HomeFollower {
     while (!signal.aborted) {
       const home = this.#deps.home();
       if (home === undefined) {
-        this.#heardMs = clock.monotonicMs();
+        this.#lastReplyMs = clock.monotonicMs();
         await this.#sleep(limits.retryMs, signal);
         continue;
       }
@@ -141,7 +141,7 @@ export class HomeFollower {
         own = undefined;
         const options = { signal, timeoutMs: waitMs + callTimeoutMs };
         const { buckets } = await home("followHome", { tags: [...before.tags], waitMs }, options);
-        this.#heardMs = clock.monotonicMs();
+        this.#lastReplyMs = clock.monotonicMs();
         if (buckets.length === 0) own = before;
         await this.#store(buckets, before, signal);
         this.#error = undefined;
@@ -162,7 +162,7 @@ export class HomeFollower {
   async #recordLastReply(): Promise<void> {
     const { mirror, clock } = this.#deps;
     const key = entryKeys.lastReply;
-    const repliedMs = Math.round(clock.wallMs() - (clock.monotonicMs() - this.#heardMs));
+    const repliedMs = Math.round(clock.wallMs() - (clock.monotonicMs() - this.#lastReplyMs));
     if (mirror.paths.length > 0) await mirror.entries.change(key, (now) => now ?? { key, tag: "cut off", repliedMs });
   }
 

@@ -174,7 +174,7 @@ export class MirrorApplier {
     if (!recent.some((revision) => revision.commit === commit)) {
       // In the Hub's layout, a file beside the commits says what `main` means.
       const refs = snapshotOf(path) ? [{ path: refPath(model.path, "main") as Path, isTree: false }] : [];
-      await refresh.look([{ path, isTree: true }, ...refs]);
+      await refresh.refresh([{ path, isTree: true }, ...refs]);
       if ((await revisions.find(path, "main", signal)).commit !== commit) {
         const why = "it was overwritten at home before this site could list it";
         throw new HeadpondError("version-mismatch", `commit ${commit} of ${path} is unavailable: ${why}`);

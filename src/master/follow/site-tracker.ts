@@ -24,7 +24,7 @@ import type { Problem } from "../policies/obstacles.ts";
 import type { Site } from "./desired-state.ts";
 
 type Version = { readonly path: Path; readonly commit: string };
-type Heard = {
+type TrackedSite = {
   /** Monotonic time of the last report, or since when one is expected. */
   atMs: number;
   health?: SiteHealth;
@@ -53,7 +53,7 @@ export type SiteTrackerDependencies = {
 
 export class SiteTracker {
   readonly #deps: SiteTrackerDependencies;
-  readonly #heard = new Map<string, Heard>();
+  readonly #tracked = new Map<string, TrackedSite>();
 
   constructor(dependencies: SiteTrackerDependencies) {
     this.#deps = dependencies;
@@ -61,7 +61,7 @@ export class SiteTracker {
 
   /** Called at the start of a leader's term. */
   begin(): void {
-    this.#heard.clear();
+    this.#tracked.clear();
     for (const { name } of this.#deps.sites()) this.#of(name);
   }
 
@@ -72,27 +72,27 @@ export class SiteTracker {
   /** Returns the tag of the versions that are now known. Drops what lies outside the site's paths. */
   receive(site: Site, report: Report): string {
     const { health, versionsTag } = report;
-    const heard = this.#of(site.name);
-    this.#noteSender(heard, report);
-    const versions = assemble(heard, report);
+    const tracked = this.#of(site.name);
+    this.#noteSender(tracked, report);
+    const versions = assemble(tracked, report);
     // Without its versions, a report would vouch for outdated ones.
-    if (versions === undefined && versionsTag !== heard.versionsTag) return heard.versionsTag;
+    if (versions === undefined && versionsTag !== tracked.versionsTag) return tracked.versionsTag;
     const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
     const { egress, findings, waits, ...counts } = health;
     const isSound = egress !== undefined && Object.values(egress).every(Number.isFinite);
-    heard.atMs = this.#deps.clock.monotonicMs();
-    heard.health = {
+    tracked.atMs = this.#deps.clock.monotonicMs();
+    tracked.health = {
       ...counts,
       ...(isSound && { egress }),
       findings: findings.map(withCleanTexts),
       waits: waits.filter(isShared).map(withCleanTexts),
     };
-    heard.versionsTag = versionsTag;
+    tracked.versionsTag = versionsTag;
     if (versions !== undefined) {
       const rows = versions
         .filter(isShared)
         .map((row) => ({ ...withCleanTexts(row), aliases: row.aliases.map(reportedText) }));
-      heard.versions = Map.groupBy(rows, ({ path }) => path);
+      tracked.versions = Map.groupBy(rows, ({ path }) => path);
     }
     return versionsTag;
   }
@@ -105,14 +105,14 @@ export class SiteTracker {
   /** With the versions at or below `path`, if one is given. */
   views(path?: Path): SiteView[] {
     return this.#deps.sites().map(({ name, paths }) => {
-      const heard = this.#of(name);
-      const all = path === undefined ? [] : [...heard.versions];
+      const tracked = this.#of(name);
+      const all = path === undefined ? [] : [...tracked.versions];
       const versions = all.flatMap(([at, rows]) => (isWithin(at, path ?? rootPath) ? rows : []));
       return {
         name,
         paths: [...paths],
-        ...this.#stateOf(heard),
-        ...(heard.health && { health: heard.health }),
+        ...this.#stateOf(tracked),
+        ...(tracked.health && { health: tracked.health }),
         versions,
         ...(this.isCloned(name) && { isCloned: true }),
       };
@@ -123,9 +123,9 @@ export class SiteTracker {
   rolloutsOf({ path, commit }: Version, policy: StoredPolicy): SiteRollout[] {
     const driven = this.#deps.sites().filter((site) => drivesSite(policy, site.name) && covers(site, path));
     return driven.map(({ name: site }) => {
-      const heard = this.#of(site);
-      const view = this.#stateOf(heard);
-      const row = heard.versions.get(path)?.find((each) => each.commit === commit && each.policy === policy.name);
+      const tracked = this.#of(site);
+      const view = this.#stateOf(tracked);
+      const row = tracked.versions.get(path)?.find((each) => each.commit === commit && each.policy === policy.name);
       const silence = describeSilence(view);
       const reason = silence ?? (row === undefined ? "has not taken up this version" : row.reason);
       const { waitForSitesMs } = policy;
@@ -191,26 +191,26 @@ export class SiteTracker {
     });
   }
 
-  #noteSender(heard: Heard, { sender = "" }: Report): void {
-    if (heard.senders.at(-1) === sender) return;
-    const returns = heard.senders.includes(sender);
-    heard.senders = [...heard.senders, sender].slice(-sendersMax);
-    if (returns && heard.senders.length - new Set(heard.senders).size > returnsMax) {
-      heard.clonedUntilMs = this.#deps.clock.monotonicMs() + siteReportLimits.silentMs;
+  #noteSender(tracked: TrackedSite, { sender = "" }: Report): void {
+    if (tracked.senders.at(-1) === sender) return;
+    const returns = tracked.senders.includes(sender);
+    tracked.senders = [...tracked.senders, sender].slice(-sendersMax);
+    if (returns && tracked.senders.length - new Set(tracked.senders).size > returnsMax) {
+      tracked.clonedUntilMs = this.#deps.clock.monotonicMs() + siteReportLimits.silentMs;
     }
   }
 
-  #stateOf({ atMs, health, hasState }: Heard): Pick<SiteView, "state" | "ageMs"> {
+  #stateOf({ atMs, health, hasState }: TrackedSite): Pick<SiteView, "state" | "ageMs"> {
     const ageMs = Math.round(this.#deps.clock.monotonicMs() - atMs);
     if (ageMs >= siteReportLimits.silentMs) return { state: "silent", ageMs };
     if (health === undefined) return { state: "unknown", ageMs };
     return { state: hasState && health.pendingModels === 0 ? "current" : "behind", ageMs };
   }
 
-  #of(name: string): Heard {
-    let heard = this.#heard.get(name);
-    if (heard === undefined) {
-      heard = {
+  #of(name: string): TrackedSite {
+    let tracked = this.#tracked.get(name);
+    if (tracked === undefined) {
+      tracked = {
         atMs: this.#deps.clock.monotonicMs(),
         versionsTag: "",
         versions: new Map(),
@@ -219,14 +219,14 @@ export class SiteTracker {
         senders: [],
         clonedUntilMs: Number.NEGATIVE_INFINITY,
       };
-      this.#heard.set(name, heard);
+      this.#tracked.set(name, tracked);
     }
-    return heard;
+    return tracked;
   }
 }
 
 /** The whole list of versions, once its last page has arrived. Pages may be repeated; after a gap they are dropped. */
-function assemble({ incoming }: Heard, report: Report): readonly ReportedVersion[] | undefined {
+function assemble({ incoming }: TrackedSite, report: Report): readonly ReportedVersion[] | undefined {
   const { versions, page, versionsTag: tag, sender = "" } = report;
   if (versions === undefined || page === undefined) return versions;
   const known = incoming.get(sender);

@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { HubRepository } from "../../base/models/hub-uri.ts";
 import { isWithin, joinPath, type Path, parsePath } from "../../base/path.ts";
 import type { MountRow } from "../../namespace/registry.ts";
-import { type StoreLook, storeLooksMax } from "../../rpc/hook-schemas.ts";
+import { type RefreshTarget, refreshTargetsMax } from "../../rpc/hook-schemas.ts";
 import { type ChangedObject, keyInMount } from "../../under-store/change-notice.ts";
 
 /** `isTree`: everything below it may have changed. */
@@ -29,16 +29,16 @@ export type KnownMounts = {
 };
 
 /** The distinct mounted paths to refresh at or below `within`. A bucket is refreshed in every mount that exposes it. */
-export function pathsToRefresh(changes: readonly Change[], within: Path, known: KnownMounts): readonly StoreLook[] {
-  const looks = new Map<Path, StoreLook>();
+export function pathsToRefresh(changes: readonly Change[], within: Path, known: KnownMounts): readonly RefreshTarget[] {
+  const targets = new Map<Path, RefreshTarget>();
   const mounts = known.mounts();
   const add = (path: Path, isTree: boolean): void => {
     if (!isWithin(path, within)) return;
-    looks.set(path, { path, isTree: isTree || looks.get(path)?.isTree === true });
-    if (looks.size > storeLooksMax) {
+    targets.set(path, { path, isTree: isTree || targets.get(path)?.isTree === true });
+    if (targets.size > refreshTargetsMax) {
       throw new HeadpondError(
         "invalid",
-        `more than ${storeLooksMax} changes in one message: split it into smaller messages`,
+        `more than ${refreshTargetsMax} changes in one message: split it into smaller messages`,
       );
     }
   };
@@ -61,7 +61,7 @@ export function pathsToRefresh(changes: readonly Change[], within: Path, known: 
       else add(mount.path, true);
     }
   }
-  return [...looks.values()];
+  return [...targets.values()];
 }
 
 /** Undefined if the mount does not expose the key, or the key is not a valid path. */

@@ -14,13 +14,13 @@ function deliver() {
   const clock = new ManualClock();
   const world = new MadeUpWorld();
   const kept = new Map<string, OutboxMessage>();
-  let told: DeliveryState | undefined;
+  let reported: DeliveryState | undefined;
   const outbox = {
     messages: () => [...kept.values()],
-    deliveryState: () => told,
+    deliveryState: () => reported,
     add: async (_hook: string, mail: OutboxMessage) => void kept.set(mail.id, mail),
     remove: async (_hook: string, { id }: OutboxMessage) => void kept.delete(id),
-    setDeliveryState: async (_hook: string, now: DeliveryState | undefined) => void (told = now),
+    setDeliveryState: async (_hook: string, now: DeliveryState | undefined) => void (reported = now),
   } as unknown as Outbox;
   const delivery = new Delivery({
     name: "alerts",

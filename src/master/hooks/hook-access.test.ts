@@ -13,10 +13,10 @@ import {
   hookSecret,
   incomingHook,
   mountBucket,
+  postToHook,
   s3Records,
   signingSecret,
   startHooked,
-  tell,
 } from "../../testing/fixtures/hooks.ts";
 import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { LeaderRefresh } from "./leader-refresh.ts";
@@ -43,8 +43,11 @@ test("webhooks work while access is on, are an administrator's business, and ref
     await assert.rejects(ann.call(methods.hooks, {}), { code: "denied" });
     await assert.rejects(root.call(methods.lookAtStores, { hook: "bucket", looks: [] }), { code: "denied" });
     await root.call(methods.setHook, made);
-    assert.equal((await tell(master, "bucket", s3Records(["prod/a"]))).status, 200);
-    assert.equal((await tell(master, "bucket", s3Records([]), { authorization: "Bearer hp_root_secret" })).status, 401);
+    assert.equal((await postToHook(master, "bucket", s3Records(["prod/a"]))).status, 200);
+    assert.equal(
+      (await postToHook(master, "bucket", s3Records([]), { authorization: "Bearer hp_root_secret" })).status,
+      401,
+    );
     const entries = (await root.call(methods.audit, { limit: 100 })).entries.map(
       ({ caller, door, action, target, outcome }) => [caller, door, action, target, outcome].join(" "),
     );
@@ -56,7 +59,7 @@ test("webhooks work while access is on, are an administrator's business, and ref
   }
 });
 
-test("a standby has the leader look, and says so when there is none", async () => {
+test("a standby asks the leader to refresh, and reports when there is none", async () => {
   const { test: leader } = await startHooked();
   const { clock } = leader;
   const journal = {
@@ -82,12 +85,12 @@ test("a standby has the leader look, and says so when there is none", async () =
     await mountBucket(leader);
     await addHook(leader, "bucket", incomingHook());
     leader.memory.put("a", new Uint8Array(1));
-    await standby.look("bucket", [{ path: "/models/a", isTree: false }], 5000);
+    await standby.refresh("bucket", [{ path: "/models/a", isTree: false }], 5000);
     assert.ok(leader.namespace.find("/models/a" as never) !== undefined);
     const { hooks } = await leader.client.call(methods.hooks, {});
     assert.equal(hooks[0]?.state, "ok");
     journal.leaderAddress = undefined;
-    await assert.rejects(standby.look("bucket", [], 5000), /the leader is known/);
+    await assert.rejects(standby.refresh("bucket", [], 5000), /the leader is known/);
   } finally {
     await standby.close();
     await leader.close();
@@ -138,7 +141,7 @@ test("secrets are in no journal as they are, and one that has to be sealed needs
       path: "/",
       hash: digestHex("sha256", hookSecret),
     });
-    assert.equal((await tell(without, "release", { paths: [] })).status, 200);
+    assert.equal((await postToHook(without, "release", { paths: [] })).status, 200);
   } finally {
     await without.close();
   }

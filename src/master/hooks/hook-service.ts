@@ -70,14 +70,14 @@ export class HookService {
     if (hook.direction === "out") return outgoing.test(name, hook);
     const mounts = leadership.mountsWithin(hook.path);
     if (mounts.length === 0) return { ok: false, message: `no under store is mounted at or below ${hook.path}` };
-    await this.#deps.looks.look(mounts.map(({ path }) => ({ path, isTree: false })));
+    await this.#deps.looks.refresh(mounts.map(({ path }) => ({ path, isTree: false })));
     const stores = mounts.map(({ mount }) => mount.uri).join(", ");
     const idleNote = this.#deps.looks.lastEventMs(name) !== undefined ? "" : ", from which nothing has come yet";
     return { ok: true, message: `looks at ${stores}${idleNote}` };
   }
 
   async lookAtStores({ hook, looks }: Request<"lookAtStores">): Promise<Reply<"lookAtStores">> {
-    await this.#deps.looks.look(looks, hook);
+    await this.#deps.looks.refresh(looks, hook);
     return {};
   }
 

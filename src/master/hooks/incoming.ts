@@ -120,7 +120,7 @@ export class IncomingHooks {
       const late = clock.sleep(refreshTimeoutMs, timeout.signal).then(() => {
         throw new HeadpondError("timeout", `the refresh is still running after ${refreshTimeoutMs} ms`);
       });
-      await Promise.race([looks.look(name, found, refreshTimeoutMs), late]);
+      await Promise.race([looks.refresh(name, found, refreshTimeoutMs), late]);
     } catch (error) {
       // No error here is the sender's fault.
       throw notNow(toHeadpondError(error));

@@ -10,7 +10,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import type { PeerInfo } from "../../rpc/hello.ts";
-import type { StoreLook } from "../../rpc/hook-schemas.ts";
+import type { RefreshTarget } from "../../rpc/hook-schemas.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { StoreRefresh } from "./store-refresh.ts";
@@ -34,9 +34,9 @@ export class LeaderRefresh {
   }
 
   /** Resolves after the refresh. Rejects with `not-leader`, `overloaded` or `unavailable` if it cannot run now. */
-  async look(hook: string, looks: readonly StoreLook[], timeoutMs: number): Promise<void> {
+  async refresh(hook: string, looks: readonly RefreshTarget[], timeoutMs: number): Promise<void> {
     const { leadership } = this.#deps;
-    if (leadership.leads) return this.#deps.looks.look(looks, hook);
+    if (leadership.leads) return this.#deps.looks.refresh(looks, hook);
     const { leaderAddress } = leadership.journal;
     if (leaderAddress === undefined || leadership.journal.role === "leader") return leadership.requireLeader();
     const request = { hook, looks: [...looks] };

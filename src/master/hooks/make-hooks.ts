@@ -64,12 +64,12 @@ export function makeHooks(dependencies: HooksDependencies) {
     clock,
     logger,
   });
-  notices.listen((notice) => outgoing.tell(notice));
+  notices.listen((notice) => outgoing.enqueue(notice));
   const leaderRefresh = new LeaderRefresh({ leadership, looks, network, self, clock, logger });
   const isAudited = (): boolean => namespace.policy.isOn;
   const checkPattern = (text: string): void => void pattern(text);
   return {
-    book: store,
+    store,
     refresh: looks,
     service: new HookService({ store, leadership, outgoing, looks, checkPattern, beforeReadySubscription }),
     incoming: new IncomingHooks({

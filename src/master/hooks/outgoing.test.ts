@@ -34,10 +34,10 @@ describe("a receiver of notices", () => {
   const arrived = (count: number): Promise<true> =>
     eventually(`${count} messages`, () => (world.sent.length >= count ? true : undefined));
 
-  it("gets what it wants to hear of, signed as Standard Webhooks says", async () => {
+  it("gets the events that it subscribed to, signed as Standard Webhooks specifies", async () => {
     await addHook(test, "alerts", receiver());
-    test.master.notices.tell({ kind: "published", path, commit: "1" });
-    test.master.notices.tell(ready());
+    test.master.notices.emit({ kind: "published", path, commit: "1" });
+    test.master.notices.emit(ready());
     await arrived(1);
     const [sent] = world.sent as [Sent];
     assert.equal(sent.url, "https://example.org/headpond?key=hidden");
@@ -58,7 +58,7 @@ describe("a receiver of notices", () => {
     await addHook(test, "chat", receiver({ url: "https://chat.example.org/", format: "text" }));
     let failures = 2;
     world.answer = ({ url }) => ({ status: String(url).includes("chat") || failures-- <= 0 ? 204 : 500 });
-    test.master.notices.tell(ready("1"));
+    test.master.notices.emit(ready("1"));
     await arrived(2);
     assert.deepEqual(world.sent.filter(({ url }) => String(url).includes("chat")).map(bodyOf), [
       { text: `${path} is READY in aws/us-east-1` },
@@ -77,18 +77,18 @@ describe("a receiver of notices", () => {
     assert.deepEqual([ids.length, new Set(ids).size], [3, 1]);
   });
 
-  it("gets what was not taken from the next leader, under the same id, and nothing twice that another leader told", async () => {
+  it("gets undelivered events from the next leader, under the same id, and no delivered one twice", async () => {
     await addHook(test, "alerts", receiver());
-    test.master.notices.tell(ready("1"));
+    test.master.notices.emit(ready("1"));
     await eventually("it is taken", async () => ((await status())?.state === "ok" ? true : undefined));
     world.answer = () => ({ status: 503 });
-    test.master.notices.tell(ready("2"));
+    test.master.notices.emit(ready("2"));
     await arrived(2);
     await test.restart();
     const before = world.sent.length;
     world.answer = () => ({ status: 200 });
     // A new leader that does not know whether they were told.
-    for (const commit of ["1", "2", "3"]) test.master.notices.tell(ready(commit));
+    for (const commit of ["1", "2", "3"]) test.master.notices.emit(ready(commit));
     await eventually(
       "all",
       async () => ((await status())?.waiting === 0 && world.sent.length >= before + 2) || undefined,
@@ -98,20 +98,20 @@ describe("a receiver of notices", () => {
     assert.equal(idOf(world.sent[1] as Sent), idOf(world.sent[before] as Sent));
   });
 
-  it("hears of those models only that it names", async () => {
+  it("gets events only for the models that it names", async () => {
     await addHook(test, "alerts", receiver({ match: "acme/*" }));
-    test.master.notices.tell({ kind: "failed", path: "/models/other/tiny" as Path, reason: "no room" });
-    test.master.notices.tell(ready());
+    test.master.notices.emit({ kind: "failed", path: "/models/other/tiny" as Path, reason: "no room" });
+    test.master.notices.emit(ready());
     await arrived(1);
     assert.equal(bodyOf(world.sent[0] as Sent)["type"], "model.ready");
     await assert.rejects(addHook(test, "bad", receiver({ match: "[a" })), { code: "invalid" });
   });
 
-  it("hears of budgets in dollars and in bytes", async () => {
+  it("gets budget events in dollars and in bytes", async () => {
     await addHook(test, "alerts", receiver({ on: ["budget"], format: "text" }));
     const budget = { kind: "budget", budget: "oregon", spentDollars: 0, limitDollars: 0 } as const;
-    test.master.notices.tell({ ...budget, spentDollars: 80.5, limitDollars: 100, state: "near" });
-    test.master.notices.tell({ ...budget, spentBytes: 2 ** 41, limitBytes: 2 ** 40, state: "over" });
+    test.master.notices.emit({ ...budget, spentDollars: 80.5, limitDollars: 100, state: "near" });
+    test.master.notices.emit({ ...budget, spentBytes: 2 ** 41, limitBytes: 2 ** 40, state: "over" });
     await arrived(2);
     assert.deepEqual(
       world.sent.map((sent) => bodyOf(sent)["text"]),
@@ -122,9 +122,9 @@ describe("a receiver of notices", () => {
   it("that answers 410 gets nothing more", async () => {
     await addHook(test, "alerts", receiver());
     world.answer = () => ({ status: 410 });
-    test.master.notices.tell(ready("1"));
+    test.master.notices.emit(ready("1"));
     await eventually("it is gone", async () => ((await status())?.state === "gone" ? true : undefined));
-    test.master.notices.tell(ready("2"));
+    test.master.notices.emit(ready("2"));
     assert.equal(world.sent.length, 1);
     assert.equal((await status())?.waiting, 0);
   });
@@ -135,7 +135,7 @@ describe("a receiver of notices", () => {
     assert.deepEqual(good, { ok: true, message: "https://example.org/…: status 200" });
     world.answer = () => ({ status: 404 });
     assert.equal((await test.client.call(methods.testHook, { name: "alerts" })).ok, false);
-    test.master.notices.tell(ready());
+    test.master.notices.emit(ready());
     await arrived(3);
     await test.client.call(methods.setHook, { name: "alerts" });
     assert.equal(await status(), undefined);

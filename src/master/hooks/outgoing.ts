@@ -83,7 +83,7 @@ export class OutgoingHooks {
   }
 
   /** Resolves when the notice is journaled for all subscribed webhooks. Never rejects. */
-  tell(notice: Notice): Promise<void> {
+  enqueue(notice: Notice): Promise<void> {
     const signal = this.#leading?.signal;
     if (signal === undefined) return Promise.resolve();
     return this.#adding

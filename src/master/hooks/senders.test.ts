@@ -12,9 +12,9 @@ import {
   incomingHook,
   type MadeUpWorld,
   mountBucket,
+  postToHook,
   s3Records,
   startHooked,
-  tell,
 } from "../../testing/fixtures/hooks.ts";
 import type { TestMaster } from "../../testing/fixtures/master.ts";
 
@@ -59,9 +59,9 @@ describe("Amazon SNS", () => {
     return { ...all, Signature: sign(algorithm, Buffer.from(text), key).toString("base64") };
   }
   const post = (body: unknown): Promise<Response> =>
-    tell(test, "bucket", body, { "content-type": "text/plain; charset=UTF-8" }, `?secret=${hookSecret}`);
+    postToHook(test, "bucket", body, { "content-type": "text/plain; charset=UTF-8" }, `?secret=${hookSecret}`);
 
-  it("brings what S3 says, once", async () => {
+  it("delivers an S3 event once", async () => {
     test.memory.put("a", new Uint8Array(1));
     for (const SignatureVersion of ["1", "2"]) {
       const sent = message({
@@ -136,9 +136,9 @@ it("Amazon EventBridge may name keys as they are or URL-encoded", async () => {
       reason: "PutObject",
     },
   };
-  assert.deepEqual(await (await tell(test, "bucket", event)).json(), { looks: 2 });
+  assert.deepEqual(await (await postToHook(test, "bucket", event)).json(), { looks: 2 });
   assert.ok(isKnown("/models/a+b%20c") && isKnown("/models/a b c"));
-  assert.deepEqual(await (await tell(test, "bucket", event)).json(), { known: true });
+  assert.deepEqual(await (await postToHook(test, "bucket", event)).json(), { known: true });
 });
 
 describe("Google Cloud Storage", () => {
@@ -168,9 +168,12 @@ describe("Google Cloud Storage", () => {
 
   it("names objects by attributes, as they are", async () => {
     await addHook(test, "bucket", incomingHook("gcs"));
-    assert.deepEqual(await (await tell(test, "bucket", push("prod/a+b c", "1"), {}, `?secret=${hookSecret}`)).json(), {
-      looks: 1,
-    });
+    assert.deepEqual(
+      await (await postToHook(test, "bucket", push("prod/a+b c", "1"), {}, `?secret=${hookSecret}`)).json(),
+      {
+        looks: 1,
+      },
+    );
     assert.ok(isKnown("/models/a+b c"));
     const unwrapped = {
       kind: "storage#object",
@@ -179,9 +182,9 @@ describe("Google Cloud Storage", () => {
       bucket: "weights",
       generation: "1",
     };
-    assert.equal((await tell(test, "bucket", unwrapped)).status, 200);
+    assert.equal((await postToHook(test, "bucket", unwrapped)).status, 200);
     assert.ok(isKnown("/models/d"));
-    assert.equal((await tell(test, "bucket", { message: { data: "aGk=", messageId: "2" } })).status, 400);
+    assert.equal((await postToHook(test, "bucket", { message: { data: "aGk=", messageId: "2" } })).status, 400);
   });
 
   it("has to be signed by the account that the webhook names", async () => {
@@ -196,7 +199,7 @@ describe("Google Cloud Storage", () => {
         .setExpirationTime("1h")
         .sign(privateKey);
     const post = (jwt: string | undefined): Promise<Response> =>
-      tell(
+      postToHook(
         test,
         "bucket",
         push("prod/d", "3"),
@@ -230,7 +233,7 @@ describe("Azure Event Grid", () => {
     await addHook(test, "blobs", incomingHook("azure"));
     for (const name of ["a", "b/c", "d"]) test.memory.put(name, new Uint8Array(1));
   });
-  const post = (body: unknown): Promise<Response> => tell(test, "blobs", body, {}, `?secret=${hookSecret}`);
+  const post = (body: unknown): Promise<Response> => postToHook(test, "blobs", body, {}, `?secret=${hookSecret}`);
 
   it("is answered when it asks whose the address is, in both schemas", async () => {
     const asks = [
@@ -255,7 +258,7 @@ describe("Azure Event Grid", () => {
     assert.deepEqual([refused.status, refused.headers.get("webhook-allowed-origin")], [401, null]);
   });
 
-  it("tells one or many changes, as events of its own or as CloudEvents", async () => {
+  it("sends one or many changes, as its own events or as CloudEvents", async () => {
     assert.deepEqual(await (await post([event("prod/a"), event("prod/b/c"), event("other/a")])).json(), { looks: 2 });
     assert.ok(isKnown("/models/a") && isKnown("/models/b/c"));
     const { subject, data } = event("prod/d") as { subject: string; data: object };
@@ -270,7 +273,7 @@ describe("Azure Event Grid", () => {
     };
     assert.equal(
       (
-        await tell(
+        await postToHook(
           test,
           "blobs",
           cloud,
@@ -283,7 +286,7 @@ describe("Azure Event Grid", () => {
     assert.ok(isKnown("/models/d"));
   });
 
-  it("tells of renamed directories, and of accounts that are not mounted", async () => {
+  it("reports renamed directories, and accounts that are not mounted", async () => {
     const data = {
       sourceUrl: "https://myaccount.dfs.core.windows.net/weights/prod/old",
       destinationUrl: "https://myaccount.dfs.core.windows.net/weights/prod/b",
@@ -297,7 +300,7 @@ describe("Azure Event Grid", () => {
   });
 });
 
-it("the Hugging Face Hub tells which repository has new commits; discussions are no work", async () => {
+it("the Hugging Face Hub reports which repository has new commits, and discussions are ignored", async () => {
   await test.client.call(masterService.methods.mount, {
     path: "/models/acme/tiny",
     uri: "hf://acme/tiny",
@@ -318,8 +321,10 @@ it("the Hugging Face Hub tells which repository has new commits; discussions are
     updatedRefs: [{ ref: "refs/heads/main", oldSha: null, newSha: "575db8b7a51b6f85eb06eee540738584589f131c" }],
     webhook: { id: "6390e855e30d9209411de93b", version: 3 },
   });
-  assert.deepEqual(await (await tell(test, "hub", event("discussion.comment", "acme/tiny"))).json(), { looks: 0 });
-  assert.deepEqual(await (await tell(test, "hub", event("repo.content", "acme/other"))).json(), { looks: 0 });
-  assert.deepEqual(await (await tell(test, "hub", event("repo.content", "acme/tiny"))).json(), { looks: 1 });
+  assert.deepEqual(await (await postToHook(test, "hub", event("discussion.comment", "acme/tiny"))).json(), {
+    looks: 0,
+  });
+  assert.deepEqual(await (await postToHook(test, "hub", event("repo.content", "acme/other"))).json(), { looks: 0 });
+  assert.deepEqual(await (await postToHook(test, "hub", event("repo.content", "acme/tiny"))).json(), { looks: 1 });
   assert.ok(isKnown("/models/acme/tiny/config.json"));
 });

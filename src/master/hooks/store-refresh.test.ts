@@ -28,11 +28,11 @@ function looksOver(answer: () => Promise<void>) {
   } as unknown as StoreRefreshDependencies["leadership"];
   const looks = new StoreRefresh({ leadership, clock, logger: silentLogger });
   const many = (from: number, count: number) =>
-    Array.from({ length: count }, (_, n) => looks.look([{ path: `/m/d/${from + n}`, isTree: false }]));
+    Array.from({ length: count }, (_, n) => looks.refresh([{ path: `/m/d/${from + n}`, isTree: false }]));
   return { clock, looks, asked, many };
 }
 
-test("a thousand events for a directory make two looks: one runs, and all that came meanwhile wait for the next", async () => {
+test("a thousand events for a directory cause two refreshes: one runs, and later events wait for the next", async () => {
   let release = (): void => {};
   const { clock, asked, many } = looksOver(() => new Promise<void>((resolve) => (release = resolve)));
   const first = many(0, 500);
@@ -48,7 +48,7 @@ test("a thousand events for a directory make two looks: one runs, and all that c
   await Promise.all(second);
 });
 
-test("a directory of which something is told all the time is looked at a few times a second", async () => {
+test("a directory with constant events is refreshed a few times a second", async () => {
   const { clock, asked, many } = looksOver(async () => {});
   const all: Promise<void>[] = [];
   for (let ms = 0; ms < 10_000; ms += 10) {
@@ -65,7 +65,7 @@ test("the caller gets a failure at once, and the refresh is retried in the backg
   const { clock, asked, looks } = looksOver(async () => {
     if (failures-- > 0) throw new HeadpondError("under-store", "away");
   });
-  const look = looks.look([{ path: "/m/d/a", isTree: false }]);
+  const look = looks.refresh([{ path: "/m/d/a", isTree: false }]);
   const failed = assert.rejects(look, { code: "under-store" });
   await clock.advance(0);
   await failed;

@@ -12,7 +12,7 @@ import { belongsToModel } from "../../base/models/model-files.ts";
 import { type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { StoreLook } from "../../rpc/hook-schemas.ts";
+import type { RefreshTarget } from "../../rpc/hook-schemas.ts";
 import type { Leadership } from "../leader/leadership.ts";
 
 export type StoreRefreshLimits = {
@@ -76,12 +76,12 @@ export class StoreRefresh {
   }
 
   /** `hook` names the sender. Throws `overloaded` if the queue is full; rejects with the under store's error. */
-  async look(looks: readonly StoreLook[], hook?: string): Promise<void> {
+  async refresh(looks: readonly RefreshTarget[], hook?: string): Promise<void> {
     if (hook !== undefined) this.#lastEventMs.set(hook, this.#deps.leadership.proposer.nowMs());
     const rounds = new Set<Round>();
-    for (const look of looks) {
-      const path = parsePath(look.path);
-      const { isTree } = look;
+    for (const refresh of looks) {
+      const path = parsePath(refresh.path);
+      const { isTree } = refresh;
       rounds.add(this.#join({ at: isTree ? path : (parentPath(path) ?? rootPath), isTree, paths: [path], attempt: 0 }));
     }
     await Promise.all([...rounds].map(({ done }) => done.promise));

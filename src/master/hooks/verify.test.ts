@@ -4,7 +4,14 @@ import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
 import { afterEach, beforeEach, describe, it } from "node:test";
 import { webhookHeaders } from "../../io/http/webhook-signature.ts";
-import { addHook, incomingHook, mountBucket, signingSecret, startHooked, tell } from "../../testing/fixtures/hooks.ts";
+import {
+  addHook,
+  incomingHook,
+  mountBucket,
+  postToHook,
+  signingSecret,
+  startHooked,
+} from "../../testing/fixtures/hooks.ts";
 import type { TestMaster } from "../../testing/fixtures/master.ts";
 
 describe("a publisher that signs its messages", () => {
@@ -20,14 +27,14 @@ describe("a publisher that signs its messages", () => {
   const seconds = (): number => Math.floor(Date.now() / 1000);
   const body = JSON.stringify({ paths: ["acme/tiny"] });
   const signed = (id: string, timestampSeconds = seconds(), secret = signingSecret): Promise<Response> =>
-    tell(test, "release", body, webhookHeaders(secret, { id, timestampSeconds, body: Buffer.from(body) }));
+    postToHook(test, "release", body, webhookHeaders(secret, { id, timestampSeconds, body: Buffer.from(body) }));
 
-  it("has a whole model looked at", async () => {
+  it("has a whole model refreshed", async () => {
     assert.deepEqual(await (await signed("msg_1")).json(), { looks: 1 });
     assert.ok(test.namespace.find("/models/acme/tiny/config.json" as never) !== undefined);
   });
 
-  it("is heard once: the same message again is known", async () => {
+  it("is processed once: a repeated message is recognized", async () => {
     const nowSeconds = seconds();
     await signed("msg_1", nowSeconds);
     const before = test.store.requests("list");
@@ -51,17 +58,17 @@ describe("a publisher that signs its messages", () => {
       timestampSeconds: seconds(),
       body: Buffer.from(body),
     });
-    assert.equal((await tell(test, "release", body.replace("tiny", "huge"), headers)).status, 401);
+    assert.equal((await postToHook(test, "release", body.replace("tiny", "huge"), headers)).status, 401);
     const cut = { ...headers, "webhook-signature": headers["webhook-signature"]?.slice(0, 10) ?? "" };
-    assert.equal((await tell(test, "release", body, cut)).status, 401);
-    assert.equal((await tell(test, "nobody", body, headers)).status, 401);
-    assert.equal((await tell(test, "release", "x".repeat(70_000), headers)).status, 413);
+    assert.equal((await postToHook(test, "release", body, cut)).status, 401);
+    assert.equal((await postToHook(test, "nobody", body, headers)).status, 401);
+    assert.equal((await postToHook(test, "release", "x".repeat(70_000), headers)).status, 413);
   });
 
   it("may sign as GitHub does, with the time in the body", async () => {
     const github = (text: string): Promise<Response> => {
       const digest = createHmac("sha256", signingSecret).update(text).digest("hex");
-      return tell(test, "release", text, { "x-hub-signature-256": `sha256=${digest}` });
+      return postToHook(test, "release", text, { "x-hub-signature-256": `sha256=${digest}` });
     };
     const fresh = JSON.stringify({ paths: ["acme/tiny"], timestamp: new Date().toISOString() });
     assert.deepEqual(await (await github(fresh)).json(), { looks: 1 });
@@ -71,7 +78,7 @@ describe("a publisher that signs its messages", () => {
 
   it("may present the secret instead, and may name only its own paths", async () => {
     const post = (paths: unknown): Promise<Response> =>
-      tell(test, "release", { paths }, { authorization: `Bearer ${signingSecret}` });
+      postToHook(test, "release", { paths }, { authorization: `Bearer ${signingSecret}` });
     assert.equal((await post(["/models/acme/tiny"])).status, 200);
     for (const paths of [["/etc"], ["../x"], [""], "acme/tiny", [1]]) assert.equal((await post(paths)).status, 400);
   });

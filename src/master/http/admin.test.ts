@@ -162,7 +162,7 @@ describe("a master over HTTP", () => {
     assert.match(await (await get("/workers")).text(), /w1/);
   });
 
-  it("tells changes as server-sent events, from an index on", async () => {
+  it("streams changes as server-sent events, from an index on", async () => {
     const stop = new AbortController();
     const response = await fetch(`${test.http}/api/v1/events?path=/seen`, { signal: stop.signal });
     await post("mkdir", { path: "/seen" });

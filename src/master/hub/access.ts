@@ -148,7 +148,7 @@ export class HubAccess {
     const missing = { ...now, missingSinceMs: now.missingSinceMs ?? leadership.proposer.nowMs() };
     const isReported = await this.isPinned(record.path);
     if (isReported) {
-      notices.tell({ kind: "failed", path: record.path, reason: missingWarning(missing) });
+      notices.emit({ kind: "failed", path: record.path, reason: missingWarning(missing) });
       await notices.kept;
     }
     await records.change(record, (latest) => latest && (isReported ? { ...missing, isReported } : missing));

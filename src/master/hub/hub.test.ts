@@ -5,7 +5,7 @@ import { randomBytes } from "node:crypto";
 import { type TestContext, test } from "node:test";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { MiB } from "../../base/units.ts";
-import { addHook, incomingHook, tell } from "../../testing/fixtures/hooks.ts";
+import { addHook, incomingHook, postToHook } from "../../testing/fixtures/hooks.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { startMemoryGateways } from "../../testing/memory/gateways.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
@@ -143,7 +143,7 @@ test("after a restart during an outage, public models stay readable and gated on
 });
 
 for (const setup of [{}, { clusterToken: "good" }] as const) {
-  test(`pinned commits outlive their repository, and the operator is told (${JSON.stringify(setup)})`, async (context) => {
+  test(`pinned commits outlive their repository, and the operator is warned (${JSON.stringify(setup)})`, async (context) => {
     const { hub, commit, client, cluster, get, load, restart, mayRead } = await start(context, setup);
     const other = hub.addCommit("acme/m", { "config.json": "[]" }, { branch: "next" });
     const [pinned, unpinned] = [await load("acme/m", { pin: true }), await load("acme/m@next")];
@@ -259,7 +259,7 @@ test("a webhook finds a repository under its former name and in another case", a
   const commit = hub.addCommit("Corp/New", { "config.json": "new" });
   const event = { event: { action: "update", scope: "repo.content" }, repo: { type: "model", name: "Corp/New" } };
   await cluster.until("the mount of the former name has moved", async () => {
-    assert.ok((await tell(cluster.master, "hub", event)).ok);
+    assert.ok((await postToHook(cluster.master, "hub", event)).ok);
     return (await client.mounts()).some(({ root }) => root === `snapshots/${commit}`);
   });
   await cluster.until("the pulled repositories have moved", async () => {

@@ -1,5 +1,5 @@
 /**
- * Durable records of what the Hub last told anonymous callers about each mounted repository. They let a new leader
+ * Durable records of what the Hub last returned to anonymous callers about each mounted repository. They let a new leader
  * serve public models while the Hub is unreachable. Nothing is recorded below `hubRecordsLevel`.
  */
 

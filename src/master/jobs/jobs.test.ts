@@ -44,7 +44,7 @@ describe("load jobs", () => {
       return status.state === "running" || status.state === "planning" ? undefined : status;
     });
 
-  it("tells workers which regions load the same files, also when another load begins later", async () => {
+  it("informs workers which regions load the same files, also when another load begins later", async () => {
     await begin();
     const waits = { onLoad: () => never };
     const east = await attach({ id: "w1", place: "aws/east/a/h1", ...waits });
@@ -250,7 +250,7 @@ describe("load jobs", () => {
     assert.equal((await job(id)).state, "failed", "as it was");
   });
 
-  it("is cancelled at once, and the workers are told", async () => {
+  it("is cancelled at once, and the workers are notified", async () => {
     await begin();
     const worker = await attach({ id: "w1", onLoad: () => never });
     const id = await load();
@@ -263,7 +263,7 @@ describe("load jobs", () => {
 
   for (const isLed of [true, false]) {
     const who = isLed ? "its leader" : "a new leader";
-    it(`a worker that was away when its job was cancelled hears of it from ${who} when it is back`, async () => {
+    it(`a worker that was away when its job was cancelled is notified by ${who} when it is back`, async () => {
       await begin();
       const worker = await attach({ id: "w1", onLoad: () => never });
       const id = await load();
@@ -292,7 +292,7 @@ describe("load jobs", () => {
     assert.equal((await ended(id)).state, "succeeded");
   });
 
-  it("pins what nobody has looked at yet, what only a retry finds, and nothing that does not fit", async () => {
+  it("pins files that were never listed, those that only a retry finds, and nothing that does not fit", async () => {
     await begin();
     await attach({ id: "w1", capacityBytes: 1000 });
     const isPinned = async (path: string): Promise<boolean> =>

@@ -38,7 +38,16 @@ import {
 } from "../state/job-document.ts";
 import type { Claim } from "../state/team-space.ts";
 import { isServing, type RegisteredWorker } from "../workers/worker-registry.ts";
-import { baseOf, type Charged, documentForRetry, endedDocument, type JobRequest, type Retrier, restartedDocument, seedOf } from "./documents.ts";
+import {
+  baseOf,
+  type Charged,
+  documentForRetry,
+  endedDocument,
+  type JobRequest,
+  type Retrier,
+  restartedDocument,
+  seedOf,
+} from "./documents.ts";
 import { JobHistory, type JobHistoryLimits } from "./job-history.ts";
 import { LoadSpans } from "./load-spans.ts";
 import type { OutsideSource } from "./measured-rates.ts";
@@ -88,17 +97,18 @@ type Running = {
   ending: boolean;
 };
 
-export type JobsDependencies = JobPlannerDependencies & OrderSenderDependencies & {
-  readonly stored: () => Iterable<StoredJob>;
-  /** The reason why loads of a path are waiting, if it is not caused by a worker. */
-  readonly waitsFor?: (path: Path) => string | undefined;
-  /** Identifies the under store of a path, for rate measurements. */
-  readonly storeOf?: (path: Path) => string | undefined;
-  readonly logger: Logger;
-  readonly tracer?: Tracer | undefined;
-  readonly limits?: Partial<JobLimits>;
-  readonly runLimits?: Partial<JobRunLimits>;
-};
+export type JobsDependencies = JobPlannerDependencies &
+  OrderSenderDependencies & {
+    readonly stored: () => Iterable<StoredJob>;
+    /** The reason why loads of a path are waiting, if it is not caused by a worker. */
+    readonly waitsFor?: (path: Path) => string | undefined;
+    /** Identifies the under store of a path, for rate measurements. */
+    readonly storeOf?: (path: Path) => string | undefined;
+    readonly logger: Logger;
+    readonly tracer?: Tracer | undefined;
+    readonly limits?: Partial<JobLimits>;
+    readonly runLimits?: Partial<JobRunLimits>;
+  };
 
 export class Jobs {
   readonly spans: LoadSpans;
@@ -122,7 +132,12 @@ export class Jobs {
     this.spans = new LoadSpans(dependencies.tracer);
     this.#limits = { ...jobLimits, ...dependencies.limits };
     const { registry, proposer } = dependencies;
-    this.#history = new JobHistory({ registry, proposer, originOf: (path) => this.#originOf(path), limits: this.#limits });
+    this.#history = new JobHistory({
+      registry,
+      proposer,
+      originOf: (path) => this.#originOf(path),
+      limits: this.#limits,
+    });
     this.#orders = new OrderSender(dependencies, this.spans);
     this.#planner = new JobPlanner(
       { ...dependencies, promisedBytes: (worker, except) => this.promisedBytes(worker, except) },
@@ -196,7 +211,7 @@ export class Jobs {
   }
 
   /** Whether a running job loads the file onto the worker. If so, it cannot be freed there. */
-  brings(worker: WorkerId, version: FileVersionId): boolean {
+  isSendingTo(worker: WorkerId, version: FileVersionId): boolean {
     return [...this.#running.values()].some(({ run }) => run.has(worker) && run.hasFile(version));
   }
 
@@ -365,7 +380,9 @@ export class Jobs {
   /** The newest first. */
   list(limit: number): JobStatus[] {
     this.#leading();
-    const ids = [...this.#running.keys(), ...this.#planning.keys(), ...this.#history.statuses.keys()].sort((a, b) => b - a);
+    const ids = [...this.#running.keys(), ...this.#planning.keys(), ...this.#history.statuses.keys()].sort(
+      (a, b) => b - a,
+    );
     return ids.slice(0, limit).map((id) => this.status(id));
   }
 

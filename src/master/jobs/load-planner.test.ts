@@ -103,7 +103,7 @@ test("what is reserved by running jobs is taken into account, but not twice for 
   assert.match(plan.problems[0] ?? "", /500 B are reserved by running jobs/);
 });
 
-test("of a number of workers those are chosen that have room, then those that hold most", () => {
+test("of a number of workers those are chosen that have space, then those that cache most", () => {
   const files = [file(1, 300), file(2, 300)];
   const live = [worker("w1", { keptBytes: 900 }), worker("w2"), worker("w3"), worker("w4")];
   const { plan } = problemsOf(planner("2", live, files, { w4: [files[0] as FileDescriptor] }));
@@ -111,7 +111,7 @@ test("of a number of workers those are chosen that have room, then those that ho
   assert.deepEqual(plan.problems, []);
 });
 
-test("workers can be named, and one that is not live is said", () => {
+test("workers can be named, and one that is not live is reported", () => {
   const files = [file(1, 300)];
   assert.deepEqual(
     problemsOf(planner("worker=w2|w1", [worker("w1"), worker("w2"), worker("w3")], files)).plan.workers,
@@ -132,7 +132,7 @@ test("a file that fits into none of a worker's cache directories does not fit, w
   assert.deepEqual(planner("1", workers, files).finish().workers, ["w2"]);
 });
 
-test("nobody waits for workers in a place where there are none, but for the first ones", () => {
+test("a load does not wait for workers in a location that has none, except for the first ones", () => {
   const mistyped = planner("cloud=aws", [worker("w1")], [file(1, 10)]);
   assert.throws(() => mistyped.refuseProblems(mistyped.finish()), { code: "unavailable", retryable: false });
   const early = planner("cloud=aws", [], [file(1, 10)]);

@@ -75,7 +75,7 @@ test("a plan that was accepted counts before its job is durable, and no longer w
   durable[1]?.resolve();
   const refused = await second;
   assert.ok(!refused.ok && isHeadpondError(refused.error, "no-space"));
-  // The journal does not take the first one: it does not take any room.
+  // The journal does not take the first one: it does not take any space.
   durable[0]?.reject(new Error("the disk is gone"));
   await untilProposed(3);
   durable[2]?.reject(new Error("the disk is gone"));

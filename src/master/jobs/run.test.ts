@@ -54,7 +54,7 @@ function begin(): JobRun {
   return run;
 }
 
-test("a running job tells how near to the bound it is so far, and when it will be done at its present rate", () => {
+test("a running job reports its efficiency so far, and when it will end at its present rate", () => {
   const run = begin();
   assert.equal(run.status(0).efficiency, 0, "what was there before is no achievement");
   for (let second = 0; second <= 10; second++) {

@@ -52,13 +52,13 @@ export class Pauses {
   async begin(): Promise<void> {
     this.#beganMs = this.#deps.clock.monotonicMs();
     this.#deps.workers.load();
-    await this.look();
+    await this.check();
   }
 
   /** Call about once a second while leading. Rejects with the journal's errors. */
-  async look(): Promise<void> {
+  async check(): Promise<void> {
     const { leaderClock, clocks, namespace, logger } = this.#deps;
-    const verdict = clocks.look();
+    const verdict = clocks.compare();
     const beforeMs = leaderClock.nowMs();
     const pauseMs = Math.floor(leaderClock.heldBackMs);
     if (pauseMs < pauseMsMin) {

@@ -27,7 +27,7 @@ export function makeModels(
     proposer,
     mountOf: (mountId) => leadership.mountById(mountId),
     storeOf: (mount) => stores.of(mount),
-    patienceMs: limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs,
+    digestTimeoutMs: limits.sync.digestTimeoutMs ?? syncLimits.digestTimeoutMs,
     slices,
     clock,
     logger,

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { fairShares, wholeShares } from "./fair-division.ts";
 
-test("nobody gets less than another who wants no more, and all of it is given out", () => {
+test("no worker gets less than another that wants no more, and the whole limit is given out", () => {
   const seed = 5;
   const random = new Random(seed);
   for (let round = 0; round < 500; round++) {
@@ -29,7 +29,7 @@ test("nobody gets less than another who wants no more, and all of it is given ou
   }
 });
 
-test("of a few things nobody is left without one as long as there is one for each", () => {
+test("of a small limit each worker gets at least one unit, if there are enough", () => {
   assert.deepEqual(wholeShares(4, fairShares(4, [8, 8, 8])), [2, 1, 1]);
   assert.deepEqual(wholeShares(3, fairShares(3, [8, 8, 8])), [1, 1, 1]);
   assert.deepEqual(wholeShares(10, fairShares(10, [1, 8, 8])), [1, 5, 4]);

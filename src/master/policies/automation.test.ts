@@ -56,7 +56,7 @@ describe("policies", () => {
   const rejects = (refused: Promise<unknown>, code: string, message: RegExp): Promise<void> =>
     assert.rejects(refused, (error: HeadpondError) => error.code === code && message.test(error.message));
 
-  it("bring what is published to its places, let the alias follow, and free what no rollback needs", async () => {
+  it("load a published version onto its targets, move the alias, and free what no rollback needs", async () => {
     await begin();
     publish("v1");
     await set("chat", { match: ["/m/chat"], to: "all", freeAfterMs: 0, alias: "prod" });
@@ -64,10 +64,15 @@ describe("policies", () => {
     publish("v2");
     const { history } = await leadsTo("v2");
     assert.equal(history.at(-1)?.by, "policy chat");
-    const told = test.master.notices.newest.flatMap((notice) =>
+    const reported = test.master.notices.newest.flatMap((notice) =>
       "path" in notice ? `${notice.kind} ${notice.path}` : [],
     );
-    assert.deepEqual(told, ["published /m/chat/v1", "ready /m/chat/v1", "published /m/chat/v2", "ready /m/chat/v2"]);
+    assert.deepEqual(reported, [
+      "published /m/chat/v1",
+      "ready /m/chat/v1",
+      "published /m/chat/v2",
+      "ready /m/chat/v2",
+    ]);
     publish("v3");
     await eventually("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
   });
@@ -199,7 +204,7 @@ describe("policies", () => {
     assert.deepEqual(commits, [good, bad, good, fixed]);
   });
 
-  it("say when there is no room, and give up the version before only if they are told to", async () => {
+  it("report a lack of space, and evict the previous version only if configured to", async () => {
     await begin({ count: 0 });
     const worker = await attach({ id: "w1", capacityBytes: 250 });
     const beat = (keptBytes: number) =>
@@ -234,7 +239,7 @@ describe("policies", () => {
     await leadsTo("v2");
   });
 
-  it("go on wherever a leader stopped, and tell nobody twice", async () => {
+  it("resume wherever a leader stopped, and send no notice twice", async () => {
     await begin({ count: 0 });
     const gate = Promise.withResolvers<void>();
     const worker = await attach({ id: "w1", onLoad: () => gate.promise.then(() => ({ ok: true })) });
@@ -381,7 +386,7 @@ describe("policies", () => {
     await leadsTo("v1");
   });
 
-  it("bring back a version that was freed, when its alias is to go back there", async () => {
+  it("reload a freed version when its alias is rolled back to it", async () => {
     await begin();
     await set("chat", { match: ["/m/chat"], to: "all", freeAfterMs: 0, alias: "prod" });
     for (const version of ["v1", "v2", "v3"]) {

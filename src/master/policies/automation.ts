@@ -237,7 +237,7 @@ export class Automation implements PolicyDemands {
     const found = await lines.lines(rules, aliases.all(), waits, signal);
     const circumstances = {
       nowMs: proposer.nowMs(),
-      lacksRoom: (version: Version): boolean => this.reports.lacksRoom(version),
+      lacksSpace: (version: Version): boolean => this.reports.lacksSpace(version),
       isChecked: (version: Version): boolean => assumeSound || this.#isChecked(version),
     };
     const decisions: Decision[] = [];

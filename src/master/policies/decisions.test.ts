@@ -16,7 +16,7 @@ function leaving(versions: readonly string[], policy: Partial<Policy>): string {
   });
   const governing = { rule: { policy: { freeAfterMs: 0, ...policy }, patterns: [], spread: undefined }, rivals: [] };
   const line = { series, governing: governing as unknown as Governing, versions: all };
-  return decide(line, { nowMs: 1000, lacksRoom: () => false })
+  return decide(line, { nowMs: 1000, lacksSpace: () => false })
     .leaving.map(({ path }) => path.slice(series.length + 1))
     .join();
 }

@@ -60,7 +60,7 @@ export type Decision = Line & {
 export type Circumstances = {
   readonly nowMs: number;
   /** Whether the version does not fit on its targets. */
-  readonly lacksRoom: (version: Version) => boolean;
+  readonly lacksSpace: (version: Version) => boolean;
   /** Whether its contents have been checked. Default: assume that they are sound. */
   readonly isChecked?: (version: Version) => boolean;
 };
@@ -76,7 +76,7 @@ export function baseOf({ versions, held }: Decision, version: Version): BaseMode
   return base && { path: base.path, ...(base.isCurrent ? {} : { commit: base.commit }) };
 }
 
-export function decide(line: Line, { nowMs, lacksRoom, isChecked = () => true }: Circumstances): Decision {
+export function decide(line: Line, { nowMs, lacksSpace, isChecked = () => true }: Circumstances): Decision {
   const { versions, governing } = line;
   const aliased = versions.filter(({ isAliased }) => isAliased);
   const idle = { ...line, newest: undefined, wanted: [], held: aliased, leaving: [], againMs: undefined };
@@ -89,7 +89,7 @@ export function decide(line: Line, { nowMs, lacksRoom, isChecked = () => true }:
   const complete = versions.slice(0, versions.indexOf(newest) + 1).filter(({ ignored }) => ignored === undefined);
   const isReady = newest.readyMs !== undefined;
   // The previous version stays until the newest is READY, unless `makeRoom` is set and both do not fit.
-  const isSqueezed = makeRoom && !isReady && lacksRoom(newest);
+  const isSqueezed = makeRoom && !isReady && lacksSpace(newest);
   const ready = complete.filter(({ readyMs }) => readyMs !== undefined);
   // The version that a rollback needs comes before more recent ones, which may have been rolled back.
   const rollbacks = keep > 1 ? versions.filter(({ isRollback }) => isRollback === true) : [];

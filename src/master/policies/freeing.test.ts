@@ -128,7 +128,7 @@ test("who goes back just after a change of leader is not taken forth again", () 
     { settleMs: 300 },
   ));
 
-test("an alias keeps its commit, however many others come and are asked for before anybody looks", () =>
+test("an alias keeps its commit, however many others are published and requested before the next pass", () =>
   withPolicies(
     async (master, worker) => {
       publish(master, "one", "the first");

@@ -338,7 +338,7 @@ function leavingLater(decision: Decision, nowMs: number): readonly Version[] {
   const { newest, versions } = decision;
   // Assume that it became READY long ago.
   const line = versions.map((version) => ({ ...version, ...(version === newest ? { readyMs: 0 } : {}), leftMs: 0 }));
-  const { leaving } = decide({ ...decision, versions: line }, { nowMs, lacksRoom: () => false });
+  const { leaving } = decide({ ...decision, versions: line }, { nowMs, lacksSpace: () => false });
   return versions.filter((_, i) => leaving.includes(line[i] as Version));
 }
 

@@ -178,7 +178,7 @@ export class Publishing {
     // This also stores the commit's file list.
     const found = await revisions.find(path, "main", signal);
     if (found.commit !== commit) return;
-    notices.tell({ kind: "published", path, commit });
+    notices.emit({ kind: "published", path, commit });
     await notices.kept;
     await versions.published(series, path, commit, requirementsOf(namesOf(model)));
     this.publishedCount++;

@@ -102,7 +102,7 @@ export class ReadyNotices {
       const places = registry
         .serving()
         .flatMap(({ id, address }) => (ready.has(id) ? egressDomain(address.place) : []));
-      notices.tell({ kind: "ready", path, commit, places: [...new Set(places)].sort() });
+      notices.emit({ kind: "ready", path, commit, places: [...new Set(places)].sort() });
       await notices.kept;
     }
     if (!isSubscribed()) return;

@@ -166,7 +166,7 @@ export class RolloutReports {
   }
 
   /** Whether freeing other versions could help. It cannot if the version is larger than every cache. */
-  lacksRoom(version: Version): boolean {
+  lacksSpace(version: Version): boolean {
     if (!this.#lacking.has(nameOf(version))) return false;
     const bytes = sizeOf(wantedFiles(version));
     return this.#deps.registry.live().some(({ capacityBytes }) => capacityBytes >= bytes);
@@ -181,6 +181,6 @@ export class RolloutReports {
     if (isKnown) return;
     this.failedCount++;
     const [commit = ""] = name.split(/[: ]/, 1);
-    this.#deps.notices.tell({ kind: "failed", path: name.slice(name.indexOf(" ") + 1) as Path, commit, reason });
+    this.#deps.notices.emit({ kind: "failed", path: name.slice(name.indexOf(" ") + 1) as Path, commit, reason });
   }
 }

@@ -4,7 +4,7 @@ import type { Path } from "../../base/path.ts";
 import type { StoredDocumentsParts } from "./stored-documents.ts";
 import { VersionStore } from "./version-store.ts";
 
-test("when there is no room for another model, those that are gone are forgotten", async () => {
+test("when there is no space for another model, those that are gone are forgotten", async () => {
   const settings = new Map<string, string>();
   let nowMs = 1000;
   const parts = {
@@ -26,8 +26,8 @@ test("when there is no room for another model, those that are gone are forgotten
     },
   } as unknown as StoredDocumentsParts;
   const there = new Set(["/m/a", "/m/b", "/m/c"]);
-  const book = new VersionStore({ ...parts, isThere: (path) => there.has(path), seriesMax: 3 });
-  const publish = (path: string): Promise<void> => book.published(path as Path, path as Path, "1");
+  const store = new VersionStore({ ...parts, isThere: (path) => there.has(path), seriesMax: 3 });
+  const publish = (path: string): Promise<void> => store.published(path as Path, path as Path, "1");
   for (const path of there) await publish(path);
   await assert.rejects(publish("/m/d"), /cannot store more than 3 entries of kind versions/);
   there.delete("/m/b");

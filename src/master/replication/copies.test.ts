@@ -9,10 +9,10 @@ import { fileDemand } from "./demand.ts";
 
 const file = (path: string, sizeBytes = 100, pinned = false): FileDescriptor =>
   ({ id: `id:${path}` as FileVersionId, path: path as Path, sizeBytes, pinned }) as FileDescriptor;
-const worker = (id: string, roomBytes = 1000, place = "c/r/z/h"): CopyCluster["workers"][number] => ({
+const worker = (id: string, availableBytes = 1000, place = "c/r/z/h"): CopyCluster["workers"][number] => ({
   id: id as WorkerId,
   place: place as Place,
-  roomBytes,
+  availableBytes,
 });
 
 function plan(
@@ -58,7 +58,7 @@ test("a copy counts only where all files of the model are whole, and one that is
   assert.deepEqual(plan({ wanted, workers }), ["/m -> w1,w2"]);
 });
 
-test("nobody gets more than it has room for, and what nobody has room for is said", () => {
+test("no worker gets more than it has space for, and what fits nowhere is reported", () => {
   const wanted = [
     { file: file("/a", 600), copies: 2 },
     { file: file("/b", 600), copies: 1 },

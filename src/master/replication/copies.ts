@@ -11,7 +11,7 @@ import { type CopyTask, type Demand, fileDemand } from "./demand.ts";
 
 export type CopyCluster = {
   /** The candidates, with the cache space available for new data. Copies on other workers do not count. */
-  readonly workers: readonly { readonly id: WorkerId; readonly place: Place; readonly roomBytes: number }[];
+  readonly workers: readonly { readonly id: WorkerId; readonly place: Place; readonly availableBytes: number }[];
   readonly isWhole: (worker: WorkerId, file: FileDescriptor) => boolean;
   /** Whether a running job or write is sending the file to the worker. */
   readonly isComing: (worker: WorkerId, file: FileDescriptor) => boolean;
@@ -25,7 +25,7 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
   const isPlanned = (id: WorkerId, file: FileDescriptor): boolean => planned.get(file.id)?.has(id) === true;
   const isComing = (id: WorkerId, file: FileDescriptor): boolean => isPlanned(id, file) || cluster.isComing(id, file);
   const tasks: CopyTask[] = [];
-  const roomBytes = new Map(all.map((worker) => [worker.id, worker.roomBytes]));
+  const availableBytes = new Map(all.map((worker) => [worker.id, worker.availableBytes]));
   for (const demand of demands) {
     const { files, copies, near, within } = demand;
     const workers = within === undefined ? all : all.filter(({ id }) => within.has(id));
@@ -43,16 +43,16 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
     if (missing <= 0) continue;
     const nearTo = (place: Place): number => (near === undefined ? 0 : Math.min(2, nearness(place, near)));
     const fit = workers
-      .filter((worker) => !counts(worker) && bytes - held(worker.id) <= (roomBytes.get(worker.id) ?? 0))
+      .filter((worker) => !counts(worker) && bytes - held(worker.id) <= (availableBytes.get(worker.id) ?? 0))
       .sort(
         (a, b) =>
           nearTo(b.place) - nearTo(a.place) ||
           held(b.id) - held(a.id) ||
-          (roomBytes.get(b.id) ?? 0) - (roomBytes.get(a.id) ?? 0) ||
+          (availableBytes.get(b.id) ?? 0) - (availableBytes.get(a.id) ?? 0) ||
           (a.id < b.id ? -1 : 1),
       )
       .slice(0, missing);
-    for (const { id } of fit) roomBytes.set(id, (roomBytes.get(id) ?? 0) - (bytes - held(id)));
+    for (const { id } of fit) availableBytes.set(id, (availableBytes.get(id) ?? 0) - (bytes - held(id)));
     const absent = files.filter((file) => fit.some(({ id }) => !isWhole(id, file) && !isComing(id, file)));
     const [first] = absent.length > 0 ? absent : files;
     // Load a single missing file by its own path: the whole directory might not fit.
@@ -103,7 +103,7 @@ export function splitBySubsets(demand: Demand, subsets: readonly Subset[]): Dema
  */
 export function surplusCopies(
   files: readonly { readonly file: FileDescriptor; readonly max: number; readonly holders: readonly WorkerId[] }[],
-  roomBytes: (worker: WorkerId) => number,
+  availableBytes: (worker: WorkerId) => number,
   hubRoot?: Path,
 ): Map<WorkerId, FileDescriptor["id"][]> {
   const roots = modelRoots(
@@ -122,7 +122,7 @@ export function surplusCopies(
     if (file.pinned || max <= 0 || holders.length <= max) continue;
     const isWhole = (id: WorkerId): number => Number(whole.get(groupOf(file))?.has(id));
     const going = holders
-      .toSorted((a, b) => isWhole(a) - isWhole(b) || roomBytes(a) - roomBytes(b) || (a < b ? -1 : 1))
+      .toSorted((a, b) => isWhole(a) - isWhole(b) || availableBytes(a) - availableBytes(b) || (a < b ? -1 : 1))
       .slice(0, -max);
     for (const worker of going) surplus.set(worker, [...(surplus.get(worker) ?? []), file.id]);
   }

@@ -10,7 +10,7 @@ import { PinSync } from "./pin-sync.ts";
 class Stage {
   readonly clock = new ManualClock();
   readonly pinned = new Set<number>([1]);
-  readonly told: string[] = [];
+  readonly sent: string[] = [];
   looks = 0;
   /** While a file is looked at. */
   onLook: () => void = () => {};
@@ -34,30 +34,30 @@ class Stage {
       slices: new TimeSlices({ clock: this.clock }),
       orders: {
         pin: (byWorker, pinned) => {
-          for (const [worker, versions] of byWorker) this.told.push(`${worker} ${versions.join()} ${pinned}`);
+          for (const [worker, versions] of byWorker) this.sent.push(`${worker} ${versions.join()} ${pinned}`);
         },
       },
       clock: this.clock,
     });
   }
 
-  async tell(...workers: readonly string[]): Promise<void> {
+  async syncPins(...workers: readonly string[]): Promise<void> {
     const { signal } = new AbortController();
     await Promise.all(workers.map((worker) => this.pins.send(worker as WorkerId, signal)));
   }
 }
 
-test("workers that come back together are told what is pinned, and each file is looked at once for all of them", async () => {
+test("workers that return together get their pins, and each file is checked once for all of them", async () => {
   const stage = new Stage();
-  await stage.tell("w1", "w2");
-  assert.deepEqual(stage.told, ["w1 1-1 true", "w1 2-1 false", "w2 1-1 true", "w2 2-1 false"]);
+  await stage.syncPins("w1", "w2");
+  assert.deepEqual(stage.sent, ["w1 1-1 true", "w1 2-1 false", "w2 1-1 true", "w2 2-1 false"]);
   assert.equal(stage.looks, 3);
 });
 
-test("a pin that changes while a worker is being told is not taken back by what was known before", async () => {
+test("a pin that changes while a worker is being synced is not undone by the older state", async () => {
   const stage = new Stage();
-  await stage.tell("w1");
-  stage.told.length = 0;
+  await stage.syncPins("w1");
+  stage.sent.length = 0;
   await stage.clock.advance(2000);
   stage.looks = 0;
   stage.onLook = () => {
@@ -65,6 +65,6 @@ test("a pin that changes while a worker is being told is not taken back by what 
     stage.pinned.delete(1);
     stage.pins.noteChange();
   };
-  await stage.tell("w1");
-  assert.deepEqual(stage.told, ["w1 1-1,2-1 false"]);
+  await stage.syncPins("w1");
+  assert.deepEqual(stage.sent, ["w1 1-1,2-1 false"]);
 });

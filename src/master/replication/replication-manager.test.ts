@@ -112,7 +112,7 @@ describe("replication manager", () => {
     assert.deepEqual(plan.workers, ["w1", "w2"]);
   });
 
-  it("never calls a worker drained that went before it was, and refuses one that nobody knows", async () => {
+  it("never reports a worker as drained that left before it was, and refuses an unknown one", async () => {
     await begin();
     const going = await attach({ id: "w1" });
     await load("worker=w1");
@@ -126,7 +126,7 @@ describe("replication manager", () => {
     await assert.rejects(drain("w9"), (error: HeadpondError) => error.code === "not-found" && /w1/.test(error.message));
   });
 
-  it("brings copies back to the least number after a loss, once the lost worker had time to come back", async () => {
+  it("restores the minimum replica count after a loss, once the lost worker had time to come back", async () => {
     await begin();
     const first = await attach({ id: "w1" });
     const second = await attach({ id: "w2" });
@@ -183,22 +183,22 @@ describe("replication manager", () => {
     for (const worker of all) assert.ok([...worker.held.values()].some(({ file }) => file.path === "/m/model/b"));
   });
 
-  it("tells a worker that was away what was pinned meanwhile", async () => {
+  it("sends a returning worker the pins that were set meanwhile", async () => {
     await begin();
     const worker = await attach({ id: "w1" });
     await load("all");
     await worker.detach();
     await test.client.call(methods.pin, { path: "/m/model/b", pinned: true });
-    const told = worker.orders.length;
+    const reported = worker.orders.length;
     await worker.attach();
     const order = await eventually("it is told", () =>
-      worker.orders.slice(told).find((candidate) => candidate.kind === "pin" && candidate.pinned),
+      worker.orders.slice(reported).find((candidate) => candidate.kind === "pin" && candidate.pinned),
     );
     const pinned = order.kind === "pin" ? order.versions.map((id) => worker.held.get(id)?.file.path) : [];
     assert.deepEqual(pinned, ["/m/model/b"]);
   });
 
-  it("brings what is published under a target onto workers, though nobody reads there", async () => {
+  it("copies what is published under a target onto workers, even without readers", async () => {
     await begin({ sync: "20ms" });
     const both = [await attach({ id: "w1" }), await attach({ id: "w2" })];
     await test.client.call(methods.replicas, { path: "/m/model", min: 2, max: 2 });

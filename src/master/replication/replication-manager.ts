@@ -451,12 +451,12 @@ export class ReplicationManager {
     if (demands.length === 0) return [];
     const { registry, blockMap, jobs, copiers } = this.#deps;
     const workers = registry.live().map(({ id, address, capacityBytes, keptBytes }) => {
-      return { id, place: address.place, roomBytes: capacityBytes - keptBytes - jobs.promisedBytes(id) };
+      return { id, place: address.place, availableBytes: capacityBytes - keptBytes - jobs.promisedBytes(id) };
     });
     return planCopies(demands, {
       workers,
       isWhole: (id, { inodeId, contentVersion }) => blockMap.isComplete(id, inodeId, contentVersion),
-      isComing: (id, file) => jobs.brings(id, file.id) || copiers.brings(id, file.id),
+      isComing: (id, file) => jobs.isSendingTo(id, file.id) || copiers.isSendingTo(id, file.id),
     });
   }
 

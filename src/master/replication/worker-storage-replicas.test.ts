@@ -83,7 +83,7 @@ describe("files that are nowhere but on workers", () => {
     await eventually("w2 has it", () => workers[1]?.held.has(file.id));
   });
 
-  it("are kept by workers with room, on other machines first, and on none of an older release", async () => {
+  it("are kept by workers with space, on other machines first, and on none of an older release", async () => {
     await begin(3);
     const writer = await attach("w1");
     await attach("beside", { place: "c/r/z/w1" });
@@ -177,7 +177,7 @@ describe("files that are nowhere but on workers", () => {
     await eventually("it is drained", async () => ((await drain()).state === "drained" ? true : undefined));
   });
 
-  it("are named with the workers that had them when nobody has them, and are there again with one of them", async () => {
+  it("are listed with their former workers when no worker has them, and return with one of them", async () => {
     await begin(1);
     const only = await attach("w1");
     const file = await write("/runs/a", [only]);

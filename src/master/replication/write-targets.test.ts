@@ -131,9 +131,9 @@ test("what is about to come is waited for, for a moment", async () => {
   await clock.advance(100_000);
   copiers.forgetLate();
   assert.equal(copiers.isWaiting, false, "it is still being written");
-  assert.deepEqual([copiers.brings(writer.id, id), copiers.brings(other.id, id)], [false, true]);
+  assert.deepEqual([copiers.isSendingTo(writer.id, id), copiers.isSendingTo(other.id, id)], [false, true]);
   assert.equal(copiers.isWaiting, true);
   await clock.advance(5000);
   copiers.forgetLate();
-  assert.deepEqual([copiers.brings(other.id, id), copiers.isWaiting], [false, false]);
+  assert.deepEqual([copiers.isSendingTo(other.id, id), copiers.isWaiting], [false, false]);
 });

@@ -122,14 +122,14 @@ export class WriteTargets {
   }
 
   /** Whether the last bytes of a committed file are about to reach the worker. */
-  brings(worker: WorkerId, id: FileVersionId): boolean {
+  isSendingTo(worker: WorkerId, id: FileVersionId): boolean {
     const write = this.#tracked.get(id);
     if (write?.workers.has(worker) !== true) return false;
     write.untilMs ??= this.#deps.clock.monotonicMs() + lateMs;
     return true;
   }
 
-  /** Whether `brings` has returned true for a write that is still tracked, so that its caller must check again. */
+  /** Whether `isSendingTo` has returned true for a write that is still tracked, so that its caller must check again. */
   get isWaiting(): boolean {
     return [...this.#tracked].some(([, { untilMs }]) => untilMs !== undefined);
   }

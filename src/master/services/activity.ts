@@ -52,7 +52,7 @@ export class Activity {
   #sampledMs = Number.NEGATIVE_INFINITY;
   #leader: string | undefined;
   #workers = new Map<WorkerId, WorkerState>();
-  /** Undefined until this master has seen the stored jobs, whose ends are not news. */
+  /** Undefined until this master has seen the stored jobs, whose ends need no event. */
   #endedJobs: ReadonlySet<JobId> | undefined;
   #evictions = new Set<string>();
   #lastNotice: Notice | undefined;

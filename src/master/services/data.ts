@@ -206,7 +206,7 @@ export class DataService {
           isKept = true;
           return;
         }
-        if (jobs.brings(id, file.id)) {
+        if (jobs.isSendingTo(id, file.id)) {
           isLoading = true;
           return;
         }

@@ -27,6 +27,10 @@ describe("what a master does beside requests, and what it keeps", () => {
     });
   };
   const open = async (path: string): Promise<FileDescriptor> => (await test.client.call(methods.open, { path })).file;
+  const newest = async (): Promise<FileDescriptor> => {
+    const { files } = await test.client.call(methods.revision, { path: "/m/repo", revision: "main" });
+    return files[0]?.file ?? assert.fail();
+  };
   const syncAll = async (): Promise<void> => {
     for await (const _ of test.client.openStream(methods.sync, { path: "/m", recursive: true }));
   };
@@ -47,15 +51,11 @@ describe("what a master does beside requests, and what it keeps", () => {
     assert.deepEqual([...worker.held.keys()], [current.id]);
   });
 
-  it("a revision whose bytes nobody holds is named as its store has it now, and as it was known if the store does not answer", async () => {
+  it("an uncached revision is named as its store has it now, or as last known if the store does not answer", async () => {
     await begin();
     test.memory.put("repo/model.bin", bytes(10));
     await test.mount();
     worker = await FakeWorker.attach(test, { id: "w1" });
-    const newest = async (): Promise<FileDescriptor> => {
-      const { files } = await test.client.call(methods.revision, { path: "/m/repo", revision: "main" });
-      return files[0]?.file ?? assert.fail();
-    };
     assert.equal((await newest()).sizeBytes, 10);
     test.memory.put("repo/model.bin", bytes(20));
     await test.clock.sleep(2100);
@@ -64,10 +64,20 @@ describe("what a master does beside requests, and what it keeps", () => {
     test.store.inject({ operation: "list", fault: { kind: "delay", durationMs: 60_000 } });
     await test.clock.sleep(2100);
     assert.equal((await newest()).id, cold.id);
-    await worker.have(cold);
-    const beganMs = test.clock.monotonicMs();
-    assert.equal((await newest()).id, cold.id);
-    assert.ok(test.clock.monotonicMs() - beganMs < 2000, "what is held needs no look at the store");
+  });
+
+  it("a cached revision is named without a listing of the store", async () => {
+    await begin();
+    test.memory.put("repo/model.bin", bytes(10));
+    await test.mount();
+    worker = await FakeWorker.attach(test, { id: "w1" });
+    const cached = await newest();
+    await worker.have(cached);
+    const listings = test.store.requests("list");
+    // An uncached revision would be listed again after this time.
+    await test.clock.sleep(2100);
+    assert.equal((await newest()).id, cached.id);
+    assert.equal(test.store.requests("list"), listings);
   });
 
   it("a revision that a worker holds whole follows its store as the mount says", async () => {
@@ -75,10 +85,6 @@ describe("what a master does beside requests, and what it keeps", () => {
     test.memory.put("repo/model.bin", bytes(10));
     await test.mount({ sync: "always" });
     worker = await FakeWorker.attach(test, { id: "w1" });
-    const newest = async (): Promise<FileDescriptor> => {
-      const { files } = await test.client.call(methods.revision, { path: "/m/repo", revision: "main" });
-      return files[0]?.file ?? assert.fail();
-    };
     await worker.have(await newest());
     assert.equal((await newest()).sizeBytes, 10);
     test.memory.put("repo/model.bin", bytes(20));
@@ -90,10 +96,6 @@ describe("what a master does beside requests, and what it keeps", () => {
     test.memory.put("repo/model.bin", bytes(10));
     await test.mount({ sync: "50ms" });
     worker = await FakeWorker.attach(test, { id: "w1" });
-    const newest = async (): Promise<FileDescriptor> => {
-      const { files } = await test.client.call(methods.revision, { path: "/m/repo", revision: "main" });
-      return files[0]?.file ?? assert.fail();
-    };
     await worker.have(await newest());
     test.memory.put("repo/model.bin", bytes(20));
     await test.clock.sleep(60);
@@ -214,7 +216,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     assert.equal(test.memory.peek("e/put")?.length, 7);
   });
 
-  it("a writer whose bytes were seen by a sync before it said so completes all the same", async () => {
+  it("a writer whose bytes a sync saw before its commit still completes", async () => {
     await begin();
     test.memory.put("d/file", bytes(3));
     await test.mount({ sync: "never" });
@@ -245,7 +247,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     await assert.rejects(test.client.call(methods.create, changed), { code: "invalid" });
   });
 
-  it("a watcher sees each change once and in order, and is told when it comes too late", async () => {
+  it("a watcher sees each change once and in order, and gets an error when it comes too late", async () => {
     await begin({ limits: { housekeeping: { intervalMs: 60_000 }, events: { keptMax: 5 } } });
     for (let n = 0; n < 20; n++) await test.client.call(methods.create, { path: `/f${n}` });
     const last = test.namespace.applied.index;

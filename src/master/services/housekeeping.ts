@@ -92,7 +92,7 @@ export class Housekeeping {
       try {
         await clock.sleep(this.#limits.intervalMs, signal);
         const nowMs = clock.monotonicMs();
-        await this.#deps.pauses.look();
+        await this.#deps.pauses.check();
         this.#deps.followRoots();
         this.#deps.followHub?.(signal);
         await this.#deps.writes.sweep();

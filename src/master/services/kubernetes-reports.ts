@@ -11,7 +11,7 @@ import {
 } from "../../base/status/pods.ts";
 import type { Clock } from "../../io/clock.ts";
 
-type Heard = { readonly term: number; readonly atMs: number; readonly report: KubernetesReport | undefined };
+type ReceivedReport = { readonly term: number; readonly atMs: number; readonly report: KubernetesReport | undefined };
 
 type Dependencies = {
   readonly clock: Clock;
@@ -24,7 +24,7 @@ export class KubernetesReports {
   readonly #clock: Clock;
   readonly #leasesOn: Dependencies["leasesOn"];
   readonly #term: () => number;
-  #heard: Heard | undefined;
+  #received: ReceivedReport | undefined;
 
   constructor(parts: Dependencies) {
     this.#leasesOn = parts.leasesOn;
@@ -34,7 +34,7 @@ export class KubernetesReports {
 
   receive(report: KubernetesReport): void {
     const pods = report.pods.filter((pod) => isBlocked(pod) || !this.#hasVolumes(pod));
-    this.#heard = { term: this.#term(), atMs: this.#clock.monotonicMs(), report: { ...report, pods } };
+    this.#received = { term: this.#term(), atMs: this.#clock.monotonicMs(), report: { ...report, pods } };
   }
 
   /** Kubernetes does not say which volumes are mounted, so the report includes pods that wait for something else. */
@@ -48,17 +48,17 @@ export class KubernetesReports {
 
   /** Of the pods that wait now: 0 if none does, undefined without a current report. */
   longestWaitMs(): number | undefined {
-    if (this.#heard?.report === undefined || this.#heard.term !== this.#term()) return undefined;
-    if (this.#clock.monotonicMs() - this.#heard.atMs >= podLimits.silentMs) return undefined;
+    if (this.#received?.report === undefined || this.#received.term !== this.#term()) return undefined;
+    if (this.#clock.monotonicMs() - this.#received.atMs >= podLimits.silentMs) return undefined;
     const nowMs = this.#clock.wallMs();
-    return Math.round(Math.max(0, ...this.#heard.report.pods.map(({ sinceMs }) => nowMs - sinceMs)));
+    return Math.round(Math.max(0, ...this.#received.report.pods.map(({ sinceMs }) => nowMs - sinceMs)));
   }
 
   status(): KubernetesStatus {
     const [term, nowMs] = [this.#term(), this.#clock.monotonicMs()];
     // In between, the reports went to another leader.
-    if (this.#heard?.term !== term) this.#heard = { term, atMs: nowMs, report: undefined };
-    const { atMs, report } = this.#heard;
+    if (this.#received?.term !== term) this.#received = { term, atMs: nowMs, report: undefined };
+    const { atMs, report } = this.#received;
     const silentMs = Math.round(nowMs - atMs);
     const current = report !== undefined && silentMs < podLimits.silentMs ? report : { pods: [] };
     return { ...current, silentMs, hasReported: report !== undefined };

@@ -363,11 +363,11 @@ export function makeServices(context: MasterContext, parts: Components) {
       modelAt: async (path) => (await models.holding(path))?.path,
       onBudgets: () => orders.pushMounts(),
     }),
-    prices: new PriceService({ leadership, registry, book: prices }),
+    prices: new PriceService({ leadership, registry, store: prices }),
     secrets: new SecretService({
       keys: secretKeys,
       secrets,
-      hooks: hooks.book,
+      hooks: hooks.store,
       home: parts.sites.store,
       leadership,
     }),

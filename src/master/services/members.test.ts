@@ -151,14 +151,14 @@ test("a member that was mistyped and has never come is to be removed first, whic
   assert.match(row?.problems?.join() ?? "", /never joined: .*`headpond cluster remove m7`/);
 });
 
-test("a master that is refused is told with the reason, until it can be reached", async () => {
+test("a refused master is reported with the reason, until it can be reached", async () => {
   const refused = member("m2", { reachable: false, refused: "m2 has another disk" });
   const { members } = service([member("m1"), refused, member("m3", { refused: "long ago" })]);
   const [, second, third] = members.members().members;
   assert.deepEqual([second?.notReady, third?.notReady], ["m2 has another disk", undefined]);
 });
 
-test("the id of a master that was removed is refused, and told to who asks for the members", async () => {
+test("the id of a removed master is refused, and listed with the members", async () => {
   const { members, changes } = service([member("m1")], ["m2"]);
   const again = members.addMember({ id: "m2", address: "h2:7072" }, signal);
   await assert.rejects(again, /m2 was removed, and ids are not used again: .*new master.id/);

@@ -62,7 +62,7 @@ test("invalid prices are refused by the master itself", () =>
     await assert.rejects(client.call(methods.changePrices, still), { code: "invalid" });
   }));
 
-test("a worker hears the table when it names another version, and one that names none hears nothing", () =>
+test("a worker gets the price table when it names another version, and nothing when it names none", () =>
   withMaster(async (master) => {
     const worker = await FakeWorker.attach(master, { id: "w1", place: "aws/us-east-1/a/gpu-1" });
     const parts = master.connect(partToken);
@@ -80,23 +80,23 @@ test("a worker hears the table when it names another version, and one that names
       });
     assert.equal((await beat(0)).prices, undefined);
     await master.client.call(methods.changePrices, { set: [toGoogle] });
-    const told = await eventually("the new table", async () => (await beat(0)).prices);
-    assert.deepEqual(told, { version: 1, links: [toGoogle] });
+    const reported = await eventually("the new table", async () => (await beat(0)).prices);
+    assert.deepEqual(reported, { version: 1, links: [toGoogle] });
     assert.equal((await beat(1)).prices, undefined);
     assert.equal((await beat()).prices, undefined);
     await parts.close();
     await worker.close();
   }));
 
-test("the places of workers and stores are named, and workers are told where a store is", () =>
+test("the locations of workers and stores are named, and workers learn where a store is", () =>
   withMaster(async (master) => {
     await master.mount({ place: "AWS/us-east-1" });
     const worker = await FakeWorker.attach(master, { id: "w1", place: "gcp/us-central1/a/gpu-1" });
     const { places } = await master.client.call(methods.prices, {});
     assert.deepEqual(places, ["aws/us-east-1", "gcp/us-central1"]);
-    const told = await eventually("the mounts", () => worker.orders.find((order) => order.kind === "mounts"));
+    const reported = await eventually("the mounts", () => worker.orders.find((order) => order.kind === "mounts"));
     assert.deepEqual(
-      told.mounts.map(({ spot, options }) => ({ spot, options })),
+      reported.mounts.map(({ spot, options }) => ({ spot, options })),
       [{ spot: "aws/us-east-1", options: {} }],
     );
     const { mounts } = await master.client.call(methods.mounts, {});

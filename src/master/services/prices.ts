@@ -20,7 +20,7 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 export type PriceServiceDependencies = {
   readonly leadership: Pick<Leadership, "barrier" | "mounts" | "proposer">;
   readonly registry: Pick<WorkerRegistry, "all" | "domains">;
-  readonly book: PriceStore;
+  readonly store: PriceStore;
 };
 
 export class PriceService {
@@ -37,10 +37,10 @@ export class PriceService {
 
   /** Idempotent. Throws `invalid`, or `version-mismatch` if `ifVersion` is not the table's version. */
   async change(request: Request<"changePrices">): Promise<Reply<"changePrices">> {
-    const { leadership, book } = this.#deps;
+    const { leadership, store } = this.#deps;
     const change = checked(request);
     await leadership.proposer.alone(async (propose) => {
-      const table = book.table();
+      const table = store.table();
       const links = changedLinks(table.links, change);
       const routing = request.routing ?? table.routing ?? "cost";
       if (JSON.stringify(links) === JSON.stringify(table.links) && routing === (table.routing ?? "cost")) return;
@@ -65,15 +65,15 @@ export class PriceService {
   }
 
   #state(): Reply<"prices"> {
-    const { leadership, registry, book } = this.#deps;
+    const { leadership, registry, store } = this.#deps;
     const regions = new Set([...registry.all()].map(({ address }) => locationOfPlace(address.place)));
     const stores = leadership.mounts().map((mount) => ({ mount: mount.path, from: locationOfMount(mount) }));
-    const { version, links, routing } = book.table();
+    const { version, links, routing } = store.table();
     const zoned = [...registry.domains.zoned];
     // A cluster without configured locations has no use for prices.
     const located = [...regions].filter((region) => region !== ownNetwork);
     const unpriced = stores.filter(({ from }) =>
-      located.some((to) => book.current.price(from, to, "store") === undefined),
+      located.some((to) => store.current.price(from, to, "store") === undefined),
     );
     return {
       version,

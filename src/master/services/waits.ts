@@ -110,7 +110,7 @@ export class Waits {
     const readers = readerWaits(this.#readers(request, path, workers), () => undefined);
     if (request.client !== undefined && readers.length === 0) return [];
     const waits = [noLeader(this.#deps.id, path, this.#leaderlessSinceMs), ...readers];
-    return waits.sort(byUrgency).slice(0, request.limit ?? waitLimits.listedDefault);
+    return waits.sort(bySeverity).slice(0, request.limit ?? waitLimits.listedDefault);
   }
 
   /** On the leader. The most urgent first. Throws `not-found` for an unknown job or worker. */
@@ -142,7 +142,7 @@ export class Waits {
       waits.push(...(await this.#idleModels(path, waits, workers)));
     }
     if (withReaders) waits.push(...(await this.#readerWaits(this.#readers(request, path ?? rootPath, workers))));
-    return waits.sort(byUrgency).slice(0, request.limit ?? waitLimits.listedDefault);
+    return waits.sort(bySeverity).slice(0, request.limit ?? waitLimits.listedDefault);
   }
 
   #notePod({ job, waitingPod: pod }: WhyRequest, [worker]: readonly RegisteredWorker[] = []): void {
@@ -206,7 +206,7 @@ export class Waits {
     this.#sampledMs.rollout = clock.monotonicMs();
     const { obstacles } = reports;
     const loads = obstacles.length === 0 ? [] : [...this.#loads, ...failed.flatMap((job) => this.#waitsOf(job))];
-    const loadsOf = Map.groupBy(loads.sort(byUrgency), ({ path }) => path);
+    const loadsOf = Map.groupBy(loads.sort(bySeverity), ({ path }) => path);
     const rollouts = obstacles.map((obstacle) => {
       const { path, series } = obstacle.version;
       return { series, wait: rolloutWait(obstacle, loadsOf.get(path)?.[0]) };
@@ -340,6 +340,6 @@ function keyOf({ kind, job, path, cause }: Wait): string {
   return `${cause} ${kind === "load" ? job : path}`;
 }
 
-function byUrgency(a: Wait, b: Wait): number {
+function bySeverity(a: Wait, b: Wait): number {
   return waitCauses.indexOf(a.cause) - waitCauses.indexOf(b.cause) || (b.job ?? 0) - (a.job ?? 0);
 }

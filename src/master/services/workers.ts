@@ -48,19 +48,19 @@ export class WorkerService {
   heartbeat(request: Request<"heartbeat">, context: RequestContext): Reply<"heartbeat"> {
     const { leadership, registry, jobs, clocks, access, owners } = this.#deps;
     registry.heartbeat(request);
-    if (!access.policy.isOn) owners.heard(request.workerId, context);
+    if (!access.policy.isOn) owners.record(request.workerId, context);
     const { workerId, incarnation, wallMs, arriving = [] } = request;
     if (leadership.leads) jobs.arriving(workerId, arriving);
     if (wallMs !== undefined) {
       const { address } = registry.check(workerId, incarnation);
-      clocks.heard(workerId, parseAddress(address.data).host, wallMs);
+      clocks.record(workerId, parseAddress(address.data).host, wallMs);
     }
-    if (!leadership.leads) return { workersVersion: 0, nextMs: registry.beatMs("standby"), access: access.news() };
-    const prices = this.#deps.prices.newsFor(request.pricesVersion);
+    if (!leadership.leads) return { workersVersion: 0, nextMs: registry.beatMs("standby"), access: access.updates() };
+    const prices = this.#deps.prices.updateFor(request.pricesVersion);
     return {
       workersVersion: registry.listVersion,
       nextMs: registry.beatMs("leader"),
-      access: access.news(),
+      access: access.updates(),
       ...(prices === undefined ? {} : { prices: { ...prices, links: [...prices.links] } }),
       aliases: this.#deps.namesTag(),
     };

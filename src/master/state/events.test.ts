@@ -7,7 +7,7 @@ import { Namespace } from "../../namespace/namespace.ts";
 import { MemoryStore } from "../../testing/memory/memory-store.ts";
 import { EventLog } from "./events.ts";
 
-test("what was found out of a directory holds until something changes there, or nobody knows where", () => {
+test("a result about a directory stays valid until something changes there, or at an unknown path", () => {
   const namespace = new Namespace({ store: new MemoryStore(), backgroundFlush: false });
   const events = new EventLog({ namespace });
   const apply = (command: Command): void => {

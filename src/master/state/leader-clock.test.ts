@@ -78,7 +78,7 @@ describe("leader clock", () => {
     }
   });
 
-  it("leans towards what most machines show, and towards nobody when they contradict each other", () => {
+  it("follows the majority of machines, and none when they contradict each other", () => {
     const clock = new ManualClock({ wallMs: 10 * hourMs });
     const clocks: { verdict: ClockVerdict } = { verdict: { kind: "unclear" } };
     const leader = new LeaderClock({ clock, clocks });

@@ -18,7 +18,7 @@ describe("the clocks of all machines", () => {
     assert.deepEqual(judgeClocks(at("a", 5 * hourMs), [at("a", 0), at("a", 0)]), { kind: "unclear" });
   });
 
-  it("of two machines that differ nobody is believed, nor a half of four", () => {
+  it("neither of two differing machines is trusted, nor a half of four", () => {
     assert.deepEqual(judgeClocks(at("a", 0), [at("b", hourMs)]), { kind: "unclear" });
     assert.deepEqual(judgeClocks(at("a", 0), [at("b", 0), at("c", hourMs), at("d", hourMs)]), { kind: "unclear" });
   });
@@ -32,17 +32,17 @@ describe("the clocks of all machines", () => {
       masters: () => [at("b", 100 * hourMs)],
       clusterMs: () => clusterMs,
     });
-    clocks.heard("w1" as WorkerId, "c", 105 * hourMs);
-    assert.deepEqual(clocks.look(), { kind: "own", isConfirmed: true });
+    clocks.record("w1" as WorkerId, "c", 105 * hourMs);
+    assert.deepEqual(clocks.compare(), { kind: "own", isConfirmed: true });
     assert.match(clocks.workerProblem("w1" as WorkerId) ?? "", /its clock is 5h 0m ahead of those of most machines/);
     assert.deepEqual(clocks.off, [{ host: "c", offMs: 5 * hourMs }]);
     assert.equal(clocks.problemOf(100 * hourMs), undefined);
     clock.jumpWall(-2 * hourMs);
-    clocks.heard("w1" as WorkerId, "c", 100 * hourMs);
-    assert.equal(clocks.look().kind, "others");
+    clocks.record("w1" as WorkerId, "c", 100 * hourMs);
+    assert.equal(clocks.compare().kind, "others");
     assert.match(clocks.ownProblem ?? "", /its clock is 2h 0m behind/);
     clock.advanceSync(40_000);
-    assert.equal(clocks.look().kind, "unclear");
+    assert.equal(clocks.compare().kind, "unclear");
     assert.match(clocks.ownProblem ?? "", /its clock is 1h 59m behind the cluster's time: one of the two is wrong/);
     assert.equal(clocks.workerProblem("w1" as WorkerId), undefined);
   });

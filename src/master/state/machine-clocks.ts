@@ -48,7 +48,7 @@ export class MachineClocks {
   }
 
   /** Records the wall clock of a worker at `host`. */
-  heard(id: WorkerId, host: string, wallMs: number): void {
+  record(id: WorkerId, host: string, wallMs: number): void {
     const atMs = this.#deps.clock.monotonicMs();
     this.#workers.set(id, { host, epochMs: wallMs - atMs, atMs });
   }
@@ -69,13 +69,13 @@ export class MachineClocks {
     }
   }
 
-  /** As of the last `look`. */
+  /** As of the last `compare`. */
   get verdict(): ClockVerdict {
     return this.#verdict;
   }
 
   /** Compares all machines. Call about once a second. */
-  look(): ClockVerdict {
+  compare(): ClockVerdict {
     const oldestMs = this.#deps.clock.monotonicMs() - readingLifeMs;
     for (const [id, { atMs }] of this.#workers) if (atMs < oldestMs) this.#workers.delete(id);
     const own = { host: this.#deps.host(), epochMs: this.#ownEpochMs() };
@@ -89,7 +89,7 @@ export class MachineClocks {
     return this.#verdict;
   }
 
-  /** The machines whose clocks differed from the reference at the last `look`. */
+  /** The machines whose clocks differed from the reference at the last `compare`. */
   get off(): readonly ClockOff[] {
     return this.#off;
   }

@@ -51,8 +51,10 @@ test("with a key the journal keeps the secrets of mounts sealed, and who opens t
     for (const options of opened) assert.deepEqual(options, { secret, region: "eu" });
     assert.ok(opened.length >= 2);
     const worker = await FakeWorker.attach(master, { id: "w1" });
-    const [told] = await eventually("the mounts", () => (mountsOf(worker).length > 0 ? mountsOf(worker) : undefined));
-    assert.deepEqual(told?.options, { secret, region: "eu" });
+    const [reported] = await eventually("the mounts", () =>
+      mountsOf(worker).length > 0 ? mountsOf(worker) : undefined,
+    );
+    assert.deepEqual(reported?.options, { secret, region: "eu" });
     await worker.close();
     const found = master.namespace.mountWithSecrets(mount.id)?.options["secret"] ?? "";
     const theft = { path: "/n", uri: "memory://b", options: { secret: found } };
@@ -107,12 +109,12 @@ test("a new key seals the secrets of mounts, access keys and webhooks again, and
     const after = master.namespace.policy.credentials.get("AKIA1");
     assert.deepEqual({ ...after, sealed: "" }, { ...before, sealed: "" });
     assert.equal(secrets.open(after?.sealed ?? "", accessKeyContext("AKIA1")), accessKey);
-    const told = await fetch(`${master.http}/hooks/release`, {
+    const reported = await fetch(`${master.http}/hooks/release`, {
       method: "POST",
       headers: { authorization: `Bearer whsec_${accessKey}` },
       body: '{"paths": []}',
     });
-    assert.equal(told.status, 200);
+    assert.equal(reported.status, 200);
     await master.client.call(methods.stat, { path: "/m" });
   } finally {
     await master.close();

@@ -5,12 +5,12 @@ import { silentLogger } from "../../io/logger.ts";
 import { NewestNotices, type Notice } from "./notices.ts";
 
 describe("notices", () => {
-  it("the newest are kept, in the order in which they were told, and passed on", () => {
+  it("the newest are kept, in the order in which they were emitted, and passed on", () => {
     const notices = new NewestNotices({ logger: silentLogger });
-    const heard: Notice[] = [];
-    notices.listen(async (notice) => void heard.push(notice));
-    for (let n = 0; n < 1500; n++) notices.tell({ kind: "published", path: "/m" as Path, commit: `${n}` });
-    assert.equal(heard.length, 1500);
-    assert.deepEqual(notices.newest, heard.slice(500));
+    const received: Notice[] = [];
+    notices.listen(async (notice) => void received.push(notice));
+    for (let n = 0; n < 1500; n++) notices.emit({ kind: "published", path: "/m" as Path, commit: `${n}` });
+    assert.equal(received.length, 1500);
+    assert.deepEqual(notices.newest, received.slice(500));
   });
 });

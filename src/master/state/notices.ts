@@ -28,7 +28,7 @@ export type Notice =
 
 export interface Notices {
   /** Call once per event. After a leader change, a notice may be repeated. */
-  tell(notice: Notice): void;
+  emit(notice: Notice): void;
   /** Resolves when all notices so far will be delivered even if this master fails. Never rejects. */
   readonly kept?: Promise<void>;
 }
@@ -59,7 +59,7 @@ export class NewestNotices implements Notices {
     this.#listener = listener;
   }
 
-  tell(notice: Notice): void {
+  emit(notice: Notice): void {
     this.#newest.push(notice);
     if (this.#newest.length > newestMax) this.#newest.shift();
     this.#logger.info("notice", notice);

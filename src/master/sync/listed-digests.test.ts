@@ -28,7 +28,7 @@ describe("digests that an under store does not list", () => {
     return files.map(({ file }) => file.digest?.algorithm);
   };
 
-  it("are there when a revision is shown for the first time, and cost one question a content", async () => {
+  it("are there when a revision is shown for the first time, and cost one request per content", async () => {
     await start();
     assert.deepEqual(await digests(), ["sha256", "sha256"]);
     await test.client.call(methods.create, { path: "/elsewhere" });

@@ -39,7 +39,7 @@ export type SharedContentsDependencies = {
   readonly mountOf: (id: MountId) => SyncedMount | undefined;
   readonly storeOf: (mount: SyncedMount) => Promise<UnderStore>;
   /** Per request to an under store. */
-  readonly patienceMs: number;
+  readonly digestTimeoutMs: number;
   readonly slices: TimeSlices;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -173,7 +173,7 @@ export class SharedContents {
   }
 
   async #ask(store: UnderStore, { path, key, etag }: FileDescriptor): Promise<boolean> {
-    const { clock, patienceMs: timeoutMs } = this.#deps;
+    const { clock, digestTimeoutMs: timeoutMs } = this.#deps;
     const late = new AbortController();
     const timer = clock.timer(timeoutMs, () => {
       late.abort(new HeadpondError("timeout", `${path}: the under store did not respond within ${timeoutMs} ms`));

@@ -109,8 +109,8 @@ describe("metadata sync", () => {
     const whole = test.memory.list.bind(test.memory);
     test.memory.list = async (key, options) => {
       const page = await whole(key, options);
-      const told = page.entries.filter((entry) => entry.kind === "directory" || !entry.info.key.endsWith("silent"));
-      return { ...page, entries: told, partial: true };
+      const reported = page.entries.filter((entry) => entry.kind === "directory" || !entry.info.key.endsWith("silent"));
+      return { ...page, entries: reported, partial: true };
     };
     await test.mount();
     assert.deepEqual(await list("/m/d"), ["/m/d/told"]);
@@ -147,7 +147,7 @@ describe("metadata sync", () => {
     assert.deepEqual(await list("/m", true), ["/m/in", "/m/in/file"]);
   });
 
-  it("names that are not there cost one head for a while, not one for each question", async () => {
+  it("a missing name costs one HEAD for a while, not one for each request", async () => {
     test = await TestMaster.start({ limits: { sync: { absentMs: 60_000 } } });
     await test.mount();
     for (let n = 0; n < 5; n++) await assert.rejects(stat("/m/nothing"), { code: "not-found" });
@@ -158,7 +158,7 @@ describe("metadata sync", () => {
     assert.equal((await stat("/m/nothing")).sizeBytes, 3);
   });
 
-  it("many questions for one unknown name at once are one head", async () => {
+  it("many concurrent requests for one unknown name cost one HEAD", async () => {
     test = await TestMaster.start();
     test.memory.put("a/b/c/file", bytes(7));
     await test.mount();
@@ -185,7 +185,7 @@ describe("metadata sync", () => {
     });
   });
 
-  it("sync=always sees a change at once, sync=10ms soon, sync=never only when told", async () => {
+  it("sync=always sees a change at once, sync=10ms soon, sync=never only on request", async () => {
     for (const [policy, sees] of [
       ["always", "at once"],
       ["10ms", "soon"],
@@ -209,7 +209,7 @@ describe("metadata sync", () => {
     }
   });
 
-  it("a sync that nobody waits for any more stops listing", async () => {
+  it("a sync whose callers have all left stops listing", async () => {
     test = await TestMaster.start({ listPageMax: 10 });
     for (let n = 0; n < 1000; n++) test.memory.put(`d/${n}`, bytes(1));
     await test.mount();

@@ -94,7 +94,7 @@ describe("block map", () => {
     assert.equal(map.isComplete(w(3), 7 as InodeId, 1), false);
   });
 
-  it("versions of inodes that nobody knows yet are parked up to a limit, then refused and counted", () => {
+  it("versions of unknown inodes are parked up to a limit, then refused and counted", () => {
     const map = mapOf(1, { parkedMax: 2 });
     assert.equal(map.report(w(1), holding("5000-1", 1, [0])), true);
     assert.equal(map.report(w(1), holding("5001-1", 1, [0])), true);

@@ -19,7 +19,7 @@ export class PublishedWorkers {
   /** Keyed by the requested parts. */
   readonly #responses = new Map<string, Uint8Array>();
   /** Lists published, and requests for some or all of a list. */
-  readonly counts = { told: 0, some: 0, whole: 0 };
+  readonly counts = { broadcast: 0, some: 0, whole: 0 };
 
   /** Undefined if none was published in this term. */
   get list(): WorkerList | undefined {
@@ -34,7 +34,7 @@ export class PublishedWorkers {
   /** Publishes `list`. Returns the order for workers that have the previous one. */
   publish(list: WorkerList): WorkerOrder {
     const before = this.#list === undefined ? undefined : this.#listed;
-    this.counts.told++;
+    this.counts.broadcast++;
     this.#list = list;
     this.#listed = ListedWorkers.of(list.version, list.workers);
     this.#responses.clear();

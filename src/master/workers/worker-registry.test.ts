@@ -111,7 +111,7 @@ describe("worker registry", () => {
     assert.throws(() => report(registry, "w1", []), { code: "not-found" });
   });
 
-  it("a wall clock that jumps loses nobody", () => {
+  it("a wall clock that jumps loses no worker", () => {
     const { clock, registry } = setUp();
     const sink = new Sink();
     registry.attach(attachOf("w1"), sink, welcome);
@@ -176,7 +176,7 @@ describe("worker registry", () => {
     assert.deepEqual(map.holders(1 as never, 1), []);
   });
 
-  it("a worker that attaches again is told what is known of this life, and counts when it says that it goes on", () => {
+  it("a worker that attaches again gets what is known of this incarnation, and counts once it resumes", () => {
     const { map, registry, events } = setUp();
     const [first, second, third] = [new Sink(), new Sink(), new Sink()];
     registry.attach(attachOf("w1"), first, welcome);

@@ -36,7 +36,7 @@ export interface Store {
 /** Rows to write, all in one slab: `begin`, write the key, `value`, write the value, `end`; or `begin`, the key, `remove`. */
 export class Batch {
   readonly writer = new ByteWriter(64 * 1024);
-  /** As `rows`, with room for more. Not an array of the engine's: one that is filled and emptied again and again is mostly garbage. */
+  /** As `rows`, with space for more. Not an array of the engine's: one that is filled and emptied again and again is mostly garbage. */
   #rows = new Int32Array(4 * 1024);
   #used = 0;
   #table: Table = inodesTable;

@@ -1,7 +1,7 @@
 /** Methods for incoming and outgoing webhooks. */
 
 import { Type } from "../../base/schema.ts";
-import { HookName, HookStatus, HookTest, NewHook, StoreLook, storeLooksMax } from "../hook-schemas.ts";
+import { HookName, HookStatus, HookTest, NewHook, RefreshTarget, refreshTargetsMax } from "../hook-schemas.ts";
 import { unary } from "../method.ts";
 import { Empty, mutation } from "./fields.ts";
 
@@ -14,7 +14,7 @@ export const hookMethods = {
   /** Sent by a master that was notified of under store changes. Replies when the rescan is done. */
   lookAtStores: unary(
     "lookAtStores",
-    Type.Object({ hook: HookName, looks: Type.Array(StoreLook, { maxItems: storeLooksMax }) }),
+    Type.Object({ hook: HookName, looks: Type.Array(RefreshTarget, { maxItems: refreshTargetsMax }) }),
     Empty,
   ),
 };

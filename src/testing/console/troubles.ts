@@ -165,9 +165,9 @@ export class Troubles {
   }
 
   /** Waits for a condition for as long as an overloaded machine may need. */
-  async until<T>(what: string, look: () => Promise<T | undefined | false>): Promise<T> {
+  async until<T>(what: string, check: () => Promise<T | undefined | false>): Promise<T> {
     for (const endMs = clock.monotonicMs() + 120_000; clock.monotonicMs() < endMs; await sleep(250)) {
-      const seen = await look();
+      const seen = await check();
       if (seen !== undefined && seen !== false) return seen;
     }
     throw new Error(`timed out waiting until ${what}`);

@@ -1,6 +1,5 @@
 /** A node for real engines: a master, a worker with a small cache, a fake Hub, and a home directory for the engines. */
 
-import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -9,6 +8,7 @@ import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { type FakeHub, startFakeHub } from "../hub/fake-hub.ts";
 import { type TestCluster, withCluster } from "../processes/cluster.ts";
 import { freePorts, headpondBin, ServerProcess } from "../processes/role-process.ts";
+import { polling } from "../until.ts";
 
 export type Engine = {
   readonly process: ServerProcess;
@@ -48,7 +48,6 @@ const engineSettings = {
   VLLM_ENABLE_V1_MULTIPROCESSING: "0",
   OMP_NUM_THREADS: "1",
 };
-
 
 /** The visible files of a directory, by name. */
 export function filesOf(directory: string): Record<string, Buffer> {

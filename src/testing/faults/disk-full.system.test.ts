@@ -1,6 +1,5 @@
 /** Full disks under real processes: small file systems in memory, mounted by the test, which needs root for it. */
 
-import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdir, rm, statfs, writeFile } from "node:fs/promises";
@@ -13,9 +12,9 @@ import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import { sha256, withCluster, writeModel } from "../processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "../processes/small-disk.ts";
+import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 500 });
-
 
 const skip = whyNoMounts();
 
@@ -31,7 +30,7 @@ async function settledSpace(disk: string): Promise<{ readonly bavail: number; re
   return last;
 }
 
-test("a master whose disk is full answers no-space, goes on being read, and takes changes again when there is room", {
+test("a master whose disk is full answers no-space, goes on being read, and takes changes again when there is space", {
   timeout: 120_000,
   skip,
 }, async () => {
@@ -92,7 +91,7 @@ test("a master whose disk is full answers no-space, goes on being read, and take
   });
 });
 
-test("a worker promises no more than its disk has, gives way when others fill it, and takes files again when there is room", {
+test("a worker promises no more than its disk has, yields when others fill it, and takes files again when there is space", {
   timeout: 180_000,
   skip,
 }, async () => {
@@ -117,9 +116,7 @@ test("a worker promises no more than its disk has, gives way when others fill it
           const { workers } = await cluster.json<ClusterStatus>("cluster", "status");
           return workers[0]?.problems.join("; ") ?? "";
         };
-        await until("the problem is told", async () =>
-          /has room for .* of a capacity of 1 GiB/.test(await problems()),
-        );
+        await until("the problem is told", async () => /has room for .* of a capacity of 1 GiB/.test(await problems()));
         assert.equal(sha256((await cluster.run("fs", "cat", "/m/held.bin")).bytes), sha256(held));
         // What does not fit is read whole all the same, or refused by name; never cut short without a word.
         const read = await cluster.run("fs", "cat", "/m/other.bin");

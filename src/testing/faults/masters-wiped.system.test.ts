@@ -10,7 +10,7 @@ import { withMasters } from "../processes/cluster.ts";
 /** Longer than any election or founding takes. */
 const watchMs = 6000;
 
-test("two of three masters whose disks were wiped elect nobody, and what was acknowledged is still there when a disk is back", {
+test("two of three masters whose disks were wiped elect no leader, and what was acknowledged is still there when a disk is back", {
   timeout: 180_000,
 }, async () => {
   await withMasters(3, async ({ masters }) => {

@@ -73,7 +73,7 @@ function ofVersion(hello: Buffer, version: number): Buffer {
   return changed;
 }
 
-test("garbage, frames too large, half-open and greedy connections cost themselves, and nobody else", {
+test("garbage, oversized frames, half-open and greedy connections harm no other client", {
   timeout: 180_000,
 }, async (t) => {
   const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
@@ -123,7 +123,7 @@ test("garbage, frames too large, half-open and greedy connections cost themselve
       await serves();
     });
 
-    await t.test("an old client is told both versions, in words that it can read", async () => {
+    await t.test("an old client gets both versions, in an error that it can read", async () => {
       const hello = await honestHello();
       for (const version of [0, 99]) {
         const answer = await provoke(ports.rpc, ofVersion(hello, version));
@@ -134,7 +134,7 @@ test("garbage, frames too large, half-open and greedy connections cost themselve
     });
 
     await t.test(
-      "a client that stops reading a body, and one that stops reading a listing, hold nobody up",
+      "a client that stops reading a body, and one that stops reading a listing, delay no other",
       async () => {
         await client.mkdir("/many");
         await Promise.all(Array.from({ length: 3000 }, (_, n) => client.create(`/many/${"n".repeat(100)}-${n}`)));

@@ -1,6 +1,5 @@
 /** Masters that stop, die, or whose wall clock jumps, under workers and clients that go on. */
 
-import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -14,9 +13,9 @@ import { MiB } from "../../base/units.ts";
 import { connect } from "../../client/connect.ts";
 import { runCli, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
+import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
-
 
 test("without a master workers serve what they hold and finish what runs; when it is back, all is as it should be", {
   timeout: 200_000,

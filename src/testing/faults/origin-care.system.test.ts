@@ -58,7 +58,7 @@ test("a store that gives little on each connection is asked on more of them", { 
 });
 
 async function keepsToBudget(cluster: TestCluster, client: HeadpondClient, origin: FaultOrigin): Promise<void> {
-  const weights = randomBytes(32 * MiB);
+  const weights = randomBytes(64 * MiB);
   origin.put("org/model.safetensors", weights);
   const bytesPerSecond = 8 * MiB;
   const requests = 4;

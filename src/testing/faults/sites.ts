@@ -4,7 +4,6 @@
  * what the CSI driver takes.
  */
 
-import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomFillSync } from "node:crypto";
@@ -23,6 +22,7 @@ import { sha256, writeModel } from "../processes/cluster.ts";
 import { type HostedCluster, startHostedCluster } from "../processes/hosted-cluster.ts";
 import { say } from "../processes/narrated.ts";
 import { HostNetwork } from "../processes/network-namespaces.ts";
+import { polling } from "../until.ts";
 
 const { methods } = masterService;
 const modelBytes = 48 * MiB;
@@ -58,7 +58,6 @@ function receivedBytes(host: string): number {
   ];
   return link.stats64.rx.bytes;
 }
-
 
 async function start(host: string, settings?: object): Promise<HostedCluster> {
   addFirewall(host);

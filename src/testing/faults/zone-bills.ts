@@ -4,13 +4,13 @@
  * on the links. Runs inside `runInNamespaces`; zone-bills.system.test.ts judges the lines.
  */
 
-import { polling } from "../until.ts";
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Path } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import { say } from "../processes/narrated.ts";
 import { RegionCounters } from "../processes/region-counters.ts";
 import { mountMemory, mountPath, ShapedCluster } from "../processes/shaped-cluster.ts";
+import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 120_000, intervalMs: 500 });
 
@@ -72,4 +72,3 @@ try {
   await cluster.close();
 }
 process.exit(0);
-

@@ -109,7 +109,7 @@ export class EgressFleet {
     const { clock } = this;
     const { namespace } = this.#harness;
     const nowMs = (): number => Math.floor(clock.wallMs());
-    const notices = { tell: (): void => {} };
+    const notices = { emit: (): void => {} };
     const budgets = new EgressBudgets({ namespace, nowMs, clock, notices, logger: silentLogger });
     const leader = { budgets, isDeposed: false } as Leader;
     const recorder = new EgressRecorder({

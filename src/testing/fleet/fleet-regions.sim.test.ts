@@ -46,7 +46,7 @@ test("three regions have a cold file within 1.05 of what their links allow, and 
   }
 });
 
-test("a region that is cut off holds up nobody else, and goes on when it is back", async () => {
+test("a region that is cut off delays no other, and resumes when it is back", async () => {
   for (const region of [0, 1, 2]) {
     const fleet = { ...threeRegions, cut: [{ region, atMs: 6000, forMs: 5000 }] };
     const { doneMs, intoRegionBytes } = await new FleetSimulator(fleet).run();

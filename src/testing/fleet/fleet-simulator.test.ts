@@ -50,7 +50,7 @@ test("what was written through a worker goes from there to all others in 1.2 tim
   assert.equal(outcome.originBytes, 0);
 });
 
-test("a slow origin is busy all the time, and a fast one holds nobody up", async () => {
+test("a slow origin is busy all the time, and a fast one delays no worker", async () => {
   const slow = { ...eight, originBytesPerSecond: 5 * MB, fileBytes: 100 * MiB };
   assert.ok(efficiency(slow, await new FleetSimulator(slow).run()) >= 0.95);
   const fast = { ...eight, linkBytesPerSecond: 10 * MB, originBytesPerSecond: 40 * MB, fileBytes: 100 * MiB };
@@ -73,7 +73,7 @@ test("an object store that gives little on each connection is asked on as many a
   assert.ok(outcome.originBytes <= 1.01 * store.fileBytes, `${outcome.originBytes / store.fileBytes}`);
 });
 
-test("a slow worker slows nobody else", async () => {
+test("a slow worker slows no other", async () => {
   for (const number of [0, 3, 7]) {
     const fleet = { ...eight, slow: new Map([[number, 5 * MB]]) };
     const outcome = await new FleetSimulator(fleet).run();

@@ -1,6 +1,5 @@
 /** A cluster of processes with a web server as the store of `/models`, and a mount namespace to mount it in. */
 
-import { polling } from "../until.ts";
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { chmod, mkdir, readFile } from "node:fs/promises";
@@ -10,6 +9,7 @@ import type { MountStatus } from "../../gateway/fuse/messages.ts";
 import { type ClusterOptions, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
 import { headpondBin } from "../processes/role-process.ts";
+import { polling } from "../until.ts";
 import { defaultKernel, type KernelName, kernelEnvironment } from "./kernels.ts";
 import { type Command, type CommandResult, MountNamespace } from "./mount-namespace.ts";
 
@@ -29,7 +29,6 @@ export type StageOptions = ClusterOptions & {
   /** The kernel whose capabilities the mounts get. */
   readonly kernel?: KernelName;
 };
-
 
 export class MountStage {
   readonly cluster: TestCluster;
@@ -55,7 +54,7 @@ export class MountStage {
     const readerSource = await readFile(new URL("reader.py", import.meta.url), "utf8");
     const run = async (cluster: TestCluster): Promise<void> => {
       await chmod(cluster.directory, 0o755);
-      await using client = connect({ masters: [cluster.masterAddress] });
+      await using client = connect({ masters: [cluster.masterAddress], ...cluster.security?.client });
       await client.mount("/models", origin.uri, { options: { sync: "always" } });
       await until("the workers are live", async () => (await client.workers()).workers.length === workers);
       await using namespace = await MountNamespace.open();
@@ -89,6 +88,7 @@ export class MountStage {
   /** Runs `headpond fuse ARGS` in the namespace. */
   fuse(args: readonly string[], prefix: readonly string[] = []): Promise<CommandResult> {
     const environment = {
+      ...this.cluster.security?.environment,
       HEADPOND_MASTERS: this.cluster.masterAddress,
       XDG_CONFIG_HOME: this.cluster.directory,
       ...(args[0] === "mount" && !args.includes("--takeover") && kernelEnvironment(this.kernel)),
@@ -135,4 +135,3 @@ export class MountStage {
     await until("the loads have ended", async () => (await this.client.jobs()).every(isOver));
   }
 }
-

@@ -51,7 +51,7 @@ test("fake hub: the client of the Hub lists and downloads, and its token does no
   assert.ok(hub.requestsOf({ server: "hub" }).every(({ headers }) => headers.authorization !== undefined));
 });
 
-test("fake hub: small files are known by their Git id, large ones by their SHA-256, which the CDN does not tell", async (context) => {
+test("fake hub: small files are known by their Git id, large ones by their SHA-256, which the CDN does not send", async (context) => {
   const hub = await start(context);
   const commit = hub.addCommit("org/m", files);
   const small = await get(hub, "/org/m/resolve/main/config.json", {}, "HEAD");
@@ -180,7 +180,7 @@ test("fake hub: each fault is the one that it is called, and over when it was ha
   assert.deepEqual([end.status, (await end.arrayBuffer()).byteLength], [206, 10]);
 });
 
-test("fake hub: requests are held until they may go on, and nobody answers while it is away", async (context) => {
+test("fake hub: requests are held until they are released, and get no response while it is away", async (context) => {
   const hub = await start(context);
   hub.addCommit("org/m", files);
   const release = hub.hold({ path: "/revision/" });

@@ -6,7 +6,7 @@ import { connect } from "../../client/connect.ts";
 import { MemoryCluster } from "../memory/cluster.ts";
 import { startFakeHub } from "./fake-hub.ts";
 
-test("a model that four machines load costs the Hub one question for each of its files, and each byte once", async (context) => {
+test("a model that four machines load costs the Hub one request for each of its files, and each byte once", async (context) => {
   const hub = await startFakeHub();
   context.after(() => hub.close());
   const size = 9_000_000;

@@ -53,7 +53,7 @@ function verdictOf(bytes: Buffer | "absent", given: Case = {}): string {
   return verdict.kind === "excused" ? verdict.excuse : verdict.kind;
 }
 
-test("the shortest range tells its file and version at any alignment, also with any one byte altered", () => {
+test("the shortest range identifies its file and version at any alignment, also with any one byte altered", () => {
   for (let start = 0; start < 32; start++) {
     const range = { start, end: start + rangeBytesMin };
     assert.deepEqual(bytesOf(3, range), bytesOf(3).subarray(range.start, range.end));

@@ -91,7 +91,7 @@ async function start(context: TestContext) {
   };
   const controller = create();
   const pass = async (): Promise<void> => assert.equal(await controller.reconcile(), undefined);
-  const until = <T>(what: string, look: () => T | Promise<T>) => eventually(what, () => pass().then(look));
+  const until = <T>(what: string, check: () => T | Promise<T>) => eventually(what, () => pass().then(check));
   return {
     ...{ master, client, objects, controller, create, grant, pass, until },
     addNode: async (id: string, options: Partial<FakeWorkerOptions> = {}, taint?: string) => {

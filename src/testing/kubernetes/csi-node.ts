@@ -24,6 +24,8 @@ export class CsiNode {
   readonly #environment: Readonly<Record<string, string>>;
   readonly #launch: Launch;
   driver: StartedRole | undefined;
+  /** The service account token of pods that are published without one. */
+  defaultToken: string | undefined;
 
   constructor(
     cluster: TestCluster,
@@ -57,7 +59,7 @@ export class CsiNode {
   async publish(
     pod: string,
     attributes: object,
-    { namespace = "team", account = "default", token, hubToken, timeoutMs }: PublishOptions = {},
+    { namespace = "team", account = "default", token = this.defaultToken, hubToken, timeoutMs }: PublishOptions = {},
   ) {
     const targetPath = this.targetOf(pod);
     mkdirSync(dirname(targetPath), { recursive: true });

@@ -201,7 +201,7 @@ test("a search that meets its limit says that it does not know", () => {
   assert.equal(verdict.kind, "undecided");
 });
 
-test("a part that is wrong beyond doubt is told, though another meets the limit", () => {
+test("a part that is certainly wrong is reported, though another meets the limit", () => {
   const wrong = ["A 1-2 create /z x: ok@1", "A 3-4 stat /z: not-found"].map(parseOperation);
   const { operations } = pathHistory({ ...optionsOf(5), operations: 3000, keys: 1, unknown: 0 });
   assert.equal(checkLinearizable(pathModel, [...wrong, ...operations], { stepsMax: 1000 }).kind, "violation");

@@ -94,10 +94,10 @@ export class MemoryCluster {
       stores.set(memory.uri, { memory, store: new FaultyUnderStore({ inner: memory, clock }) });
     }
     const runtime = { environment: {}, disk: options.disk ?? new MemoryDisk(), clock, logger: silentLogger };
-    const open: OpenUnderStore = async (uri, told) =>
+    const open: OpenUnderStore = async (uri, given) =>
       uri.startsWith("memory:")
         ? storeIn(stores, uri).store
-        : openUnderStore(uri, told, { ...runtime, metrics: new Metrics() });
+        : openUnderStore(uri, given, { ...runtime, metrics: new Metrics() });
     const level = options.featureLevel === undefined ? {} : { featureLevel: options.featureLevel };
     const hub = options.hub === undefined ? {} : { hub: options.hub };
     const master = await TestMaster.start({
@@ -180,12 +180,12 @@ export class MemoryCluster {
   put(
     path: string,
     content: Uint8Array | string,
-    { sha256, ...told }: Partial<Omit<ObjectInfo, "key" | "sizeBytes">> & { readonly sha256?: boolean } = {},
+    { sha256, ...given }: Partial<Omit<ObjectInfo, "key" | "sizeBytes">> & { readonly sha256?: boolean } = {},
   ): ObjectInfo {
     const bytes = typeof content === "string" ? Buffer.from(content) : content;
     const digest = { algorithm: "sha256" as const, value: digestHex("sha256", bytes) };
     const key = path.split("/").slice(2).join("/");
-    return this.#mounted(path).memory.put(key, bytes, sha256 === true ? { digest, ...told } : told);
+    return this.#mounted(path).memory.put(key, bytes, sha256 === true ? { digest, ...given } : given);
   }
 
   /** From now on the store has another current root. */

@@ -45,7 +45,7 @@ export async function startMemoryGateways(
   options: MemoryClusterOptions & {
     readonly hubLimits?: Partial<HuggingFaceLimits>;
     readonly s3Anonymous?: S3AnonymousAccess;
-    readonly s3UploadRoomBytes?: number;
+    readonly s3UploadCapacityBytes?: number;
     /** Its directories are the buckets. */
     readonly s3Root?: string;
     readonly hubOrigin?: HubOriginSettings;
@@ -91,13 +91,13 @@ export async function startMemoryGateways(
   });
   const keys = clusterS3Keys(callers, fixedS3Keys({ headpond: "headpond" }, options.s3Anonymous));
   const logger = silentLogger;
-  const roomBytes = options.s3UploadRoomBytes ?? GiB;
+  const capacityBytes = options.s3UploadCapacityBytes ?? GiB;
   // The gateway is not part of a worker, so no cache limits its uploads.
   const space = unlimitedSpace;
   const uploads = await UploadStore.open({
     disk: new MemoryDisk(),
     directory: "/uploads",
-    roomBytes,
+    capacityBytes,
     space,
     clock,
     logger,

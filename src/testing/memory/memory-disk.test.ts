@@ -54,7 +54,7 @@ test("names survive a crash as a prefix of their changes, and for certain once t
   assert.deepEqual([...fates].sort(), ["a", "ab", "bc"]);
 });
 
-test("syncing a directory brings along the changes elsewhere that a rename into it builds on, in order", async () => {
+test("syncing a directory also persists the changes elsewhere that a rename into it builds on, in order", async () => {
   for (let seed = 0; seed < 50; seed++) {
     const disk = new MemoryDisk();
     await disk.makeDirectory("/from");
@@ -85,7 +85,7 @@ test("a crash with the same random state leaves the same disk", async () => {
   assert.equal(await outcome(), await outcome());
 });
 
-test("a full disk keeps the beginning of a write, says ENOSPC, and takes writes again when there is room", async () => {
+test("a full disk keeps the beginning of a write, says ENOSPC, and takes writes again when there is space", async () => {
   const disk = new MemoryDisk({ capacityBytes: 8192 });
   const file = await disk.open("/f", "create");
   await assert.rejects(file.write(Buffer.alloc(20_000, 1), 100), { code: "ENOSPC" });
@@ -101,7 +101,7 @@ test("a full disk keeps the beginning of a write, says ENOSPC, and takes writes 
   await other.write(Buffer.alloc(1), 0);
 });
 
-test("a sparse file takes room only where it was written", async () => {
+test("a sparse file takes space only where it was written", async () => {
   const disk = new MemoryDisk({ capacityBytes: 8192 });
   const file = await disk.open("/f", "create");
   await file.truncate(2 ** 40);

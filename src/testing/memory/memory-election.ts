@@ -36,19 +36,19 @@ export class MemoryElections {
   expire(id: string): void {
     this.#line = this.#line.filter((candidate) => candidate.id !== id);
     if (this.leader?.id === id) this.leader = undefined;
-    this.tell();
+    this.notifyAll();
   }
 
   enter(candidate: Candidate): void {
     if (this.#line.some(({ id }) => id === candidate.id)) return;
     this.#line = [...this.#line, candidate];
-    this.tell();
+    this.notifyAll();
   }
 
   announce(id: string, epoch: number): void {
     this.announced.set(id, epoch);
     this.leader = { id, epoch };
-    this.tell();
+    this.notifyAll();
   }
 
   /** `first` comes to the head of the line; without it `id` goes to the end. */
@@ -58,10 +58,10 @@ export class MemoryElections {
     if (found === undefined) throw new HeadpondError("not-found", `${wanted} does not take part`);
     const others = this.#line.filter((candidate) => candidate !== found);
     this.#line = first === undefined ? [...others, found] : [found, ...others];
-    this.tell();
+    this.notifyAll();
   }
 
-  tell(): void {
+  notifyAll(): void {
     if (!this.isReachable) {
       for (const member of this.#members.values()) member.lose();
       return;

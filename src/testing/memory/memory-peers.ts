@@ -256,9 +256,9 @@ export class MemoryPeers implements Peers {
   }
 
   /** Tells this master something, by the clock. */
-  later(from: MemoryPeers, tell: (events: PeerEvents) => void): void {
+  later(from: MemoryPeers, deliver: (events: PeerEvents) => void): void {
     this.#by(this.#network.delayMs(from.id, this.id), () => {
-      if (!this.#closed && this.#events !== undefined) tell(this.#events);
+      if (!this.#closed && this.#events !== undefined) deliver(this.#events);
     });
   }
 

@@ -52,15 +52,15 @@ export class MemoryPolicy {
     if (this.trouble !== undefined) throw this.trouble;
     if (!this.isOn) return { isOn: false, caller: anonymousCaller, grants: [], version: this.#version };
     // As on a master: without any of them, a gateway acts under its own identity.
-    if (isNobody === true) return this.#told({ caller: anonymousCaller });
+    if (isNobody === true) return this.#identification({ caller: anonymousCaller });
     if (token === undefined && accessKeyId === undefined)
-      return this.#told({ caller: { name: "w1", groups: [], isPart: true } });
+      return this.#identification({ caller: { name: "w1", groups: [], isPart: true } });
     const found = this.#callers.get(token ?? accessKeyId ?? "");
     if (found === undefined) throw new HeadpondError("unauthenticated", "this token is not known");
-    return this.#told(found);
+    return this.#identification(found);
   };
 
-  #told(found: { readonly caller: Caller; readonly secretAccessKey?: string }): Identification {
+  #identification(found: { readonly caller: Caller; readonly secretAccessKey?: string }): Identification {
     const { name, groups } = found.caller;
     const isFor = ({ to }: Grant): boolean =>
       to === "everyone" || to === name || groups.includes(to.replace("group:", ""));

@@ -13,6 +13,7 @@ import { MiB } from "../../base/units.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { formatMaster } from "../../server/master-directory.ts";
+import { type ClusterSecurity, makeClusterSecurity } from "./cluster-security.ts";
 import { MasterGroup, type MasterGroupOptions } from "./master-group.ts";
 import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "./role-process.ts";
 
@@ -31,6 +32,8 @@ export type TestCluster = {
   readonly master: StartedRole;
   readonly masterAddress: string;
   readonly workers: readonly StartedRole[];
+  /** Set if the cluster was started with `secure`. */
+  readonly security: ClusterSecurity | undefined;
   /** Runs `headpond ARGS --masters ...`. */
   readonly run: (...args: readonly string[]) => Promise<CliResult>;
   /** As `run` with `--json`; the parsed document. */
@@ -47,6 +50,8 @@ export type ClusterOptions = {
   readonly worker?: (index: number, directory: string) => Readonly<Record<string, unknown>>;
   /** The master's RPC port, for a test that puts a proxy before it. */
   readonly masterPort?: number;
+  /** Runs with TLS, worker certificates and access control, as the chart does. `run` acts as an administrator. */
+  readonly secure?: boolean;
   /** Each worker also runs the S3 gateway. */
   readonly s3?: boolean;
   /** Of all roles, beside that of this process; looked at whenever one starts. */
@@ -65,12 +70,14 @@ export async function withCluster<T>(
   const ports = await freePorts(2 + workerCount * 5);
   const [rpc, http] = [options.masterPort ?? ports[0], ports[1]];
   const masterAddress = `127.0.0.1:${rpc}`;
+  const security = options.secure === true ? await makeClusterSecurity(directory) : undefined;
   const startMaster = (): Promise<StartedRole> =>
     startConfiguredRole(
       "master",
       "master",
       directory,
       {
+        ...security?.master,
         cluster: { name: "test" },
         master: {
           dir: join(directory, "master"),
@@ -89,6 +96,7 @@ export async function withCluster<T>(
       "worker",
       directory,
       {
+        ...security?.worker,
         worker: {
           id: `w${index}`,
           masters: [masterAddress],
@@ -116,7 +124,7 @@ export async function withCluster<T>(
     master = await startMaster();
     for (let index = 0; index < workerCount; index++) workers.push(await startWorker(index));
     const run = (...args: readonly string[]): Promise<CliResult> =>
-      runCli([...args, "--masters", masterAddress], directory);
+      runCli([...args, "--masters", masterAddress], directory, undefined, security?.environment);
     return await use({
       directory,
       get master() {
@@ -124,6 +132,7 @@ export async function withCluster<T>(
       },
       masterAddress,
       workers,
+      security,
       run,
       json: jsonOf(run),
       restartMaster: async (signal = "SIGKILL") => {

@@ -11,14 +11,18 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { toHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { HistoryClients } from "../linearizability/history-clients.ts";
+import { polling } from "../until.ts";
 import { MasterGroup, type MasterGroupOptions, type MasterNode } from "./master-group.ts";
 import { HostNetwork } from "./network-namespaces.ts";
 
 /** Clients must recover within this time from a fault that leaves a majority, even on a loaded machine. */
 export const recoveryMsMax = 20_000;
 const levelTimeoutMs = 60_000;
+/** A shorter history proves little, so the clients run until it has this many returned calls. */
+const returnedCallsMin = 1000;
 const diskMiB = 1024;
 const ballastRounds = 3;
+const until = polling({ timeoutMs: levelTimeoutMs, intervalMs: 100 });
 
 export type StageOptions = {
   readonly count: number;
@@ -106,6 +110,10 @@ export class Stage {
 
   /** Ends the clients, compares the masters' states, and checks the history. */
   async judge(): Promise<void> {
+    await until(
+      `more than ${returnedCallsMin} calls have returned`,
+      () => this.clients.counts.returned > returnedCallsMin,
+    );
     await this.clients.stop();
     const { appliedIndex, digest } = await this.group.settled(levelTimeoutMs);
     const { counts, violations } = this.clients;
@@ -119,7 +127,6 @@ export class Stage {
     );
     if (verdict.kind === "violation") assert.fail(verdict.explanation);
     assert.equal(verdict.kind, "linearizable", JSON.stringify(verdict));
-    assert.ok(counts.returned > 100, `only ${counts.returned} calls returned, too few to judge`);
   }
 
   async close(): Promise<void> {

@@ -37,8 +37,8 @@ const restlessMembers: Partial<Profile> = {
 /** By itself it hides much of what a forgotten vote can do. */
 const noWaitAfterRestart = edit(
   "election",
-  "Math.max(this.#heardAtMs, restartedAtMs)",
-  "Math.max(this.#heardAtMs, 0 * restartedAtMs - 1e9)",
+  "Math.max(this.#leaderContactMs, restartedAtMs)",
+  "Math.max(this.#leaderContactMs, 0 * restartedAtMs - 1e9)",
 );
 
 export const mutations: readonly Mutation[] = [

@@ -187,7 +187,7 @@ export class SimulatedNode {
   }
 
   /** Tells the core something else. */
-  tell(run: (raft: Raft, nowMs: number) => void): void {
+  drive(run: (raft: Raft, nowMs: number) => void): void {
     this.#enter(() => run(this.raft, this.#clock()));
   }
 

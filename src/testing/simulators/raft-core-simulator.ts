@@ -225,7 +225,7 @@ class Simulation {
     }
     if (message.type === "snapshot") this.#reportSnapshot(message, failed);
     else if (failed && random.chance(0.1)) {
-      this.#events.after(1, () => this.#nodes.get(message.from)?.tell((raft) => raft.unreachable(message.to)));
+      this.#events.after(1, () => this.#nodes.get(message.from)?.drive((raft) => raft.unreachable(message.to)));
     }
     if (failed) return;
     for (let i = 0; i < times; i++) {
@@ -252,7 +252,7 @@ class Simulation {
   #reportSnapshot({ from, to }: Message, failed: boolean): void {
     if (this.#random.chance(0.3)) return;
     this.#events.after(this.#random.between(1, 60), () => {
-      this.#nodes.get(from)?.tell((raft) => (failed ? raft.snapshotFailed(to) : raft.snapshotSent(to)));
+      this.#nodes.get(from)?.drive((raft) => (failed ? raft.snapshotFailed(to) : raft.snapshotSent(to)));
     });
   }
 
@@ -320,13 +320,13 @@ class Simulation {
       .map((id): MembershipChange => {
         return { type: random.pick(["add-voter", "add-voter", "add-learner", "remove"] as const), id };
       });
-    node.tell((raft, nowMs) => {
+    node.drive((raft, nowMs) => {
       if (raft.changeMembership(changes, nowMs).accepted) this.#counts.changes++;
     });
   }
 
   #transfer(): void {
-    this.#someLeader().tell((raft, nowMs) => {
+    this.#someLeader().drive((raft, nowMs) => {
       const target = this.#random.pick(raft.status.configuration.voters.concat("m1"));
       if (raft.transfer(target, nowMs).accepted) this.#counts.transfers++;
     });

@@ -97,15 +97,15 @@ class Player {
       case "log":
         return this.#writeLog(first, args.slice(1));
       case "campaign":
-        return this.#tell(first, (raft) => raft.campaign(this.#nowMs));
+        return this.#drive(first, (raft) => raft.campaign(this.#nowMs));
       case "propose":
         return this.#propose(first, args.slice(1));
       case "read":
-        return this.#tell(first, (raft) => raft.readIndex(Number(second), this.#nowMs));
+        return this.#drive(first, (raft) => raft.readIndex(Number(second), this.#nowMs));
       case "transfer":
-        return this.#tell(first, (raft) => this.#refusal(raft.transfer(second, this.#nowMs)));
+        return this.#drive(first, (raft) => this.#refusal(raft.transfer(second, this.#nowMs)));
       case "change":
-        return this.#tell(first, (raft) => {
+        return this.#drive(first, (raft) => {
           this.#refusal(raft.changeMembership(args.slice(1).map(parseChange), this.#nowMs));
         });
       case "tick":
@@ -159,11 +159,11 @@ class Player {
         return;
       }
       case "snapshot-failed":
-        return this.#tell(first, (raft) => raft.snapshotFailed(second));
+        return this.#drive(first, (raft) => raft.snapshotFailed(second));
       case "snapshot-sent":
-        return this.#tell(first, (raft) => raft.snapshotSent(second));
+        return this.#drive(first, (raft) => raft.snapshotSent(second));
       case "unreachable":
-        return this.#tell(first, (raft) => raft.unreachable(second));
+        return this.#drive(first, (raft) => raft.unreachable(second));
       case "status":
         return this.#status(args);
       default:
@@ -215,13 +215,13 @@ class Player {
 
   /** An election and all that follows from it, without the telling. */
   #elect(id: NodeId): void {
-    this.#tell(id, (raft) => raft.campaign(this.#nowMs));
+    this.#drive(id, (raft) => raft.campaign(this.#nowMs));
     this.#stabilize([]);
     this.#out = [this.#raft(id).describe()];
   }
 
   #propose(id: NodeId, payloads: readonly string[]): void {
-    this.#tell(id, (raft) => {
+    this.#drive(id, (raft) => {
       const encoded = payloads.map((payload) => new TextEncoder().encode(payload));
       this.#refusal(raft.propose(encoded, this.#nowMs));
     });
@@ -235,10 +235,10 @@ class Player {
   #tick(which: string): void {
     this.#nowMs += config.tickMs;
     const ids = which === "all" ? [...this.#members.keys()] : which.split(",");
-    for (const id of ids) this.#tell(id, (raft) => raft.tick(this.#nowMs));
+    for (const id of ids) this.#drive(id, (raft) => raft.tick(this.#nowMs));
   }
 
-  #tell(id: NodeId, run: (raft: Raft) => void): void {
+  #drive(id: NodeId, run: (raft: Raft) => void): void {
     const member = this.#member(id);
     if (member.raft === undefined || member.paused) return;
     try {
@@ -271,7 +271,7 @@ class Player {
     const messages = this.#network.filter((message) => travels(message, link) && this.#isAwake(message.to));
     const now = messages.slice(0, count);
     this.#network = this.#network.filter((message) => !now.includes(message));
-    for (const message of now) this.#tell(message.to, (raft) => raft.step(message, this.#nowMs));
+    for (const message of now) this.#drive(message.to, (raft) => raft.step(message, this.#nowMs));
   }
 
   #drop(link: string): void {
@@ -297,7 +297,7 @@ class Player {
     const { token, installed } = member.disk.endFlush();
     if (token !== undefined) this.#out.push(`${id} has written #${token}`);
     if (installed !== undefined) this.#out.push(`${id} has installed ${installed.point.term}/${installed.point.index}`);
-    this.#tell(id, (raft) => {
+    this.#drive(id, (raft) => {
       if (token !== undefined) raft.appended(token, this.#nowMs);
       if (installed !== undefined) raft.snapshotInstalled(installed.point.index, this.#nowMs);
     });

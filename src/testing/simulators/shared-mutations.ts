@@ -46,7 +46,7 @@ export const sharedMutations: readonly SharedMutation[] = [
     name: "believes what it read without looking at the checkpoints again",
     edits: [
       edit("journal/shared/reader", 'if (records.mayBeGone(from)) return "gone";', ""),
-      edit("journal/shared/reader", "await records.look(signal);", ""),
+      edit("journal/shared/reader", "await records.refresh(signal);", ""),
     ],
     profile: collected,
   },
@@ -55,7 +55,7 @@ export const sharedMutations: readonly SharedMutation[] = [
     edits: [
       edit(
         "journal/shared/follower",
-        "await records.look(signal);\n    if (records.mayBeGone(at))",
+        "await records.refresh(signal);\n    if (records.mayBeGone(at))",
         "if (records.mayBeGone(at) && at.epoch < 0)",
       ),
       // The read before the seal would look.

@@ -44,7 +44,7 @@ export class SimElections {
     // One that comes again takes the place of its former self.
     this.#line = this.#line.filter(({ candidate }) => candidate.id !== member.id);
     this.#line.push({ candidate: member.candidate, member });
-    this.tell();
+    this.notifyAll();
   }
 
   leave(member: SimElection): void {
@@ -52,13 +52,13 @@ export class SimElections {
     this.#line = this.#line.filter((one) => one.member !== member);
     if (this.#line.length === before) return;
     if (this.#leader?.id === member.id) this.#leader = undefined;
-    this.tell();
+    this.notifyAll();
   }
 
   announce(member: SimElection, epoch: number): void {
     if (this.isDown) return;
     this.#leader = { id: member.id, epoch };
-    this.tell();
+    this.notifyAll();
   }
 
   yieldTo(member: SimElection, id: string | undefined): void {
@@ -71,7 +71,7 @@ export class SimElections {
     const others = this.#line.filter((one) => one !== found);
     this.#line = id === undefined ? [...others, found] : [found, ...others];
     if (this.#leader?.id === member.id) this.#leader = undefined;
-    this.tell();
+    this.notifyAll();
   }
 
   /** Tells a random master that it should lead. */
@@ -79,10 +79,10 @@ export class SimElections {
     if (this.#line.length === 0 || this.isDown) return;
     const { member } = this.#world.random.pick(this.#line);
     member.tellLater({ ...this.#viewOf(member), shouldLead: true }, this.delayMs);
-    this.#world.events.after(200, () => this.tell());
+    this.#world.events.after(200, () => this.notifyAll());
   }
 
-  tell(): void {
+  notifyAll(): void {
     if (this.isDown) return;
     for (const { member } of this.#line) member.tellLater(this.#viewOf(member), this.delayMs);
   }
@@ -106,7 +106,7 @@ export class SimElections {
     for (const member of this.#members) if (!member.isSilent && member.isIn) this.enter(member);
     for (const member of this.#members) if (!member.isThere) this.#members.delete(member);
     // Missed notifications are sent again.
-    if (this.#world.random.chance(0.2)) this.tell();
+    if (this.#world.random.chance(0.2)) this.notifyAll();
   }
 }
 

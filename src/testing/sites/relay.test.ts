@@ -189,7 +189,7 @@ test("a range that is not a whole block comes through the same address", async (
   }
 });
 
-test("an ordinary client that is given a data port as a master is told so", async () => {
+test("an ordinary client that is given a data port as a master gets an error that says so", async () => {
   const mistaken = connect({ masters: [balancer.address] });
   try {
     await assert.rejects(mistaken.stat("/"), /a worker's data port, not a master/);

@@ -137,7 +137,7 @@ describe("sites that follow a home", () => {
     await reaches("v2", home, eu, us);
   });
 
-  it("brings a rollback during a cut to the site when it returns, across a restart of its master", async () => {
+  it("applies a rollback during a cut at the site when it returns, across a restart of its master", async () => {
     cut.add("eu");
     await home.master.client.call(methods.setAlias, { path: `${chat}@prod`, target: `${chat}/v1` });
     await reaches("v1", us);

@@ -54,7 +54,7 @@ test("faulty: a rule harms the calls it names, as often as it says", async () =>
   await store.head("a");
 });
 
-test("faulty: bodies break off, come short, change and flip as told", async () => {
+test("faulty: bodies break off, come short, change and flip as configured", async () => {
   const { store, inner } = openFaulty();
   const { etag } = inner.put("a", bytesOf("0123456789"));
   const read = (): Promise<Buffer> => readBytes(store, "a", { position: 0, length: 10, etag });

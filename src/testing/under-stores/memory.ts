@@ -116,13 +116,13 @@ export class MemoryUnderStore implements UnderStore {
   }
 
   /** Replaces or creates an object at once, with a new etag even if the bytes are the same. `told`: what it says of it instead. */
-  put(key: string, bytes: Uint8Array, told: Partial<Omit<ObjectInfo, "key" | "sizeBytes">> = {}): ObjectInfo {
+  put(key: string, bytes: Uint8Array, attributes: Partial<Omit<ObjectInfo, "key" | "sizeBytes">> = {}): ObjectInfo {
     checkFileKey(key);
     if (this.#directories.has(key)) throw new HeadpondError("is-a-directory", `${key} is a directory in ${this.uri}`);
     this.#makeParents(key);
     this.#lastVersion++;
     const etag = `"memory-${this.#lastVersion}"`;
-    const info = { key, sizeBytes: bytes.length, etag, modifiedMs: this.#clock.wallMs(), ...told };
+    const info = { key, sizeBytes: bytes.length, etag, modifiedMs: this.#clock.wallMs(), ...attributes };
     this.#objects.set(key, { info, bytes: Uint8Array.from(bytes) });
     this.#childrenOf(parentKey(key))?.set(lastName(key), "file");
     this.#sorted = undefined;

@@ -103,7 +103,7 @@ function holdsAgainst(server: AzureServer): void {
     await reader.close();
   });
 
-  test("az: what is wrong with account, container or key is said by name, and never the key", async () => {
+  test("az: an error names the wrong account, container or key, and never contains the key", async () => {
     const container = await newContainer();
     const wrong = Buffer.from("wrong-secret").toString("base64");
     const cases: readonly [uri: string, options: UnderStoreOptions, code: "denied" | "not-found", remedy: RegExp][] = [

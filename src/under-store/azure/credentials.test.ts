@@ -202,7 +202,7 @@ test("az: a token that is still good is used when there is no new one", async ()
   assert.deepEqual(authenticate, [undefined, "Bearer its-token", undefined, "Bearer its-token"]);
 });
 
-test("az: who has no identity is told what else lets in", async () => {
+test("az: without an identity, the error lists the other ways to authenticate", async () => {
   await inCloud(async () => {
     cloud.answer({ status: 400 });
     const store = await open("az://models", { endpoint: cloud.origin, clientId: "another" });

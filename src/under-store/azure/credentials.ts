@@ -122,11 +122,12 @@ function refusal(error: unknown, hadToken: boolean): HeadpondError {
   };
   const isTemporary = hadToken || (statusCode !== undefined && (statusCode >= 500 || statusCode === 429));
   // An aggregate error has a paragraph for each credential source that was tried.
-  const said = errors === undefined ? message.replace(/\s+/g, " ").slice(0, 300) : "this machine has no identity there";
-  if (isTemporary) return new HeadpondError("under-store", `no token from Azure: ${said}`, { cause: error });
+  const detail =
+    errors === undefined ? message.replace(/\s+/g, " ").slice(0, 300) : "this machine has no identity there";
+  if (isTemporary) return new HeadpondError("under-store", `no token from Azure: ${detail}`, { cause: error });
   const remedy =
     "give it one, or the mount accountKey, sasToken or connectionString, for public containers anonymous=true";
-  return new HeadpondError("denied", `no token from Azure: ${said}: ${remedy}`, { cause: error });
+  return new HeadpondError("denied", `no token from Azure: ${detail}: ${remedy}`, { cause: error });
 }
 
 /** Adds the version, date and authorization to a request. */

@@ -21,11 +21,11 @@ export function azureFailure({ headers, body }: ObjectResponse): AzureFailure {
 export function azureError(answer: ObjectResponse, what: string, clock: Clock): HeadpondError {
   const { code, message } = azureFailure(answer);
   const { status, headers } = answer;
-  const said = `${code === "" ? "" : `${code} `}(${status})${message === "" ? "" : `: ${message}`}`;
+  const detail = `${code === "" ? "" : `${code} `}(${status})${message === "" ? "" : `: ${message}`}`;
   const make = (ours: HeadpondError["code"], text: string): HeadpondError =>
     new HeadpondError(ours, `${what}: ${text}`, { details: { azureCode: code } });
   const remedy = refusals[code];
-  if (remedy !== undefined) return make("denied", `${remedy} (${said})`);
+  if (remedy !== undefined) return make("denied", `${remedy} (${detail})`);
   switch (code) {
     case "ContainerNotFound":
     case "ContainerBeingDeleted":
@@ -34,33 +34,36 @@ export function azureError(answer: ObjectResponse, what: string, clock: Clock): 
       return make("already-exists", "already exists");
     case "BlobArchived":
     case "BlobBeingRehydrated":
-      return make("denied", `the blob is archived: move it to another tier first (${said})`);
+      return make("denied", `the blob is archived: move it to another tier first (${detail})`);
     case "LeaseIdMissing":
     case "LeaseAlreadyPresent":
-      return make("denied", `another client holds a lease on it: break it, or wait until it ends (${said})`);
+      return make("denied", `another client holds a lease on it: break it, or wait until it ends (${detail})`);
     case "DirectoryIsNotEmpty":
       return make("not-empty", "is not empty");
     case "SnapshotsPresent":
-      return make("denied", `the blob has snapshots (${said})`);
+      return make("denied", `the blob has snapshots (${detail})`);
     case "InvalidBlobOrBlock":
       return make(
         "denied",
-        `another program left blocks of an unfinished upload: remove the blob, or wait a week until Azure discards them (${said})`,
+        `another program left blocks of an unfinished upload: remove the blob, or wait a week until Azure discards them (${detail})`,
       );
   }
   if (status === 429 || status === 503) {
     const pauseMs = retryAfterMs(headers, clock.wallMs());
-    return new HeadpondError("overloaded", `${what}: the store asks for fewer requests ${said}`, {
+    return new HeadpondError("overloaded", `${what}: the store asks for fewer requests ${detail}`, {
       ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
     });
   }
   if (status === 404) return make("not-found", "does not exist");
   if (status === 412 || status === 304) return make("version-mismatch", "the content has changed");
   if (status === 416) return make("invalid", "the range is past the end of the blob");
-  if (status === 401 || status === 403) return make("denied", `access denied ${said}`);
+  if (status === 401 || status === 403) return make("denied", `access denied ${detail}`);
   // A 409 is a conflict with a concurrent change of the blob, so a retry can succeed.
   const isTemporary = status >= 500 || status === 408 || status === 409;
-  return new HeadpondError("under-store", `${what}: ${said}`, { retryable: isTemporary, details: { azureCode: code } });
+  return new HeadpondError("under-store", `${what}: ${detail}`, {
+    retryable: isTemporary,
+    details: { azureCode: code },
+  });
 }
 
 /** Azure's error code, if `azureError` made this error. */

@@ -184,7 +184,7 @@ asks("an exclusive write whose answer is lost is known to have won by its mark",
   await store.write("slot", exclusive());
 });
 
-test("az client: a lost answer is looked into also where one request may be under way", {
+test("az client: a lost response is investigated also where only one request may be in flight", {
   timeout: 10_000,
 }, async () => {
   const server = await startAnsweringServer();

@@ -100,9 +100,9 @@ async function withWorkers(
       .map((worker): Holder => ({ worker, blocks: "all" }));
     const range = { block: 0 as BlockIndex, from: 0, length: blockBytes, signal: undefined };
     const onChunk = (chunk: Uint8Array): void => void parts.push(Uint8Array.from(chunk));
-    const told = await blocks.read({ file, holders, ...range, onChunk });
-    if (told === undefined) return "not in this way";
-    assert.equal(Buffer.from(told).toString("hex"), checksum);
+    const reported = await blocks.read({ file, holders, ...range, onChunk });
+    if (reported === undefined) return "not in this way";
+    assert.equal(Buffer.from(reported).toString("hex"), checksum);
     return Buffer.compare(Buffer.concat(parts), bytes) === 0 ? "all" : "wrong bytes";
   };
   try {
@@ -123,7 +123,7 @@ test("a holder is asked first, the nearest of them, and else the owner in the ne
   });
 });
 
-test("what has come stays when a worker breaks off: the next owner gives the rest, and hears who failed", async () => {
+test("received bytes are kept when a worker breaks off: the next owner sends the rest, and learns which one failed", async () => {
   await withWorkers({ "near/z/w1": breaksOff, "near/z/w2": breaksOff, "near/z/w3": gives }, async ({ read, asked }) => {
     assert.equal(await read(), "all");
     const last = asked.at(-1) ?? "";
@@ -143,14 +143,14 @@ test("a worker that came after the list was asked for is found when all others a
   });
 });
 
-test("a holder that has dropped the block costs a question, and its owner gives it", async () => {
+test("a holder that has dropped the block costs one request, and the owner sends it", async () => {
   await withWorkers({ "near/z/w1": gives, "far/z/w2": refuses(404, "not-found") }, async ({ read, asked }) => {
     assert.equal(await read(["w2"]), "all");
     assert.deepEqual(asked, ["w2 held=1", "w1"]);
   });
 });
 
-test("workers that name each other the owner, or have no room, are left: the block comes in another way", async () => {
+test("workers that name each other the owner, or have no space, are left: the block comes in another way", async () => {
   for (const answer of [refuses(409, "already-exists"), refuses(507, "no-space")]) {
     await withWorkers({ "near/z/w1": answer }, async ({ read }) => {
       assert.equal(await read(), "not in this way");

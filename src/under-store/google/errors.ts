@@ -38,35 +38,36 @@ export function googleError(
   what: string,
   clock: Clock,
 ): HeadpondError {
-  const said = `${reason === "" ? "" : `${reason} `}(${status})${message === "" ? "" : `: ${message}`}`;
+  const detail = `${reason === "" ? "" : `${reason} `}(${status})${message === "" ? "" : `: ${message}`}`;
   const make = (code: HeadpondError["code"], text: string): HeadpondError =>
     new HeadpondError(code, `${what}: ${text}`);
-  if (status === 429 && isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${said}`);
+  if (status === 429 && isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${detail}`);
   if (status === 429 || status === 503 || /rateLimitExceeded/i.test(reason)) {
     // Google's "Retry strategy" page starts with a delay of one second.
     const pauseMs = retryAfterMs(headers, clock.wallMs()) ?? (status === 429 ? 1000 : undefined);
-    return new HeadpondError("overloaded", `${what}: the store asks for fewer requests ${said}`, {
+    return new HeadpondError("overloaded", `${what}: the store asks for fewer requests ${detail}`, {
       ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
     });
   }
-  if (/quotaExceeded/i.test(reason)) return make("no-space", `a quota or size limit of the store is exceeded ${said}`);
+  if (/quotaExceeded/i.test(reason))
+    return make("no-space", `a quota or size limit of the store is exceeded ${detail}`);
   if (/requester pays/i.test(message)) {
-    return make("denied", `this is a Requester Pays bucket ${said}: set option userProject to your project`);
+    return make("denied", `this is a Requester Pays bucket ${detail}: set option userProject to your project`);
   }
   if (status === 401 || status === 403) {
     return make(
       "denied",
-      `access denied ${said}: the account must be able to get and list objects and, unless mounted read-only, to create and delete them`,
+      `access denied ${detail}: the account must be able to get and list objects and, unless mounted read-only, to create and delete them`,
     );
   }
   if (status === 404 && message.startsWith("No such object")) return make("not-found", "does not exist");
   if (status === 404) {
     const absent = isAbsentObject ? "the object or the bucket" : "the bucket";
-    return make("not-found", `${absent} does not exist, or the endpoint is not Cloud Storage ${said}`);
+    return make("not-found", `${absent} does not exist, or the endpoint is not Cloud Storage ${detail}`);
   }
   if (status === 412 || status === 304) return make("version-mismatch", "the content has changed");
   if (status === 416) return make("invalid", "the range is past the end of the object");
   // A 409 is a conflict with a concurrent create of the same name; this request wrote nothing.
   const isTemporary = status >= 500 || status === 408 || status === 409;
-  return new HeadpondError("under-store", `${what}: ${said}`, { retryable: isTemporary });
+  return new HeadpondError("under-store", `${what}: ${detail}`, { retryable: isTemporary });
 }

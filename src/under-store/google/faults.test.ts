@@ -174,8 +174,8 @@ reads("refusals become the errors they mean, with the cure", async (server, stor
     [416, "requestedRangeNotSatisfiable", "Request range not satisfiable", "invalid", /past the end/],
     [400, "invalid", "whatever", "under-store", /whatever/],
   ] as const;
-  for (const [status, reason, said, code, remedy] of cases) {
-    server.inject({ kind: "status", status, body: failure(reason, said) });
+  for (const [status, reason, output, code, remedy] of cases) {
+    server.inject({ kind: "status", status, body: failure(reason, output) });
     const error = await rejectsWith(code, readBytes(store, "model.bin", whole));
     assert.match(error.message, remedy);
     assert.equal(error.retryable, false);
@@ -208,7 +208,7 @@ writes("an exclusive write whose answer is lost is known to have won by its mark
   assert.equal(server.asked.length, 2);
 });
 
-test("gs client: a lost answer is looked into also where one request may be under way", {
+test("gs client: a lost response is investigated also where only one request may be in flight", {
   timeout: 10_000,
 }, async () => {
   const server = await startAnsweringServer();

@@ -44,7 +44,7 @@ function holdsAgainst(server: GoogleServer): void {
     });
   }
 
-  test("gs: the digest that Google has of every object is told, by listings, too", async () => {
+  test("gs: the digest that Google has of every object is returned, by listings too", async () => {
     const store = await open(`gs://${await newBucket()}`);
     const written = await store.write("x", { body: bodyOf("123456789") });
     const digest = { algorithm: "crc32c", value: "e3069283" };

@@ -127,15 +127,15 @@ function refusal(error: unknown, areGiven: boolean): HeadpondError {
     readonly message?: string;
   };
   const answered = status ?? response?.status;
-  const said = message.replace(/\. Browse to .*|\.$/s, "");
+  const detail = message.replace(/\. Browse to .*|\.$/s, "");
   // The token service is unreachable or overloaded.
   const isTemporary =
     answered === undefined
       ? /^(E[A-Z_]+|unavailable|timeout)$/.test(String(code)) && code !== "ENOENT"
       : answered >= 500 || answered === 429;
-  if (isTemporary) return new HeadpondError("under-store", `no token from Google: ${said}`, { cause: error });
+  if (isTemporary) return new HeadpondError("under-store", `no token from Google: ${detail}`, { cause: error });
   const remedy = areGiven
     ? "check the key in option credentials"
     : "set GOOGLE_APPLICATION_CREDENTIALS, give the machine an account, or read a public bucket with anonymous=true";
-  return new HeadpondError("denied", `no token from Google: ${said}: ${remedy}`, { cause: error });
+  return new HeadpondError("denied", `no token from Google: ${detail}: ${remedy}`, { cause: error });
 }

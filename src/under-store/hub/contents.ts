@@ -194,9 +194,9 @@ export class HubContents {
   }
 
   /** A failed lookup has already been retried, so wrap its error to keep the read from retrying too. */
-  async #withoutRetry<T>(question: Promise<T>): Promise<T> {
+  async #withoutRetry<T>(pending: Promise<T>): Promise<T> {
     try {
-      return await question;
+      return await pending;
     } catch (error) {
       throw isHeadpondError(error) ? new CallerError(error) : error;
     }
@@ -273,8 +273,8 @@ export function lifetimeMs(url: URL, serverDate: string | undefined, wallMs: num
   const seconds = Number(url.searchParams.get("X-Amz-Expires") ?? Number.NaN);
   const untilSeconds = Number(url.searchParams.get("Expires") ?? Number.NaN);
   const leftMs = untilSeconds * 1000 - (httpDateMs(serverDate) || wallMs);
-  const saidMs = Number.isNaN(untilSeconds) ? seconds * 1000 : leftMs;
-  const wholeMs = Number.isNaN(saidMs) ? placeMsMax : Math.min(saidMs, placeMsMax);
+  const statedMs = Number.isNaN(untilSeconds) ? seconds * 1000 : leftMs;
+  const wholeMs = Number.isNaN(statedMs) ? placeMsMax : Math.min(statedMs, placeMsMax);
   return Math.max(0, wholeMs - placeMarginMs);
 }
 

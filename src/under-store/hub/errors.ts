@@ -37,7 +37,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
   };
   const what = nameOf(refusal);
   const page = pageOf(refusal);
-  const said = `${status}${message === "" ? "" : `: ${message}`}`;
+  const detail = `${status}${message === "" ? "" : `: ${message}`}`;
   const make = (ours: HeadpondError["code"], text: string, retryable?: boolean): HeadpondError =>
     new HeadpondError(ours, `${what}${text}`, { details, retryable });
   if (status === 429 || (status === 503 && headers["retry-after"] !== undefined)) {
@@ -58,17 +58,17 @@ export function hubError(refusal: HubRefusal): HeadpondError {
     return make(
       "unauthenticated",
       hasToken
-        ? `: the Hub does not know the token (${said}): check ${isOfMount ? "option token" : "it"}`
+        ? `: the Hub does not know the token (${detail}): check ${isOfMount ? "option token" : "it"}`
         : `: not visible without a token: check the name, or give a token if it is private${option}`,
     );
   }
   if (status === 402) {
     return make(
       "denied",
-      `: the account of the token may not download any more for now (${said}): see its plan at the Hub`,
+      `: the account of the token may not download any more for now (${detail}): see its plan at the Hub`,
     );
   }
-  if (status === 403 || status === 451) return make("denied", `: the Hub refuses access (${said})`);
+  if (status === 403 || status === 451) return make("denied", `: the Hub refuses access (${detail})`);
   if (code === "RevisionNotFound") return make("not-found", " has no such revision");
   if (code === "EntryNotFound") return make("not-found", " has no such file at this revision");
   if (status === 404 || status === 410) {
@@ -78,7 +78,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
     );
   }
   if (status === 416) return make("invalid", ": the range is past the end");
-  return make("under-store", `: the Hub answers ${said}`, status === 408 || (status >= 500 && status !== 501));
+  return make("under-store", `: the Hub answers ${detail}`, status === 408 || (status >= 500 && status !== 501));
 }
 
 /**

@@ -176,7 +176,7 @@ test("hub: however many ask at once, the Hub is asked once for a revision, a lis
   assert.equal(hub.requestsOf({ server: "cdn" }).length, 50);
 });
 
-test("hub: the token goes to the Hub and to nobody whom it leads to", async (context) => {
+test("hub: the token goes to the Hub and to no redirect target", async (context) => {
   const { hub, store, commit } = await start(context, { options: { token: "hf_goodtoken" } });
   hub.setTraits("org/m", { gated: "auto" });
   for (const path of ["config.json", "onnx/model.onnx"]) await readAll(store, `snapshots/${commit}/${path}`);
@@ -364,7 +364,7 @@ test("hub: while it is away, lists of known commits are there, and what must be 
   assert.equal((await fileAt(store, "refs/main")).etag, commit);
 });
 
-test("hub: what one caller has used up keeps nobody else waiting", async (context) => {
+test("hub: one caller's exhausted quota delays no other", async (context) => {
   const { hub } = await start(context);
   hub.addCommit("org/gated", files);
   hub.setTraits("org/gated", { gated: "manual" });
@@ -379,7 +379,7 @@ test("hub: what one caller has used up keeps nobody else waiting", async (contex
   assert.equal((await store.head("models--org--gated"))?.kind, "directory");
 });
 
-test("hub: who gives up a question is told so at once, and the question ends", async (context) => {
+test("hub: an aborted caller fails at once, and its request ends", async (context) => {
   const { hub, store, commit } = await start(context);
   const release = hub.hold();
   const controller = new AbortController();

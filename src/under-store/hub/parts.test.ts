@@ -197,7 +197,7 @@ test("hub headers: pauses, next pages and lives of addresses are read, and nonse
   assert.equal(life("Expires=soon"), 3_300_000);
 });
 
-test("hub answers: one question at a time, kept as long as said, and within the weight that they may have", async () => {
+test("hub answers: one request at a time, cached for the given time, and within the weight limit", async () => {
   const answers = new HubResponses<string>(new NodeClock(), 10);
   let asked = 0;
   const ask = (value: string, ttlMs: number, weight: number) => async () => {
@@ -221,7 +221,7 @@ test("hub answers: one question at a time, kept as long as said, and within the 
   assert.equal(answers.last("now")?.value, "6");
 });
 
-test("hub answers: who leaves does not take the answer from others, and the last one ends the question", async () => {
+test("hub answers: a caller that leaves does not cancel the request for others, and the last one does", async () => {
   const answers = new HubResponses<string>(new NodeClock(), 10);
   const { promise, resolve } = Promise.withResolvers<string>();
   let ended: AbortSignal | undefined;

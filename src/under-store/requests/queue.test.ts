@@ -47,7 +47,7 @@ test("stores of one place have their requests under way together, and the lowest
   for (const { end } of requests) await end();
 });
 
-test("a pause that one store was asked for holds for all of its place, and for nobody else", async () => {
+test("a pause that one store demanded applies to all stores at its endpoint, and to no other", async () => {
   const [all, prod, other] = [gateOf("s3://b", "b", 8), gateOf("s3://b/prod", "b", 8), gateOf("s3://c", "c", 8)];
   let turns = 0;
   const throttled = all.run("read", undefined, async () => {

@@ -161,8 +161,8 @@ function coveredRange(response: HttpClientResponse, name: string, first: number)
     if (lengthBytes === 0 && first >= totalBytes) {
       throw new HeadpondError("invalid", `${name} has ${totalBytes} bytes, none from ${first} on`);
     }
-    const said = `content-range ${headers["content-range"]}, content-length ${lengthBytes}`;
-    throw new HeadpondError("under-store", `${name}: the response has an invalid range: ${said}`);
+    const detail = `content-range ${headers["content-range"]}, content-length ${lengthBytes}`;
+    throw new HeadpondError("under-store", `${name}: the response has an invalid range: ${detail}`);
   }
   if (lengthBytes === undefined || lengthBytes > wholeBodyBytesMax) {
     const size = lengthBytes === undefined ? "an unknown number of" : lengthBytes;

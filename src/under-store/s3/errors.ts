@@ -22,14 +22,14 @@ export type S3Place = { readonly bucket: string; readonly endpoint: string; read
 export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: Clock, cause?: unknown): HeadpondError {
   const { code, status, message, headers } = failure;
   const what = `s3 bucket ${place.bucket}, key ${JSON.stringify(key)}`;
-  const said = `${code || "no answer"}${status === 0 ? "" : ` (${status})`}${message === "" ? "" : `: ${message.slice(0, 300)}`}`;
+  const detail = `${code || "no answer"}${status === 0 ? "" : ` (${status})`}${message === "" ? "" : `: ${message.slice(0, 300)}`}`;
   const make = (ours: HeadpondError["code"], text: string): HeadpondError => {
     return new HeadpondError(ours, `${what}: ${text}`, { cause });
   };
   // The request was never sent (io/outbound/agents.ts).
   if (isHeadpondError(cause, "denied", "invalid")) return make(cause.code, cause.message);
   if (isHeadpondError(cause, "unavailable", "timeout")) return make("under-store", cause.message);
-  if (isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${said}`, cause);
+  if (isObjectRateLimit(message)) return objectRateLimitError(`${what}: ${detail}`, cause);
   switch (code) {
     case "SlowDown":
     case "SlowDownRead":
@@ -38,7 +38,7 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
     case "ThrottlingException":
     case "TooManyRequests":
     case "ServiceUnavailable":
-      return overloaded(what, said, headers, clock, cause);
+      return overloaded(what, detail, headers, clock, cause);
     case "NoSuchBucket":
       return make("not-found", `the bucket does not exist at ${place.endpoint}: check the name and the endpoint`);
     case "InvalidAccessKeyId":
@@ -50,16 +50,16 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
     case "CredentialsProviderError":
       return make(
         "denied",
-        `the credentials are not accepted (${said}): check accessKeyId, secretAccessKey, sessionToken`,
+        `the credentials are not accepted (${detail}): check accessKeyId, secretAccessKey, sessionToken`,
       );
     case "RequestTimeTooSkewed":
-      return make("denied", `the clock of this machine is wrong (${said}): set it, e.g. with NTP`);
+      return make("denied", `the clock of this machine is wrong (${detail}): set it, e.g. with NTP`);
     case "PermanentRedirect":
     case "AuthorizationHeaderMalformed":
     case "IllegalLocationConstraintException":
       return make(
         "invalid",
-        `the bucket is not in region ${place.region}${otherRegion(headers)} (${said}): set option region`,
+        `the bucket is not in region ${place.region}${otherRegion(headers)} (${detail}): set option region`,
       );
     case "ObjectParentIsFile":
       return make("not-a-directory", "a part of the key is an object, which this store does not allow");
@@ -71,41 +71,41 @@ export function s3Error(failure: S3Failure, place: S3Place, key: string, clock: 
       return make("invalid", "the key is too long for the store");
     case "QuotaExceeded":
     case "EntityTooLarge":
-      return make("no-space", `a quota or size limit of the store is exceeded (${said})`);
+      return make("no-space", `a quota or size limit of the store is exceeded (${detail})`);
     case "ConditionalRequestConflict":
     case "OperationAborted":
     case "RequestTimeout":
     case "InternalError":
-      return make("under-store", said);
+      return make("under-store", detail);
     case "NotImplemented":
-      return make("unsupported", `the store does not implement this request (${said})${checksumsHint(message)}`);
+      return make("unsupported", `the store does not implement this request (${detail})${checksumsHint(message)}`);
     default:
-      return errorOfStatus(failure, what, said, clock, cause);
+      return errorOfStatus(failure, what, detail, clock, cause);
   }
 }
 
-function errorOfStatus(failure: S3Failure, what: string, said: string, clock: Clock, cause: unknown): HeadpondError {
+function errorOfStatus(failure: S3Failure, what: string, detail: string, clock: Clock, cause: unknown): HeadpondError {
   const { status, headers, message } = failure;
   const make = (ours: HeadpondError["code"], text: string): HeadpondError => {
     return new HeadpondError(ours, `${what}: ${text}`, { cause });
   };
   if (status === 0 || status === 500 || status === 502 || status === 504 || status === 408)
-    return make("under-store", said);
-  if (status === 503 || status === 429) return overloaded(what, said, headers, clock, cause);
+    return make("under-store", detail);
+  if (status === 503 || status === 429) return overloaded(what, detail, headers, clock, cause);
   if (status === 501)
-    return make("unsupported", `the store does not implement this request (${said})${checksumsHint(message)}`);
+    return make("unsupported", `the store does not implement this request (${detail})${checksumsHint(message)}`);
   if (status === 404) return make("not-found", "does not exist");
   if (status === 412) return make("version-mismatch", "the content has changed");
   if (status === 416) return make("invalid", "the range is past the end of the object");
   if (status === 401 || status === 403) {
     return make(
       "denied",
-      `access denied (${said}): check that the key may list, read and, unless mounted read-only, write`,
+      `access denied (${detail}): check that the key may list, read and, unless mounted read-only, write`,
     );
   }
   // A 409 is a conflict with a concurrent write of the key, so a retry can succeed.
   const isTemporary = status >= 500 || status === 409;
-  return new HeadpondError("under-store", `${what}: ${said}${checksumsHint(message)}`, {
+  return new HeadpondError("under-store", `${what}: ${detail}${checksumsHint(message)}`, {
     cause,
     retryable: isTemporary,
   });
@@ -129,13 +129,13 @@ function checksumsHint(message: string): string {
 
 function overloaded(
   what: string,
-  said: string,
+  detail: string,
   headers: S3Failure["headers"],
   clock: Clock,
   cause: unknown,
 ): HeadpondError {
   const pauseMs = retryAfterMs(headers, clock.wallMs());
-  return new HeadpondError("overloaded", `${what}: the store asks for fewer requests (${said})`, {
+  return new HeadpondError("overloaded", `${what}: the store asks for fewer requests (${detail})`, {
     cause,
     ...(pauseMs === undefined ? {} : { details: { retryAfterMs: pauseMs } }),
   });

@@ -79,14 +79,14 @@ async function holdsAgainst(serverName: S3ServerName, server: S3Server): Promise
     await store.close();
   });
 
-  test(`s3 (${serverName}): a digest of the whole content is told where the store vouches for one`, async () => {
+  test(`s3 (${serverName}): a digest of the whole content is returned where the store vouches for one`, async () => {
     const store = await open(`s3://${newBucket()}`);
     await store.write("x", { body: bodyOf("123456789") });
     assert.deepEqual((await fileAt(store, "x")).digest, { algorithm: "crc32", value: "cbf43926" });
     await store.close();
   });
 
-  test(`s3 (${serverName}): CRC64NVME is told, which S3 keeps also of what came in parts`, async () => {
+  test(`s3 (${serverName}): CRC64NVME is returned, which S3 also keeps for multipart uploads`, async () => {
     const bucket = newBucket();
     const { endpoint, region, accessKeyId, secretAccessKey } = server;
     const credentials = { accessKeyId, secretAccessKey };
@@ -157,7 +157,7 @@ async function holdsAgainst(serverName: S3ServerName, server: S3Server): Promise
     await store.close();
   });
 
-  test(`s3 (${serverName}): what is wrong with bucket or credentials is said by name, and never the secret`, async () => {
+  test(`s3 (${serverName}): an error names the wrong bucket or credentials, and never contains the secret`, async () => {
     const cases: readonly [uri: string, options: UnderStoreOptions, code: "denied" | "not-found"][] = [
       ["s3://no-such-bucket", {}, "not-found"],
       [`s3://${newBucket()}`, { secretAccessKey: "wrong-secret" }, "denied"],

@@ -141,7 +141,7 @@ test("http: too many redirects end in an error", async () => {
   });
 });
 
-test("http: denied, missing and throttled are told apart", async () => {
+test("http: denied, missing and throttled are distinguished", async () => {
   await withServer(async (server, store) => {
     server.put("/m/f", bytesOf("x"));
     server.inject({ kind: "status", status: 401 }, { method: "HEAD" });

@@ -243,7 +243,7 @@ export class Drafts implements LocalChanges {
   }
 
   /** Throws `overloaded`, which is temporary, while programs close files faster than they can be published. */
-  requireRoom(): void {
+  requireCapacity(): void {
     if (this.#settling.size < draftLimits.closedMax) return;
     throw new HeadpondError("overloaded", `${this.#settling.size} closed files are waiting to be published`);
   }

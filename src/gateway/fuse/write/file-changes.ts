@@ -40,7 +40,7 @@ type Caller = { readonly unique: bigint; readonly node: number; readonly pid: nu
 type Use = "read" | "append" | "write";
 
 const unchanged = { ...settled, isTimeSet: false };
-/** Paths whose writer has been told to repeat its open, and has not yet done so. */
+/** Paths whose writer has been asked to repeat its open, and has not yet done so. */
 const awaitedMax = 1024;
 const awaitedMs = 10_000;
 
@@ -267,7 +267,7 @@ export class FileChanges {
 
   #admit(path: Path, call: CallContext): Promise<void> {
     return call.retrying(() => {
-      this.#parts.drafts.requireRoom();
+      this.#parts.drafts.requireCapacity();
       return this.#parts.writer.checkWritable(path, call.signal);
     });
   }

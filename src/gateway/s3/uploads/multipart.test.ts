@@ -9,7 +9,7 @@ import type { CopySource } from "../copy-source.ts";
 import { xmlDocument, xmlElement, xmlText } from "../xml-writing.ts";
 import { type MultipartParts, MultipartUploads, type UploadRequest } from "./multipart.ts";
 
-test("a list of uploads goes on if another worker has more of them than it told", async () => {
+test("a list of uploads continues if another worker has more of them than it returned", async () => {
   const upload = xmlElement("Upload", xmlText("Key", "k"), xmlText("UploadId", "u"), xmlText("Initiated", "then"));
   const answer = xmlDocument("ListMultipartUploadsResult", xmlText("IsTruncated", true), upload);
   const parts = { store: { list: () => [] }, relay: { ask: async () => [answer] }, clock: new ManualClock() };

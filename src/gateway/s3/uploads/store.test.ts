@@ -19,8 +19,8 @@ const space: UploadSpace = {
   },
   recover: async (bytes) => void Object.assign(taken, { reserved: bytes, written: bytes }),
 };
-const open = (on = disk, roomBytes = 1000): Promise<UploadStore> =>
-  UploadStore.open({ disk: on, directory: "/uploads", roomBytes, space, clock, logger: silentLogger });
+const open = (on = disk, capacityBytes = 1000): Promise<UploadStore> =>
+  UploadStore.open({ disk: on, directory: "/uploads", capacityBytes, space, clock, logger: silentLogger });
 
 async function* pieces(...texts: readonly string[]): AsyncGenerator<Uint8Array> {
   for (const text of texts) yield Buffer.from(text);
@@ -61,7 +61,7 @@ test("uploads are taken up again after a restart, with the last of each part", a
   after.close();
 });
 
-test("a part that comes twice at once has room once", async () => {
+test("a part that is sent twice at once reserves its space once", async () => {
   const store = await open();
   await store.create("u.5", about);
   await Promise.all(["same", "same", "other"].map((text) => store.writePart("u.5", 1, pieces(text))));
@@ -83,7 +83,7 @@ test("a part that a crash has damaged is refused, and does not become an object"
   store.close();
 });
 
-test("an upload that nobody touches for a day goes, a newer one stays", async () => {
+test("an upload that is idle for a day is removed, and a newer one stays", async () => {
   const store = await open();
   await store.create("old.1", about);
   await store.writePart("old.1", 1, pieces("x"));

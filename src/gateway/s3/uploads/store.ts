@@ -67,7 +67,7 @@ type Upload = {
 export type UploadStoreOptions = {
   readonly disk: Disk;
   readonly directory: string;
-  readonly roomBytes: number;
+  readonly capacityBytes: number;
   readonly space: UploadSpace;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -292,10 +292,10 @@ export class UploadStore {
   }
 
   async #reserve(bytes: number, details: Readonly<Record<string, number>> = {}): Promise<void> {
-    const { roomBytes, space } = this.#options;
+    const { capacityBytes, space } = this.#options;
     if (bytes === 0) return;
-    if (this.#usedBytes + bytes > roomBytes) {
-      const message = `multipart uploads have used up their ${formatBytes(roomBytes)} on this worker: complete or abort some, or raise gateways.s3UploadRoom`;
+    if (this.#usedBytes + bytes > capacityBytes) {
+      const message = `multipart uploads have used up their ${formatBytes(capacityBytes)} on this worker: complete or abort some, or raise gateways.s3UploadRoom`;
       throw new HeadpondError("no-space", message, { details });
     }
     this.#usedBytes += bytes;
