@@ -321,7 +321,7 @@ export class Raft {
     if (type === "pre-vote" || (type === "pre-vote-reply" && message.granted)) return true;
     if (term > this.term) this.#follow(term, undefined);
     if (type === "append" || type === "heartbeat" || type === "commit" || type === "snapshot") {
-      this.#receiveFromLeader(from, message);
+      this.#acceptLeader(from, message);
     }
     return true;
   }
@@ -336,7 +336,7 @@ export class Raft {
   }
 
   /** A message that only the leader of this term sends. */
-  #receiveFromLeader(from: NodeId, message: Message): void {
+  #acceptLeader(from: NodeId, message: Message): void {
     assert(this.role !== "leader", () => `${this.id} leads, but there is ${describeMessage(message)}`);
     if (this.role !== "follower" || this.leader !== from) this.#follow(this.term, from);
     this.#election.noteLeaderContact(this.#nowMs);

@@ -76,12 +76,12 @@ export class StoreRefresh {
   }
 
   /** `hook` names the sender. Throws `overloaded` if the queue is full; rejects with the under store's error. */
-  async refresh(looks: readonly RefreshTarget[], hook?: string): Promise<void> {
+  async refresh(targets: readonly RefreshTarget[], hook?: string): Promise<void> {
     if (hook !== undefined) this.#lastEventMs.set(hook, this.#deps.leadership.proposer.nowMs());
     const rounds = new Set<Round>();
-    for (const refresh of looks) {
-      const path = parsePath(refresh.path);
-      const { isTree } = refresh;
+    for (const target of targets) {
+      const path = parsePath(target.path);
+      const { isTree } = target;
       rounds.add(this.#join({ at: isTree ? path : (parentPath(path) ?? rootPath), isTree, paths: [path], attempt: 0 }));
     }
     await Promise.all([...rounds].map(({ done }) => done.promise));
