@@ -62,7 +62,7 @@ test("a version is published, READY, what prod is, and left again, without a per
         ({ ready: { endpoints } }) => endpoints["hf"]?.replace(/\/$/, "") ?? assert.fail("no hf"),
       );
       const trees = workers.map((_, index) => join(directory, `worker-${index}/files`));
-      const everywhere = (number: number): Promise<void> =>
+      const everywhere = (number: number): Promise<boolean> =>
         until(`prod is v${number} on each machine`, () =>
           trees.every((tree) => {
             const prod = join(tree, "acme/chat@prod");

@@ -6,7 +6,6 @@ import { once } from "node:events";
 import { existsSync, readdirSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { LoadPlan } from "../base/cluster.ts";
 import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";

@@ -102,7 +102,7 @@ async function findings(master: TestMaster): Promise<string> {
   return all.map(({ code, state, message }) => `${code} ${state}: ${message}`).join("\n");
 }
 
-function reports(master: TestMaster, pattern: RegExp): Promise<void> {
+function reports(master: TestMaster, pattern: RegExp): Promise<boolean> {
   return until(`a finding matches ${pattern}`, async () => pattern.test(await findings(master)));
 }
 

@@ -30,7 +30,7 @@ export type MirrorApplierDependencies = {
   readonly mirror: HomeMirror;
   readonly automation: Pick<Automation, "policies" | "versions">;
   readonly aliases: AliasStore;
-  readonly refresh: Pick<StoreRefresh, "look">;
+  readonly refresh: Pick<StoreRefresh, "refresh">;
   readonly revisions: Pick<Revisions, "find">;
   readonly leadership: Pick<Leadership, "namespace" | "proposer" | "statFresh">;
   readonly hubRoot: Path;

@@ -31,7 +31,7 @@ export type PausesDependencies = {
   readonly namespace: Namespace;
   readonly proposer: Pick<Proposer, "alone">;
   readonly leaderClock: LeaderClock;
-  readonly clocks: Pick<MachineClocks, "look">;
+  readonly clocks: Pick<MachineClocks, "compare">;
   /** The leader waits for the workers, whose clocks may contradict its own. */
   readonly workers: Pick<KnownWorkers, "load" | "missing">;
   readonly clock: Clock;

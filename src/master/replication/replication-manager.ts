@@ -73,7 +73,7 @@ const retriesRememberedMax = 100_000;
 export type ReplicationManagerDependencies = {
   readonly drains: Drains;
   readonly jobs: Jobs;
-  readonly copiers: Pick<WriteTargets, "brings" | "isWaiting" | "forgetLate">;
+  readonly copiers: Pick<WriteTargets, "isSendingTo" | "isWaiting" | "forgetLate">;
   readonly registry: WorkerRegistry;
   readonly blockMap: BlockMap;
   readonly files: TreeFiles;

@@ -40,7 +40,7 @@ export type DataServiceDependencies = {
   readonly revisions: Revisions;
   readonly blockMap: BlockMap;
   readonly registry: WorkerRegistry;
-  readonly jobs: Pick<Jobs, "brings">;
+  readonly jobs: Pick<Jobs, "isSendingTo">;
   readonly orders: Pick<WorkerOrders, "free" | "pin" | "publishedVersion" | "settled">;
   readonly lastHolders: Pick<LastHolders, "of">;
   readonly known: Pick<KnownWorkers, "missing">;

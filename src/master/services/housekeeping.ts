@@ -38,7 +38,7 @@ export const housekeepingLimits: HousekeepingLimits = {
 export type HousekeepingDependencies = {
   readonly namespace: Namespace;
   readonly proposer: Proposer;
-  readonly pauses: Pick<Pauses, "look">;
+  readonly pauses: Pick<Pauses, "check">;
   /** Starts a check for root changes of mounts that switch atomically. */
   readonly followRoots: () => void;
   /** Starts the checks of Hub mounts that are due. */

@@ -24,11 +24,11 @@ export type WorkerServiceDependencies = {
   readonly jobs: Jobs;
   readonly writeTargets: WriteTargets;
   readonly budgets: OriginRateLimits;
-  readonly clocks: Pick<MachineClocks, "heard">;
-  readonly access: Pick<Access, "news" | "policy">;
-  readonly owners: Pick<WorkerOwners, "heard">;
+  readonly clocks: Pick<MachineClocks, "record">;
+  readonly access: Pick<Access, "updates" | "policy">;
+  readonly owners: Pick<WorkerOwners, "record">;
   readonly egress: Pick<EgressRecorder, "take">;
-  readonly prices: Pick<PriceStore, "newsFor">;
+  readonly prices: Pick<PriceStore, "updateFor">;
   /** Changes when an alias, a file selection or a Hub ref may have changed. */
   readonly namesTag: () => string;
 };
