@@ -16,7 +16,7 @@ export function auditPackages({ cwd, env }) {
 
 /** As the other gates answer (`gates.mjs`). `failure`: why npm said nothing. */
 export function resultOf(text, failure) {
-  const nothing = { passed: 0, failed: 0, failures: [], skipped: [], unsteady: [], slowest: [], usages: [] };
+  const nothing = { passed: 0, failed: 0, failures: [], skipped: [], flaky: [], slowest: [], usages: [] };
   let answer;
   try {
     answer = JSON.parse(text);
