@@ -1,6 +1,7 @@
 /**
  * Prefetching for sequential reads: fetches the next windows in bulk while the caller processes the current one. Random
- * reads bypass it. Uses at most `windowsMax` windows of memory per file.
+ * reads bypass it. Uses at most `windowsMax` windows of memory per file. It looks ahead in proportion to the bytes read
+ * in sequence, so a reader of a header or of a few tensors makes the cluster fetch little else.
  */
 
 import type { FileSource } from "./file-source.ts";
@@ -11,9 +12,16 @@ export type ReadAheadLimits = {
   readonly windowsMax: number;
   /** Number of consecutive sequential reads that starts prefetching. */
   readonly sequentialReadsMin: number;
+  /** Bytes fetched ahead per byte of a sequence that began after a seek. For one from the file's start it is 1. */
+  readonly aheadShare: number;
 };
 
-const defaultLimits: ReadAheadLimits = { windowBytes: 4 * 1024 * 1024, windowsMax: 3, sequentialReadsMin: 2 };
+const defaultLimits: ReadAheadLimits = {
+  windowBytes: 4 * 1024 * 1024,
+  windowsMax: 3,
+  sequentialReadsMin: 2,
+  aheadShare: 1 / 16,
+};
 
 export class ReadAhead {
   readonly #source: FileSource;
@@ -23,6 +31,7 @@ export class ReadAhead {
   #stop = new AbortController();
   #nextPosition = 0;
   #sequentialReads = 0;
+  #sequenceStart = 0;
 
   constructor(source: FileSource, limits: Partial<ReadAheadLimits> = {}) {
     this.#source = source;
@@ -34,15 +43,20 @@ export class ReadAhead {
     const sequential = position === this.#nextPosition;
     this.#sequentialReads = sequential ? this.#sequentialReads + 1 : 0;
     this.#nextPosition = position + length;
-    if (!sequential) this.#drop();
+    if (!sequential) {
+      this.#drop();
+      this.#sequenceStart = position;
+    }
     if (this.#sequentialReads < this.#limits.sequentialReadsMin) return this.#direct(position, length, signal);
-    const { windowBytes, windowsMax } = this.#limits;
+    const { windowBytes, windowsMax, aheadShare } = this.#limits;
     const first = Math.floor(position / windowBytes);
     const last = Math.floor((position + length - 1) / windowBytes);
     // A read as large as all windows gains nothing from them.
     if (last - first + 1 >= windowsMax) return this.#direct(position, length, signal);
     for (const number of this.#windows.keys()) if (number < first) this.#windows.delete(number);
-    for (let number = first; number < first + windowsMax; number++) this.#fetch(number);
+    const aheadBytes = (position + length - this.#sequenceStart) * (this.#sequenceStart === 0 ? 1 : aheadShare);
+    const stop = Math.min(first + windowsMax, (position + length + aheadBytes) / windowBytes);
+    for (let number = first; number < stop; number++) this.#fetch(number);
     const bytes = new Uint8Array(length);
     for (let number = first; number <= last; number++) {
       const window = await this.#windows.get(number);

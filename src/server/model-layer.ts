@@ -4,7 +4,7 @@ import { HeadpondError } from "../base/errors.ts";
 import { untilAborted } from "../base/until-aborted.ts";
 import { connectThrough, type HeadpondClient } from "../client/connect.ts";
 import type { CallOptions, MasterCalls } from "../client/master-calls.ts";
-import { pathOfBase, pathOfName, patternOfName, selectionOfNames } from "../client/models/name-paths.ts";
+import { pathOfName, patternOfName, selectionOfNames } from "../client/models/name-paths.ts";
 import { loadablePath } from "../client/models/resolve-name.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Network } from "../io/network.ts";
@@ -31,7 +31,6 @@ export function modelLayerOf({ clock, network }: { readonly clock: Clock; readon
         return model;
       },
       path: (name, use) => pathOfName(client(), name, use, options()),
-      base: (name) => pathOfBase(client(), name, options()),
       patterns: async (names, given) => {
         const named = [];
         for (const name of names) named.push(await patternOfName(client(), name, options()));

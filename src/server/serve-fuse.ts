@@ -10,10 +10,12 @@ import type { GatewayCallers } from "../gateway/gateway-callers.ts";
 import { listenOn } from "../io/fuse/channel.ts";
 import { loadLinux } from "../io/fuse/linux.ts";
 import type { Metrics } from "../io/metrics.ts";
+import { fuseReadWindowBytes } from "../worker/scaled-limits.ts";
 import type { Worker } from "../worker/worker.ts";
 import { workerSocketName } from "./fuse-socket.ts";
 import type { Runtime } from "./serve.ts";
 import { version } from "./version.ts";
+import { memoryLimitBytes } from "./worker-threads.ts";
 
 /** Undefined where mounts are not possible. A worker runs without them. */
 export async function serveFuse(
@@ -37,6 +39,7 @@ export async function serveFuse(
     metrics,
     directories,
     spools: { disk, path: join(directories[0] ?? "", "spool"), space: worker.cache.uploads },
+    readWindowBytesMax: fuseReadWindowBytes(memoryLimitBytes()),
     cache: worker.heldFiles,
     waits: worker.waits,
     worker: worker.id,

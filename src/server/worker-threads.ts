@@ -4,6 +4,7 @@ import { availableParallelism, totalmem } from "node:os";
 import { IoThreads } from "../io/io-threads.ts";
 import type { Logger } from "../io/logger.ts";
 import { FileSender } from "../io/sendfile/file-sender.ts";
+import { cgroupLimitBytes } from "../io/system/spare-memory.ts";
 import { automaticThreads } from "../worker/scaled-limits.ts";
 
 export type WorkerThreads = {
@@ -14,7 +15,7 @@ export type WorkerThreads = {
 
 /** The memory that this process may use. A container may have less than its machine. */
 export function memoryLimitBytes(): number {
-  return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
+  return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY, cgroupLimitBytes());
 }
 
 /** `setting` is the value of `worker.threads`. The caller closes `threads`. */

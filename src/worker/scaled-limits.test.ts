@@ -2,7 +2,13 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { MiB } from "../base/units.ts";
 import { workerLimits } from "./limits.ts";
-import { automaticThreads, automaticWriteBehindBytes, type Machine, scaledLimits } from "./scaled-limits.ts";
+import {
+  automaticThreads,
+  automaticWriteBehindBytes,
+  fuseReadWindowBytes,
+  type Machine,
+  scaledLimits,
+} from "./scaled-limits.ts";
 
 const small: Machine = {
   memoryBytes: 8192 * MiB,
@@ -38,6 +44,7 @@ test("threads and buffers together stay within the memory limit, however many CP
       threads * 25 * MiB +
       blocks * cache.blockSizeBytesMax +
       piecesMax * workerLimits.pieceBytes +
+      fuseReadWindowBytes(memoryBytes) +
       automaticWriteBehindBytes(memoryBytes);
     assert.ok(processBytes + fillBuffersBytes + onDemandBytes <= memoryBytes, `${memoryBytes / MiB} MiB`);
   }

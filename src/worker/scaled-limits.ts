@@ -27,6 +27,7 @@ const memoryShares = {
   passThrough: 1 / 8,
   writeBehind: 1 / 16,
   reserve: 1 / 16,
+  fuseReadWindow: 1 / 16,
   responses: 1 / 32,
   encodedPieces: 1 / 64,
   /** Each of the three kinds of write. */
@@ -42,6 +43,11 @@ export function automaticThreads(cpus: number, memoryBytes: number): number {
 /** The default of `worker.writeBehind`. */
 export function automaticWriteBehindBytes(memoryBytes: number): number {
   return Math.min(memoryBytes * memoryShares.writeBehind, writeBehindAutoBytesMax);
+}
+
+/** The blocks that all FUSE mounts together keep in memory, of files that are not cached. */
+export function fuseReadWindowBytes(memoryBytes: number): number {
+  return memoryBytes * memoryShares.fuseReadWindow;
 }
 
 export type Machine = {

@@ -4,10 +4,9 @@ import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
-import { describeBase } from "../../base/models/planned-base.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { ResolvedModel, ResolveModelOptions } from "../../client/connect.ts";
-import { type NamedPattern, pathFor, pathOfBase, patternOfName } from "../../client/models/name-paths.ts";
+import { type NamedPattern, pathFor, patternOfName } from "../../client/models/name-paths.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
 import { hubSettingsOf } from "../../server/hub-settings.ts";
 import type { Context } from "./context.ts";
@@ -62,13 +61,9 @@ export async function allVersionsPath(context: Context, word: string): Promise<P
 
 export const baseHelp = "Between regions, send only the differences from this model, which the targets have cached";
 
-/** Parses `--base`. */
+/** Parses `--base`. An unknown name becomes a path too, and the plan reports it. */
 export async function baseOfFlag(context: Context, word: unknown): Promise<{ readonly base?: Path }> {
-  if (typeof word !== "string") return {};
-  const base = await pathOfBase(context.client(), word, resolveOptions(context, true));
-  if (base !== undefined) return { base };
-  context.output.note(`the base ${describeBase({ path: word, files: 0, unused: "not-found" })}`);
-  return {};
+  return typeof word === "string" ? { base: await knownModelPath(context, word) } : {};
 }
 
 /** Parses `--match`. */

@@ -31,17 +31,6 @@ export async function pathOfName(client: NameClient, name: string, use: NameUse,
   return { path: pathFor(model, use), selection: model.selection };
 }
 
-/** The path of a load's base. Only a cached base is of use, so the Hub is not asked. Undefined if there is no such model. */
-export async function pathOfBase(client: NameClient, name: string, options: Options): Promise<Path | undefined> {
-  if (name.startsWith("/")) return parsePath(name);
-  try {
-    return (await pathOfName(client, name, "cached", options)).path;
-  } catch (error) {
-    if (isHeadpondError(error, "not-found")) return undefined;
-    throw error;
-  }
-}
-
 export function pathFor(model: ResolvedModel, use: NameUse): Path {
   const { path, repository = path, revision } = model;
   if (use === "load") return loadablePath(model);

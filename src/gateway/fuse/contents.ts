@@ -18,7 +18,7 @@ import type { PageStores } from "./page-stores.ts";
 import type { Prefetcher } from "./prefetcher.ts";
 import { transferBytesMax } from "./protocol.ts";
 import { ReadBehind } from "./read-behind.ts";
-import { type ReadRange, ReadWindow } from "./read-window.ts";
+import type { ReadRange, ReadWindow } from "./read-window.ts";
 import { bytesReply, replyHeaderBytes } from "./replies.ts";
 import type { Answer, CallContext } from "./session.ts";
 import type { Opened } from "./tree.ts";
@@ -26,6 +26,7 @@ import { UnverifiedPages, type UnverifiedPagesParts } from "./unverified-pages.t
 
 export type ContentsParts = UnverifiedPagesParts & {
   readonly client: VersionSource;
+  readonly window: ReadWindow;
   /** Absent outside a worker. */
   readonly holds: Holds | undefined;
   /** Absent with `-o prefetch=off`. */
@@ -57,7 +58,7 @@ export class Contents implements ContentSource {
   readonly #shared: Shared;
 
   constructor(parts: ContentsParts) {
-    this.#shared = { ...parts, window: new ReadWindow(), spare: [] };
+    this.#shared = { ...parts, spare: [] };
   }
 
   open(opened: Opened, path: Path, node: number): Content {
@@ -76,7 +77,7 @@ export class Contents implements ContentSource {
   }
 }
 
-type Shared = ContentsParts & { readonly window: ReadWindow; readonly spare: Buffer[] };
+type Shared = ContentsParts & { readonly spare: Buffer[] };
 
 class FileContent implements Content {
   readonly #shared: Shared;

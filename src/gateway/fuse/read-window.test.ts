@@ -6,19 +6,19 @@ import { ReadWindow, readWindowLimits } from "./read-window.ts";
 
 const file = { id: "1-1", sizeBytes: 200 * MiB + 1, blockSizeBytes: 4 * MiB } as FileDescriptor;
 
-function stage() {
-  const [window, requested, failing] = [new ReadWindow(), [] as number[], new Set<number>()];
+function stage(bytesMax: number = readWindowLimits.bytesPerMount) {
+  const [window, requested, failing] = [new ReadWindow(() => bytesMax), [] as number[], new Set<number>()];
   const read = async (block: Uint8Array, position: number): Promise<void> => {
     const index = position / file.blockSizeBytes;
     requested.push(index);
     if (failing.delete(index)) throw new Error("lost");
     block[0] = block[block.length - 1] = index;
   };
-  const readAt = async (position: number, length = 1): Promise<number[]> => {
+  const readAt = async (position: number, length = 1, reader = "handle:a"): Promise<number[]> => {
     const target = new Uint8Array(length);
     await window.read(file, target, position, {
       read,
-      reader: "handle:a",
+      reader,
       readsAhead: true,
       signal: new AbortController().signal,
     });
@@ -46,3 +46,18 @@ test("a jump fetches only its blocks, and a failed block is fetched again", asyn
   assert.deepEqual(requested, [20, 20]);
   assert.deepEqual(await readAt(84 * MiB - 1, 2), [20, 21]);
 });
+
+for (const [readerCount, windowMib] of [
+  [8, 128],
+  [2, 32],
+] as const) {
+  test(`${readerCount} sequential readers share a window of ${windowMib} MiB without fetching a block twice`, async () => {
+    const { requested, readAt } = stage(windowMib * MiB);
+    for (let position = 0; position < file.sizeBytes; position += 2 * MiB) {
+      for (let reader = 0; reader < readerCount; reader++) await readAt(position, 1, `handle:${reader}`);
+    }
+    assert.equal(requested.length, readerCount * 51);
+    await readAt(file.sizeBytes - 1 - windowMib * MiB, 1, "handle:0");
+    assert.equal(requested.length, readerCount * 51 + 1, "older blocks have left memory");
+  });
+}

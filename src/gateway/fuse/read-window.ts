@@ -1,7 +1,7 @@
 /**
  * Reads files that are not cached on this machine: those larger than the cache, and all files where no worker runs.
  * The kernel asks for 1 MiB at most, and waits for it. So whole blocks are kept in memory, and the blocks after a
- * sequential reader are requested ahead.
+ * sequential reader are requested ahead. All mounts of a server share one window.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -13,8 +13,10 @@ import { untilAborted } from "../../base/until-aborted.ts";
 export type ReadRange = (target: Uint8Array, position: number, signal: AbortSignal) => Promise<void>;
 
 export const readWindowLimits = {
-  /** Blocks in memory for all files of a mount, apart from those that a reader waits for. */
-  bytesMax: 128 * MiB,
+  /** Blocks in memory per mount, apart from those that a reader waits for. A memory limit may allow less. */
+  bytesPerMount: 128 * MiB,
+  /** The part of the window for blocks that are not read yet. More would be dropped before their turn. */
+  aheadShare: 1 / 2,
   /** Read-ahead of one sequential reader. It doubles up to this. */
   aheadBytesMax: 32 * MiB,
 } as const;
@@ -41,19 +43,25 @@ const dropped = new HeadpondError("cancelled", "the block has left the read wind
 export class ReadWindow {
   /** By reader and index, least recently used first. */
   readonly #blocks = new Map<string, Block>();
+  readonly #bytesMax: () => number;
   #bytes = 0;
+  /** Of the blocks without a `streak`. */
+  #unreadBytes = 0;
+
+  constructor(bytesMax: () => number) {
+    this.#bytesMax = bytesMax;
+  }
 
   async read(file: FileDescriptor, target: Uint8Array, position: number, source: WindowSource): Promise<void> {
-    const { blockSizeBytes, sizeBytes } = file;
+    const { blockSizeBytes } = file;
     for (let done = 0; done < target.length; ) {
       const index = Math.floor((position + done) / blockSizeBytes);
       const block = this.#block(file, index, source);
       block.readers++;
       if (block.streak === undefined) {
         block.streak = (this.#blocks.get(keyOf(source.reader, index - 1))?.streak ?? -1) + 1;
-        const aheadMax = source.readsAhead ? readWindowLimits.aheadBytesMax / blockSizeBytes : 0;
-        const last = Math.min(index + Math.min(2 ** block.streak - 1, aheadMax), (sizeBytes - 1) / blockSizeBytes);
-        for (let next = index + 1; next <= last; next++) this.#block(file, next, source);
+        this.#unreadBytes -= block.bytes.length;
+        if (source.readsAhead) this.#readAhead(file, index, block.streak, source);
       }
       this.#shrink();
       try {
@@ -72,6 +80,17 @@ export class ReadWindow {
     for (const [key, { readers }] of this.#blocks) if (readers === 0 && key.startsWith(`${reader}/`)) this.#remove(key);
   }
 
+  #readAhead(file: FileDescriptor, index: number, streak: number, source: WindowSource): void {
+    const { aheadBytesMax, aheadShare } = readWindowLimits;
+    const { blockSizeBytes, sizeBytes } = file;
+    const count = Math.min(2 ** streak - 1, aheadBytesMax / blockSizeBytes);
+    const last = Math.min(index + count, (sizeBytes - 1) / blockSizeBytes);
+    for (let next = index + 1; next <= last; next++) {
+      const fits = this.#unreadBytes + blockSizeBytes <= this.#bytesMax() * aheadShare;
+      if (fits || this.#blocks.has(keyOf(source.reader, next))) this.#block(file, next, source);
+    }
+  }
+
   #block(file: FileDescriptor, index: number, { reader, read }: WindowSource): Block {
     const key = keyOf(reader, index);
     let block = this.#blocks.get(key);
@@ -82,6 +101,7 @@ export class ReadWindow {
       const made: Block = { bytes, aborter, filled: read(bytes, position, aborter.signal), readers: 0 };
       made.filled.catch(() => this.#blocks.get(key) === made && this.#remove(key));
       this.#bytes += bytes.length;
+      this.#unreadBytes += bytes.length;
       block = made;
     }
     this.#blocks.delete(key);
@@ -91,16 +111,18 @@ export class ReadWindow {
 
   #shrink(): void {
     for (const [key, { readers }] of this.#blocks) {
-      if (this.#bytes <= readWindowLimits.bytesMax) return;
+      if (this.#bytes <= this.#bytesMax()) return;
       if (readers === 0) this.#remove(key);
     }
   }
 
   #remove(key: string): void {
     const block = this.#blocks.get(key);
+    if (block === undefined) return;
     this.#blocks.delete(key);
-    this.#bytes -= block?.bytes.length ?? 0;
-    block?.aborter.abort(dropped);
+    this.#bytes -= block.bytes.length;
+    if (block.streak === undefined) this.#unreadBytes -= block.bytes.length;
+    block.aborter.abort(dropped);
   }
 }
 

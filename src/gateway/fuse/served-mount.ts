@@ -24,6 +24,7 @@ import { NamespaceTree } from "./namespace-tree.ts";
 import { Nodes } from "./nodes.ts";
 import { PageStores } from "./page-stores.ts";
 import { Prefetcher } from "./prefetcher.ts";
+import type { ReadWindow } from "./read-window.ts";
 import { RequestSlots } from "./request-slots.ts";
 import { Session } from "./session.ts";
 import { admittedAccess, below, type MountAccess, type Tree, within } from "./tree.ts";
@@ -56,6 +57,7 @@ type MountParts = ServerParts &
     readonly memory: LockedMemory;
     readonly metrics: FuseMetrics;
     readonly credentials: MountCredentials;
+    readonly window: ReadWindow;
     readonly spoolRoot: SpoolRoot;
     readonly earlyUploads: EarlyUploadPool | undefined;
     readonly onEnded: () => void;
@@ -127,6 +129,7 @@ export class ServedMount {
       // The keeper writes the notification, as for `#expire`.
       invalidate: (node) => void this.#keeper?.call("invalidate", node).catch(() => {}),
       client: withHubToken(access.client, () => this.credentials.hubToken),
+      window: this.#parts.window,
       holds,
       prefetcher,
       commitAt,

@@ -11,6 +11,7 @@ import type { Metrics } from "../../io/metrics.ts";
 import type { ChannelToKeeper, MountCredentials, ServerMethods } from "./messages.ts";
 import { type FuseGauges, FuseMetrics } from "./metrics.ts";
 import { decodeHeader, headerBytes, type MountView } from "./mount-state.ts";
+import { ReadWindow, readWindowLimits } from "./read-window.ts";
 import { ServedMount, type ServerParts } from "./served-mount.ts";
 import { versionedTreeLimits } from "./versioned-tree.ts";
 import { type EarlyUploadPool, earlyUploadLimits } from "./write/early-upload.ts";
@@ -23,6 +24,8 @@ export type FuseServerParts = ServerParts & {
   readonly directories: readonly string[];
   /** Where writable mounts keep files until they are published. */
   readonly spools: SpoolDirectory;
+  /** Memory for the blocks of uncached files, for all mounts together. Default: `bytesPerMount` for each. */
+  readonly readWindowBytesMax?: number;
 };
 
 /** FUSE mounts that one worker serves. */
@@ -33,6 +36,7 @@ const lastPublishesMs = 20_000;
 export class FuseServer {
   readonly #parts: FuseServerParts;
   readonly #metrics: FuseMetrics;
+  readonly #window: ReadWindow;
   readonly #spoolRoot: SpoolRoot;
   readonly #earlyUploads: EarlyUploadPool | undefined;
   readonly #stopped = new AbortController();
@@ -44,6 +48,10 @@ export class FuseServer {
   constructor(parts: FuseServerParts) {
     this.#parts = parts;
     this.#metrics = new FuseMetrics(parts.metrics, () => this.#gauges());
+    const { readWindowBytesMax = Number.POSITIVE_INFINITY } = parts;
+    this.#window = new ReadWindow(() =>
+      Math.min(readWindowBytesMax, this.#mounts.size * readWindowLimits.bytesPerMount),
+    );
     this.#spoolRoot = new SpoolRoot(parts.spools, parts);
     // Only a worker in this process can cache a file whose size is unknown when its upload begins.
     this.#earlyUploads = parts.cache && {
@@ -175,7 +183,7 @@ export class FuseServer {
       if (memory === undefined) throw new HeadpondError("unavailable", "the mount's previous server is still running");
       const device = new LinuxFuseDevice(linux, descriptors[0] ?? -1);
       const parts = { ...this.#parts, metrics: this.#metrics, record, credentials, device, file, memory };
-      const shared = { spoolRoot: this.#spoolRoot, earlyUploads: this.#earlyUploads };
+      const shared = { window: this.#window, spoolRoot: this.#spoolRoot, earlyUploads: this.#earlyUploads };
       mount = new ServedMount({ ...parts, ...shared, onEnded: () => this.#detach(mount) });
     } catch (error) {
       memory?.unlock();

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { spareMemoryBytes } from "./spare-memory.ts";
+import { cgroupLimitBytes, spareMemoryBytes } from "./spare-memory.ts";
 
 const machine = {
   "/proc/meminfo": "MemTotal:  1000 kB\nMemFree:  300 kB\nActive(file): 90 kB\nInactive(file): 200 kB\n",
@@ -36,4 +36,11 @@ test("a container on cgroup version 1 finds its limit at the root of the hierarc
     "/sys/fs/cgroup/memory/memory.stat": "inactive_file 1\ntotal_inactive_file 1000\n",
   };
   assert.equal(spare(files), 6000);
+});
+
+test("a process in an unlimited cgroup has the limit of its parent", () => {
+  const limit = (files: Readonly<Record<string, string>>): number => cgroupLimitBytes((path) => files[path] ?? "");
+  const task = { "/proc/self/cgroup": "0::/job/task\n", "/sys/fs/cgroup/job/task/memory.max": "max\n" };
+  assert.equal(limit(task), Number.POSITIVE_INFINITY);
+  assert.equal(limit({ ...task, "/sys/fs/cgroup/job/memory.max": "90000\n" }), 90_000);
 });

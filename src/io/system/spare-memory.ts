@@ -27,11 +27,26 @@ const hierarchies = [
   },
 ] as const;
 
-/** `read` returns the text of a file, or "" if it cannot be read. */
-export function spareMemoryBytes(read: (path: string) => string = textOf): number {
+/** Returns the text of a file, or "" if it cannot be read. */
+type ReadText = (path: string) => string;
+
+export function spareMemoryBytes(read: ReadText = textOf): number {
   const machine = read("/proc/meminfo");
   const unused = (field(machine, "MemFree:") + field(machine, "Inactive(file):")) * KiB;
   let spare = unused - field(machine, "MemTotal:") * KiB * reserveShare;
+  for (const { limitBytes, usedBytes } of limitedCgroups(read)) {
+    spare = Math.min(spare, limitBytes * (1 - reserveShare) - usedBytes);
+  }
+  return Math.max(0, Math.floor(spare));
+}
+
+/** The tightest limit, or infinity. Node ignores those of parents, such as a systemd slice or a Slurm job. */
+export function cgroupLimitBytes(read: ReadText = textOf): number {
+  return Math.min(...Array.from(limitedCgroups(read), ({ limitBytes }) => limitBytes));
+}
+
+/** The process's memory cgroups and their ancestors that have a limit. Inactive page cache does not count as used. */
+function* limitedCgroups(read: ReadText): Generator<{ readonly limitBytes: number; readonly usedBytes: number }> {
   const membership = read("/proc/self/cgroup");
   for (const { line, root, limits, usage, inactive } of hierarchies) {
     const names = line.exec(membership)?.[1]?.split("/").filter(Boolean);
@@ -39,13 +54,12 @@ export function spareMemoryBytes(read: (path: string) => string = textOf): numbe
     for (let depth = names?.length ?? -1; depth >= 0; depth--) {
       const directory = [root, ...(names ?? []).slice(0, depth)].join("/");
       const values = limits.map((name) => Number.parseInt(read(`${directory}/${name}`), 10));
-      const limit = Math.min(...values.filter(Number.isFinite));
-      if (!Number.isFinite(limit)) continue;
-      const used = Number(read(`${directory}/${usage}`)) - field(read(`${directory}/memory.stat`), inactive);
-      spare = Math.min(spare, limit * (1 - reserveShare) - used);
+      const limitBytes = Math.min(...values.filter(Number.isFinite));
+      if (!Number.isFinite(limitBytes)) continue;
+      const usedBytes = Number(read(`${directory}/${usage}`)) - field(read(`${directory}/memory.stat`), inactive);
+      yield { limitBytes, usedBytes };
     }
   }
-  return Math.max(0, Math.floor(spare));
 }
 
 /** The number after `name` at the start of a line, or 0. */

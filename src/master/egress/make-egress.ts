@@ -6,6 +6,7 @@ import { type MasterContext } from "../options.ts";
 import { type StateParts } from "../state/make-state.ts";
 import { type WorkerParts } from "../workers/make-workers.ts";
 import { EgressBudgets } from "./budgets.ts";
+import { MasterReads } from "./master-reads.ts";
 import { PriceStore } from "./price-store.ts";
 import { EgressRecorder } from "./recorder.ts";
 import { EgressTotals } from "./totals.ts";
@@ -14,7 +15,7 @@ export type EgressParts = ReturnType<typeof makeEgress>;
 
 export function makeEgress(
   { namespace, metrics, life, clock, logger }: MasterContext,
-  { proposer, notices }: StateParts,
+  { proposer, notices, stores }: StateParts,
   { registry }: WorkerParts,
   modelOf: (directory: Path) => Promise<{ model: Path; version: string }>,
 ) {
@@ -39,6 +40,12 @@ export function makeEgress(
   });
   const prices = new PriceStore({ namespace, clock });
   registry.followPrices(prices);
+  const masterReads = new MasterReads({
+    ...{ namespace, recorder, registry, prices, logger },
+    nowMs: () => proposer.nowMs(),
+    leads: () => life.isLeading() && !life.closing.aborted,
+  });
+  stores.onRangeRead((mount, file, bytes) => masterReads.count(mount, file, bytes));
   return { prices, budgets, totals, recorder };
 }
 

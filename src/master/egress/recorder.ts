@@ -29,6 +29,9 @@ const nextMsPerWorker = 2.5;
 /** A command with an unknown outcome may already have recorded a report. */
 const attemptsMax = 3;
 
+/** The meter of the leaders' own reads (master-reads.ts). Those of workers have random names. */
+export const mastersMeter = "masters";
+
 export type ModelName = { readonly model: string; readonly version: string };
 
 export type EgressRecorderDependencies = {
@@ -156,7 +159,7 @@ export class EgressRecorder {
       }
       commit();
       onRecorded?.(rows);
-      this.#onCounted(counted);
+      this.#onCounted(reports.flatMap(({ meter, counts }) => (meter === mastersMeter ? [] : counts)));
       return allowances;
     }
   }

@@ -82,6 +82,7 @@ export function getRoutes(clock: Clock): Route[] {
         to: "workers to consider",
         weights: "auto, all, onnx, safetensors or gguf:QUANT",
         replicas: "also choose this many workers",
+        base: `${nameOrPath}: the base of deltas between regions`,
       },
       reply: methods.estimate.reply,
       serve: ({ request, handlers, context }) => handlers.estimate(estimateRequest(request), context),
@@ -164,6 +165,7 @@ function estimateRequest(request: HttpRequest): RequestOf<MasterMethods["estimat
   return optional({
     path: required(request, "path"),
     to: query(request, "to"),
+    base: query(request, "base"),
     replicas: count === undefined ? undefined : wholeNumber("replicas", count),
     selection: weights === undefined ? undefined : { weights },
   });

@@ -31,8 +31,6 @@ export type ModelLayer = AsyncDisposable & {
   /** Throws `not-found` for an unknown revision. */
   resolve(name: string): Promise<object>;
   path(name: string, use: NameUse): Promise<Selected & { readonly path: string }>;
-  /** The path of a load's base; undefined if the cluster does not know the name. */
-  base(name: string): Promise<string | undefined>;
   /** The patterns of a policy, and its selection with the names' quantization. */
   patterns(
     names: readonly string[],
@@ -116,14 +114,10 @@ export function withModelNames(handlers: Handlers<MasterMethods>, models: ModelL
       for (const [field, usual] of Object.entries(fields)) {
         const name = request[field];
         if (typeof name !== "string" || name.startsWith("/")) continue;
-        if (field === "base") {
-          request[field] = await models.base(name);
-          continue;
-        }
         const { path, selection } = await models.path(name, useOf(method, request, usual));
         if (onAllFiles.has(method)) refuseQuantization(selection, method);
         request[field] = path;
-        if (selection !== undefined && withSelection.has(method))
+        if (selection !== undefined && field === "path" && withSelection.has(method))
           request["selection"] = { ...selection, ...(given["selection"] as FileSelection | undefined) };
       }
       return (handlers[method as keyof MasterMethods] as Handler)(request, context);
@@ -150,7 +144,6 @@ export const noModelLayer: OpenModelLayer = () => {
   return {
     resolve: refuse,
     path: refuse,
-    base: refuse,
     patterns: refuse,
     acquire: refuse,
     renew: refuse,

@@ -123,6 +123,8 @@ test("the HTTP API estimates a model without starting a load", async (t) => {
     replicas: { workers: string[] };
   };
   assert.deepEqual([bytes, replicas.workers], [1000, ["w1"]]);
+  const { base } = (await (await get("path=/m/acme/tiny&base=/m/acme/absent")).json()) as { base?: { path: string } };
+  assert.equal(base?.path, "/m/acme/absent");
   assert.equal((await get("path=/m/acme/absent")).status, 404);
   assert.equal((await get("path=/m/acme/tiny&replicas=0")).status, 400);
   assert.ok(worker.orders.every(({ kind }) => kind !== "load"));

@@ -15,7 +15,7 @@ import type { WorkerRegistry } from "../workers/worker-registry.ts";
 const workerTimeoutMs = 10_000;
 
 export type FileReaderDependencies = {
-  readonly stores: Pick<UnderStores, "of">;
+  readonly stores: Pick<UnderStores, "readRange">;
   readonly leadership: Pick<Leadership, "mountById">;
   readonly registry: Pick<WorkerRegistry, "serving">;
   readonly blockMap: Pick<BlockMap, "isComplete">;
@@ -35,11 +35,7 @@ export class FileReader {
     const mount = this.#deps.leadership.mountById(file.mountId);
     if (mount === undefined) throw new HeadpondError("no-mount", `${file.path} is no longer under a mount`);
     if (isWorkerStorage(mount)) return this.#fromReplica(file, position, length, signal);
-    const store = await this.#deps.stores.of(mount);
-    const chunks: Uint8Array[] = [];
-    const onChunk = (chunk: Uint8Array): void => void chunks.push(Uint8Array.from(chunk));
-    await store.read(file.key, { position, length, etag: file.etag, signal, onChunk });
-    return Buffer.concat(chunks);
+    return this.#deps.stores.readRange(mount, file, { position, length, signal });
   }
 
   /** Prefers a worker's copy, which costs no egress and outlives the file's version in the store. */

@@ -6,13 +6,14 @@
 import { type ClusterLink, isChainError } from "../../base/cluster-chain.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { formatCount } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { MountRow } from "../../namespace/registry.ts";
-import type { UnderStore } from "../../under-store/under-store.ts";
+import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
 import { storeOptions } from "./mount-options.ts";
 import type { MountSecrets } from "./mount-secrets.ts";
 
@@ -35,6 +36,8 @@ const sampledNamesMax = 100;
 
 type Opened = { readonly fingerprint: string; readonly store: Promise<UnderStore> };
 
+type RangeListener = (mount: MountedSource, file: Path, bytes: number) => void;
+
 type UnderStoresDependencies = {
   readonly open: OpenUnderStore;
   readonly secrets: Pick<MountSecrets, "open">;
@@ -47,6 +50,7 @@ type UnderStoresDependencies = {
 export class UnderStores {
   readonly #deps: UnderStoresDependencies;
   readonly #opened = new Map<MountId, Opened>();
+  #onRangeRead: RangeListener = () => {};
   #closed = false;
 
   constructor(dependencies: UnderStoresDependencies) {
@@ -68,6 +72,24 @@ export class UnderStores {
       if (this.#opened.get(mount.id) === opened) this.#opened.delete(mount.id);
     });
     return store;
+  }
+
+  /** Reads a small range of a file for the master itself. */
+  async readRange(
+    mount: MountedSource,
+    { path, key, etag }: FileDescriptor,
+    range: Pick<ReadOptions, "position" | "length" | "signal">,
+  ): Promise<Uint8Array> {
+    const store = await this.of(mount);
+    const chunks: Uint8Array[] = [];
+    await store.read(key, { ...range, etag, onChunk: (chunk) => void chunks.push(Uint8Array.from(chunk)) });
+    this.#onRangeRead(mount, path, range.length);
+    return Buffer.concat(chunks);
+  }
+
+  /** Sets the only listener for `readRange`. */
+  onRangeRead(listener: RangeListener): void {
+    this.#onRangeRead = listener;
   }
 
   /** Closes the stores of removed or changed mounts. */

@@ -75,7 +75,9 @@ test("weights reach a site at 0.69 of their size, and the next checkpoint at 0.0
   assert.ok(delta <= 0.03, `${delta}`);
   const metered = site.workers.reduce((sum, { worker }) => sum + worker.egress.totalBytes, 0);
   // The link also carries metadata, and the first 64 KiB of each file, which the site's master checks.
-  const others = balancer.totalBytes - metered - 2 * 64 * 1024;
+  const recorded = metered + 2 * 64 * 1024;
+  await site.until("the ledger has both", async () => (await client.egress.report()).total.bytes === recorded);
+  const others = balancer.totalBytes - recorded;
   assert.ok(others >= 0 && others <= 40_000, `${others}`);
 });
 
