@@ -5,6 +5,7 @@
 
 import { parseMasterAddresses } from "../base/address.ts";
 import type { FeatureLevelChange, WorkerAddress } from "../base/cluster.ts";
+import { defined } from "../base/defined.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { parsePlace } from "../base/place.ts";
 import type { Clock } from "../io/clock.ts";
@@ -248,11 +249,11 @@ function connectParts(options: ConnectOptions): ClientParts {
         onWait: options.onWait,
         limits: {
           ...(options.via === undefined ? {} : tunnelLimits),
-          ...(options.timeoutMs === undefined ? {} : { timeoutMs: options.timeoutMs }),
+          ...defined({ timeoutMs: options.timeoutMs }),
         },
         service: masterService,
         mastersMethod: masterService.methods.masters,
-        self: { software: "headpond", role: "client", name: clientName, ...(token === undefined ? {} : { token }) },
+        self: { software: "headpond", role: "client", name: clientName, ...defined({ token }) },
         // Token files usually end with a newline.
         token: changing && (async () => checkedToken((await changing()).trim())),
         clock,

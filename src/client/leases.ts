@@ -220,7 +220,7 @@ export class Leases {
     for (;;) {
       const leftMs = Math.max(1, Math.ceil(untilMs - clock.monotonicMs()));
       try {
-        return await attempt({ timeoutMs: Math.min(leftMs, attemptMs), ...(signal === undefined ? {} : { signal }) });
+        return await attempt({ timeoutMs: Math.min(leftMs, attemptMs), ...defined({ signal }) });
       } catch (error) {
         if (!isRetried(error) || signal?.aborted === true) throw error;
         const failure = toHeadpondError(error);

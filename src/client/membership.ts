@@ -5,6 +5,7 @@
 
 import type { AuditQuery, RecordedEntry } from "../base/auth/audit.ts";
 import type { FeatureLevelChange } from "../base/cluster.ts";
+import { defined } from "../base/defined.ts";
 import type { JournalMove, MoveReport } from "../rpc/journal-schemas.ts";
 import type { MemberList, SecretKeysReport, SecretKeysRequest } from "../rpc/master/administration.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -84,7 +85,7 @@ export class Membership {
     } = {},
   ): Promise<FeatureLevelChange> {
     const { level, dryRun = false, ignoreLostWorkers = false, ...call } = options;
-    const request = { ...(level === undefined ? {} : { level }), dryRun, ignoreLostWorkers };
+    const request = { ...defined({ level }), dryRun, ignoreLostWorkers };
     return this.#masters.call(methods.raiseFeatureLevel, request, { ...call, retryUnknown: true });
   }
 

@@ -1,5 +1,6 @@
 /** SDK for policies, which load, alias and retire published model versions automatically. */
 
+import { defined } from "../base/defined.ts";
 import type { Policy, PolicyPlan, PolicyStatus, StoredPolicy, VersionStatus } from "../base/models/policies.ts";
 import type { SiteReports } from "../base/status/site-reports.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -36,7 +37,7 @@ export class Policies {
     options: CallOptions & { readonly ifVersion?: number } = {},
   ): Promise<StoredPolicy> {
     const { ifVersion, ...call } = options;
-    const request = { name, ...policy, ...(ifVersion === undefined ? {} : { ifVersion }) };
+    const request = { name, ...policy, ...defined({ ifVersion }) };
     // Idempotent, so it is safe to retry.
     return this.#masters.call(methods.setPolicy, request, { ...call, retryUnknown: true });
   }

@@ -3,6 +3,7 @@
  * the time a worker fetches it, and a reader that has got nothing yet may just as well have the new one.
  */
 
+import { defined } from "../base/defined.ts";
 import { isHeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 import type { HeadpondFile } from "./file.ts";
@@ -53,7 +54,7 @@ export async function probe(file: HeadpondFile, clock: Clock, signal: AbortSigna
   const reading = file.sendTo({ write: async () => {} }, { length: 1 });
   // It continues after the timeout, because the reader is about to need the same block.
   reading.catch(() => {});
-  const limit = { timeoutMs: reopenLimits.probeMs, ...(signal && { signal }) };
+  const limit = { timeoutMs: reopenLimits.probeMs, ...defined({ signal }) };
   await within(reading, clock, limit, `first byte of ${file.descriptor.path}`).catch((error: unknown) => {
     if (isCompacted(error)) throw error;
   });

@@ -1,5 +1,6 @@
 /** SDK for the membership of sites (docs/guides/sites.md). */
 
+import { defined } from "../base/defined.ts";
 import type { HomeStatus, SiteMembership } from "../base/status/site-membership.ts";
 import type { SiteInvitation } from "../rpc/master/sites.ts";
 import { masterService } from "../rpc/master-service.ts";
@@ -41,9 +42,7 @@ export class Sites {
     const { address, lifetimeMs, replace, ...call } = options;
     const request = {
       ...{ name, paths: [...paths] },
-      ...(address !== undefined && { address }),
-      ...(lifetimeMs !== undefined && { lifetimeMs }),
-      ...(replace !== undefined && { replace }),
+      ...defined({ address, lifetimeMs, replace }),
     };
     return this.#masters.call(methods.inviteSite, request, { ...call, retryUnknown: true });
   }

@@ -7,6 +7,7 @@
  * ETags.
  */
 
+import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../base/file.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
@@ -193,7 +194,7 @@ export class FilesGateway {
         exclusive,
         signal: request.signal,
         ...(ifMatch === undefined ? {} : { ifEtag: await etagToMatch(client, path, ifMatch, call) }),
-        ...(sizeBytes === undefined ? {} : { sizeBytes }),
+        ...defined({ sizeBytes }),
       });
     } catch (error) {
       if (exclusive && isHeadpondError(error, "already-exists")) return response.error(error, 412);

@@ -1,6 +1,7 @@
 /** Converts the configuration's `hub` section to the settings that servers and commands resolve model names with. */
 
 import type { Config } from "../base/config.ts";
+import { defined } from "../base/defined.ts";
 import type { HubSettings } from "../base/models/hub-settings.ts";
 import { parsePath } from "../base/path.ts";
 
@@ -12,6 +13,6 @@ export function hubSettingsOf(config: Config): HubSettings {
     endpoint: config["hub.endpoint"] ?? "off",
     allow: [...config["hub.allow"]],
     deny: [...config["hub.deny"]],
-    ...(tokenFile === undefined ? {} : { tokenFile }),
+    ...defined({ tokenFile }),
   };
 }

@@ -6,6 +6,7 @@
 
 import { formatAddress } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
+import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { type ClusterId, type MasterId, parseClusterId } from "../base/ids.ts";
 import { connect } from "../client/connect.ts";
@@ -222,7 +223,7 @@ export class Joining {
       clock,
       logger,
       clientName: `joining ${this.#id}`,
-      ...(partToken === undefined ? {} : { token: partToken }),
+      ...defined({ token: partToken }),
     });
     try {
       return await use(client.membership, signal);

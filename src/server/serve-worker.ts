@@ -4,6 +4,7 @@ import { randomBytes } from "node:crypto";
 import { type Address, formatAddress, isLoopback, parseAddressSetting } from "../base/address.ts";
 import { exposureWarning } from "../base/auth/exposure.ts";
 import type { Config } from "../base/config.ts";
+import { defined } from "../base/defined.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
@@ -101,7 +102,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       // The Hub mirror mounts on a client's first read, which must not end an upgrade's rollback.
       raiseFeatureLevel: false,
       clientName: `gateway of ${worker.id}`,
-      ...(runtime.partToken === undefined ? {} : { token: runtime.partToken }),
+      ...defined({ token: runtime.partToken }),
       clock,
       network,
       logger,
@@ -165,7 +166,7 @@ async function startWorker(
   });
   const id = config["worker.id"];
   const { partToken: token } = runtime;
-  const self = { software: version, role: "worker", name: id ?? "worker", ...(token === undefined ? {} : { token }) };
+  const self = { software: version, role: "worker", name: id ?? "worker", ...defined({ token }) };
   const running: { worker?: Worker } = {};
   // Do not register with a master of another cluster. One that responds before the worker exists is checked at
   // registration.

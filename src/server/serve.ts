@@ -3,6 +3,7 @@
 import { readFileSync } from "node:fs";
 import { CallerRates } from "../base/auth/caller-rates.ts";
 import type { Config } from "../base/config.ts";
+import { defined } from "../base/defined.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { Place } from "../base/place.ts";
 import { decodeTextFile } from "../base/text-file.ts";
@@ -169,6 +170,6 @@ export function openUnderStoreWith(
   metrics: Metrics,
   { place, threads }: { readonly place?: Place; readonly threads?: IoThreads | undefined } = {},
 ): OpenUnderStore {
-  const common = { clock, disk, network, logger, metrics, threads, guard, ...(place === undefined ? {} : { place }) };
+  const common = { clock, disk, network, logger, metrics, threads, guard, ...defined({ place }) };
   return async (uri, options) => openUnderStore(uri, options, { ...common, environment: process.env });
 }

@@ -1,6 +1,7 @@
 /** The worker's status, as reported to the masters and at `/v1/status`. */
 
 import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
+import { defined } from "../base/defined.ts";
 import type { PriceView } from "../base/egress/prices.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
@@ -126,7 +127,7 @@ export class WorkerStatus implements WorkerView {
         name: link.master.name,
         attached: link.isAttached,
         leads: link.leads,
-        ...(link.problem === undefined ? {} : { problem: link.problem }),
+        ...defined({ problem: link.problem }),
       })),
       workersVersion: members.version,
       originBytes: metrics.origin.totalBytes,
@@ -173,12 +174,12 @@ export class WorkerStatus implements WorkerView {
       ...(files === undefined
         ? {}
         : { shown: files.shown(), leases: files.leases.statuses(this.id), teamLeases: files.leases.ofTeams() }),
-      ...(limit === undefined ? {} : { limit }),
+      ...defined({ limit }),
       ...(arriving.length === 0 ? {} : { arriving: arriving.slice(0, arrivingReportedMax) }),
       pricesVersion: prices.current.version,
       ...(this.uploads === undefined ? {} : { uploads: this.uploads() }),
       ...(readers.length === 0 ? {} : { readers }),
-      ...(slowPeer === undefined ? {} : { slowPeer }),
+      ...defined({ slowPeer }),
       ...(originRequests.length === 0 ? {} : { originRequests }),
       ...(evictions.length === 0 ? {} : { evictions }),
     };

@@ -3,6 +3,8 @@
  * first paid tier applies. Ingress is free everywhere. docs/guides/egress-costs.md shows this table.
  */
 
+import { defined } from "../defined.ts";
+
 type PublicPrice = { readonly from: string; readonly to: string; readonly dollarsPerGb: number };
 
 export type PriceList = {
@@ -139,7 +141,7 @@ const oracle: PriceList = {
 const free = (cloud: string, from: string, page: string, readOn: string, readIn?: string): PriceList => ({
   cloud,
   page,
-  ...(readIn === undefined ? {} : { readIn }),
+  ...defined({ readIn }),
   readOn,
   note: "outbound bytes are free",
   links: [link(from, "*", 0)],

@@ -9,6 +9,7 @@
  *     .hub/                                  a cache of Hub clients that leads there
  */
 
+import { defined } from "../defined.ts";
 import { type HubRepository, isRepositoryNamePart, repositoryKinds } from "./hub-uri.ts";
 import { commitSource } from "./name.ts";
 
@@ -68,7 +69,7 @@ export function versionPath({ name, commit, subset }: VersionName): string {
 /** Parses a path that ends with a `versionPath`. */
 export function versionOfPath(path: string): VersionName | undefined {
   const [, name, commit = "", subset] = versionPattern.exec(path) ?? [];
-  return name === undefined ? undefined : { name, commit, ...(subset === undefined ? {} : { subset }) };
+  return name === undefined ? undefined : { name, commit, ...defined({ subset }) };
 }
 
 /** `org/name@ref` as the name of a link, in which `%2F` stands for a slash of the ref. */

@@ -1,5 +1,6 @@
 /** Shared by the `artifacts` commands: the options that select a set, its location, and restoring it. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { readCurrent } from "../../client/read-current.ts";
@@ -46,9 +47,9 @@ export async function keyOfFlags(
     engine: String(flags["engine"]),
     gpu: gpu.name,
     layout: String(flags["layout"]),
-    ...(labels === undefined ? {} : { labels }),
+    ...defined({ labels }),
   });
-  return { key, facts: { gpu: gpu.name, ...(gpu.driver === undefined ? {} : { driver: gpu.driver }) } };
+  return { key, facts: { gpu: gpu.name, ...defined({ driver: gpu.driver }) } };
 }
 
 /** Resolves the model version. A set is never used for another version. */

@@ -4,6 +4,7 @@
  */
 
 import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
@@ -74,7 +75,7 @@ export async function measureLoad(
       bytesPerSecond: Math.round(bytes / seconds),
       originBytes: job.originBytes,
       cpu: workers.flatMap(({ id }, i) => cpuUse(id, before[i]?.cpu, after[i]?.cpu)),
-      ...(error === undefined ? {} : { error }),
+      ...defined({ error }),
     };
   } finally {
     leftCached = await cleanUp(context, started, options).catch((error: unknown) => toHeadpondError(error).message);

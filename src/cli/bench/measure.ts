@@ -3,6 +3,7 @@
  * a measurement is reported with its error, and the rest continues.
  */
 
+import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { formatDuration } from "../../base/units.ts";
@@ -94,7 +95,7 @@ export async function measure(context: Context, plan: BenchPlan, options: BenchO
     ),
     links: links.map(({ item: { from, to }, result }) => ({ from, to, ...result })),
     origin: origin.map(({ item: { worker }, result }) => ({ worker, ...result })),
-    ...(load === undefined ? {} : { load }),
+    ...defined({ load }),
   };
 }
 

@@ -4,6 +4,7 @@
  */
 
 import type { LoadPlan, WorkerStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -95,7 +96,7 @@ export async function planBench(
     parts,
     links: links.map(({ dollars: _, ...link }) => link),
     origin: origin.map(({ worker, ranges }) => ({ worker: worker.id, ranges })),
-    ...(load === undefined ? {} : { load }),
+    ...defined({ load }),
     price: { ...prices, total: sum(Object.values(prices)), isKnown },
     problems,
   };

@@ -173,7 +173,7 @@ export class Context {
       clientName: localUser(),
       onFeatureLevelRaised: (change) => this.output.note(`this command ${describeRaise(change)}`),
       ...options,
-      ...(via === undefined ? {} : { via }),
+      ...defined({ via }),
       ...(via !== undefined && follow === false && timeoutMs && { timeoutMs: Math.max(timeoutMs, tunnelTimeoutMsMin) }),
       ...defined({ tls, token }),
     });

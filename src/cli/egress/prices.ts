@@ -2,6 +2,7 @@
 
 import type { Command } from "commander";
 import { nearestName } from "../../base/config.ts";
+import { defined } from "../../base/defined.ts";
 import { defaultPrices, natSource, priceLists, zonesSource } from "../../base/egress/default-prices.ts";
 import { formatDollars, parseDollarsPerGb, parseRate } from "../../base/egress/price-input.ts";
 import {
@@ -151,7 +152,7 @@ function pricesBetween({ version, links, places }: PriceState): readonly Counted
           from,
           to,
           dollarsPerGb: prices.dollarsPerGb(a, b),
-          ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
+          ...defined({ bytesPerSecond }),
           own: links.some((link) => link.from === source?.from && link.to === source.to),
           ...(prices.price(a, b, "region") === undefined ? { unknown: true as const } : {}),
         },

@@ -1,6 +1,7 @@
 /** `egress report`: traffic between locations and its cost, as a table, CSV or JSON. */
 
 import type { Command } from "commander";
+import { defined } from "../../base/defined.ts";
 import { csvOf } from "../../base/egress/csv.ts";
 import {
   type EgressGrouping,
@@ -56,9 +57,7 @@ export function addEgressReport(egress: Command, signal: AbortSignal): void {
           const statement = await one.client().egress.report(
             {
               by,
-              ...(sinceMs === undefined ? {} : { sinceMs }),
-              ...(untilMs === undefined ? {} : { untilMs }),
-              ...(path === undefined ? {} : { path }),
+              ...defined({ sinceMs, untilMs, path }),
             },
             { signal },
           );

@@ -3,6 +3,7 @@
 import { homedir } from "node:os";
 import { join, resolve } from "node:path";
 import { mayDo } from "../../base/auth/access.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
@@ -128,7 +129,7 @@ function connectAs({ context, credentials }: Pick<Parts, "context" | "credential
     masters: context.masters(),
     timeoutMs: context.timeoutMs,
     ...(credentials().token === undefined ? {} : { token: () => credentials().token ?? "" }),
-    ...(place === undefined ? {} : { place }),
+    ...defined({ place }),
     immutableOnUnavailable: true,
     raiseFeatureLevel: false,
   });

@@ -1,6 +1,7 @@
 /** Assembles the controller, and runs it until the command is stopped. */
 
 import { type Address, formatAddress } from "../../base/address.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { connect } from "../../client/connect.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
@@ -29,7 +30,7 @@ export async function runController(
   const registry = makeMetrics(runtime);
   await using client = connect({
     ...{ masters: context.masters(), clientName: "Kubernetes controller", clock, network, logger, timeoutMs },
-    ...(partToken === undefined ? {} : { token: partToken }),
+    ...defined({ token: partToken }),
     // Creating a resource must not end an upgrade's rollback.
     raiseFeatureLevel: false,
     // The kubelet starts the controller again.

@@ -2,6 +2,7 @@
 
 import { formatAddress, parseAddress } from "../../base/address.ts";
 import type { Config } from "../../base/config.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { parsePath } from "../../base/path.ts";
@@ -58,7 +59,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const connectAs = (token: ConnectOptions["token"]): HeadpondClient =>
     connect({
       ...{ masters: config["worker.masters"], clientName: `CSI driver of ${options.nodeName}`, clock, network, logger },
-      ...(token === undefined ? {} : { token }),
+      ...defined({ token }),
       timeoutMs: context.timeoutMs,
       // A pod's first use of the Hub mounts it, which must not end an upgrade's rollback.
       raiseFeatureLevel: false,

@@ -1,5 +1,6 @@
 /** `leases ls|release`: the leases that keep model directories on workers. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
@@ -70,7 +71,7 @@ async function filterOf(
   const worker = (word !== undefined && isOneCluster ? await workerIdOf(context, word) : word) as WorkerId | undefined;
   return {
     ...(model === undefined ? {} : { path: await allVersionsPath(context, model) }),
-    ...(worker === undefined ? {} : { worker }),
+    ...defined({ worker }),
   };
 }
 

@@ -147,7 +147,7 @@ async function policyOf(
     ...(flags["free"] === undefined ? {} : { freeAfterMs: free }),
     ...(flags["makeRoom"] === true ? { makeRoom: true } : {}),
     ...(flags["ttl"] === undefined ? {} : { ttlMs: parseDurationMs(String(flags["ttl"])) }),
-    ...(priority === undefined ? {} : { priority }),
+    ...defined({ priority }),
     ...(flags["alias"] === undefined ? {} : { alias: String(flags["alias"]).replace(/^@/, "") }),
     ...(flags["marker"] === undefined ? {} : { marker: String(flags["marker"]) }),
     ...selectionOfNames(named, selectionOfFlags(flags).selection),

@@ -1,5 +1,6 @@
 /** `why`: what a pod, a model, a worker or a load is waiting for, and what to do about it. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
@@ -111,7 +112,7 @@ function answerOf(waits: readonly Wait[], otherwise: string): Answer {
   const [first] = waits;
   if (first === undefined) return { cause: "none", message: otherwise, waits };
   const { cause, message, remedy } = first;
-  return { cause, message, ...(remedy === undefined ? {} : { remedy }), waits };
+  return { cause, message, ...defined({ remedy }), waits };
 }
 
 function some(names: readonly string[], count: number): string {

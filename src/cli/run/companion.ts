@@ -1,5 +1,6 @@
 /** Parses `--with MODEL[?weights=FORMAT&include=PATTERN&exclude=PATTERN]`. Pure. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -25,7 +26,7 @@ export function parseCompanion(text: string): Companion {
     values[key.toLowerCase() as keyof typeof values].push(...value.split(","));
   }
   const weights = values.weights.at(-1);
-  return { word, include: values.include, exclude: values.exclude, ...(weights === undefined ? {} : { weights }) };
+  return { word, include: values.include, exclude: values.exclude, ...defined({ weights }) };
 }
 
 /** `weightsDefault` applies unless the companion names a format, or includes files. Throws `invalid`. */

@@ -1,6 +1,7 @@
 /** `tokens`: manages the tokens and S3 keys that authenticate users and programs. */
 
 import { descendantsOf } from "../../base/auth/lineage.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
@@ -52,7 +53,7 @@ export function addTokens({ program, signal }: Commands): void {
               ...credential,
               name,
               groups: [...groups],
-              ...(only === undefined ? {} : { within: only }),
+              ...defined({ within: only }),
               ...(lifeMs === undefined ? {} : { expiresMs: context.clock.wallMs() + lifeMs }),
               ...(flags["part"] === true ? { isPart: true } : {}),
             },

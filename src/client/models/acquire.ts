@@ -1,6 +1,7 @@
 /** `client.acquireModel`: resolves a name, loads the model onto one worker, waits for its directory, and leases it. */
 
 import type { JobStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
@@ -65,7 +66,7 @@ export async function acquireModel(
   const worker = given ?? (await defaultWorker(client, parts, resolving));
   const wanted = { ...resolved, ...selectionOfNames([resolved], selected) };
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
-  const terms = { holder, key, ...(kind && { kind }), ...(onLost && { onLost }) };
+  const terms = { holder, key, ...defined({ kind, onLost }) };
   for (let attempt = 1; ; attempt++) {
     const exported = await exportModel({ client, directories, worker, options }, wanted, attempt > 1);
     try {
@@ -111,7 +112,7 @@ function isRefusedByMasters(error: unknown): boolean {
 /** Returns the path that was loaded. It differs from an alias, which may move meanwhile. */
 async function load({ client, worker, options }: Export, { path, selection }: ResolvedModel): Promise<Path> {
   const call = options.signal === undefined ? {} : { signal: options.signal };
-  const job = await client.load(path, { to: `worker=${worker}`, ...call, ...(selection && { selection }) });
+  const job = await client.load(path, { to: `worker=${worker}`, ...call, ...defined({ selection }) });
   const { id, state, failed, reason = state } = await (options.follow?.(job) ?? job.done(call));
   if (state === "succeeded") return job.plan.path;
   const [first] = failed;

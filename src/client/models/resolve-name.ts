@@ -3,6 +3,7 @@
  * settings, presents the caller's Hub token where it is needed, and says in its errors where it looked.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { parseModelPath } from "../../base/models/aliases.ts";
@@ -103,7 +104,7 @@ export async function resolveModel(
   return {
     ...(named.isHubOnly ? await locateOnHub(lookup, named) : await locate(lookup, named)),
     name: repository.name,
-    ...(revision === undefined ? {} : { revision }),
+    ...defined({ revision }),
     ...(quantization === undefined ? {} : { selection: { weights: `gguf:${quantization}` } }),
   };
 }
@@ -149,7 +150,7 @@ async function locatePath(lookup: Lookup, relative: string): Promise<ResolvedMod
   if (!isRepositoryNamePart(word)) return { path, source: "cluster" };
   const repository = { kind: "model", name: word } as const;
   const found = await locateInCluster(lookup, repository, revision, path, undefined);
-  if (found !== undefined) return { ...found, ...(revision === undefined ? {} : { revision }) };
+  if (found !== undefined) return { ...found, ...defined({ revision }) };
   if (lookup.offline) return { path, source: "cluster" };
   throw new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}, and ${withoutOrganisation(word)}`);
 }

@@ -1,5 +1,6 @@
 /** Makes a new mount: attaches it, answers the kernel's INIT, and creates its state. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -51,7 +52,7 @@ export async function createMount(mount: NewMount): Promise<MountDescriptors> {
     const record: MountRecord = {
       ...{ id: crypto.randomUUID(), directory, source, view, options, method, kernel },
       ...(attached === undefined ? {} : { device: attached.device }),
-      ...(socket === undefined ? {} : { socket }),
+      ...defined({ socket }),
       ...(kernel.passthrough ? {} : { noPassthrough }),
       readAheadBytes: isTuned ? transferBytesMax : defaultReadAheadBytes,
     };

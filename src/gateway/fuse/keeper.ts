@@ -4,6 +4,7 @@
  * inspecting callers. It never touches the mount itself, and needs no network.
  */
 
+import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -102,7 +103,7 @@ export class Keeper {
       state: isSilent ? "paused" : this.#state,
       ...(server === undefined ? { reason: isSilent ? "the server does not respond" : this.#reason } : { server }),
       passthrough: kernel.passthrough,
-      ...(passthroughProblem === undefined ? {} : { passthroughProblem }),
+      ...defined({ passthroughProblem }),
       keeper: { pid: process.pid, version },
     };
   }

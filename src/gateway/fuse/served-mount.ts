@@ -1,5 +1,6 @@
 /** One mount in its server: builds the file system on the mount's state, and links it to the current keeper. */
 
+import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
@@ -159,7 +160,7 @@ export class ServedMount {
       describeThread: async (pid) => (await this.#requireKeeper().call("describeThread", pid)).value ?? undefined,
       onEnded,
     });
-    this.#serving = { fileSystem, session, ...(prefetcher && { prefetcher }) };
+    this.#serving = { fileSystem, session, ...defined({ prefetcher }) };
     fileSystem.files.closeUnusedBackings();
     if (this.#closing.signal.aborted) return;
     session.start();
@@ -187,7 +188,7 @@ export class ServedMount {
       openFiles: { passthrough, cached: cached + handles },
       ...(unpublished && { unpublished }),
       waitingRequests: session?.waitingCount ?? 0,
-      ...(slowest === undefined ? {} : { slowest }),
+      ...defined({ slowest }),
       problems: session?.problems ?? [],
     };
   }
@@ -256,7 +257,7 @@ export class ServedMount {
       let commit = commits.rows.get(view.path);
       if (commit === undefined) {
         const { signal } = this.#closing;
-        const call = { signal, ...(view.selection && { selection: view.selection }) };
+        const call = { signal, ...defined({ selection: view.selection }) };
         const ask = () => access.client.revision(view.path, view.commit, call);
         commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
         commits.set(view.path, commit);

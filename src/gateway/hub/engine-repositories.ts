@@ -5,6 +5,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
@@ -207,7 +208,7 @@ export class EngineRepositories {
   ): Promise<FoundRevision | undefined> {
     const settings = await this.#hubSettings(client);
     const mount = new HubMount(client, settings, call);
-    const options = { ...call, hub: settings, ...(hubToken === undefined ? {} : { hubToken }) };
+    const options = { ...call, hub: settings, ...defined({ hubToken }) };
     const hub: HubLookup = {
       directory: () => mount.directory(repository),
       snapshot: async () => {

@@ -7,6 +7,7 @@
  * proxy may not be able to use a next-page URL. Uploads and accounts are not supported.
  */
 
+import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -220,6 +221,6 @@ function preflight({ headers }: HttpRequest, response: HttpResponse): void {
   response.empty(204, {
     "access-control-allow-methods": "GET, HEAD, POST, OPTIONS",
     "access-control-max-age": 86_400,
-    ...(requested === undefined ? {} : { "access-control-allow-headers": requested }),
+    ...defined({ "access-control-allow-headers": requested }),
   });
 }

@@ -5,6 +5,7 @@
  * that is not in use yet (an unfinished roll). Every other irregularity is damage.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
@@ -82,7 +83,7 @@ export function throwFinding(finding: Finding): void {
 
 export function corruption(damage: Omit<Finding, "severity">): HeadpondError {
   const { file, offset, index } = damage;
-  const details = { file, offset, ...(index === undefined ? {} : { index }) };
+  const details = { file, offset, ...defined({ index }) };
   return new HeadpondError("corrupt", describeFinding(damage), { details });
 }
 

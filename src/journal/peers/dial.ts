@@ -1,6 +1,7 @@
 /** One connection attempt to a peer: dial, handshake, and wait until the connection ends. */
 
 import type { Address } from "../../base/address.ts";
+import { defined } from "../../base/defined.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Connection, Network } from "../../io/network.ts";
 import { PeerConnection } from "./connection.ts";
@@ -71,7 +72,7 @@ function greet(options: DialOptions, stream: Connection, signal: AbortSignal): P
     connection.onClose = (reason) => {
       timer.clear();
       signal.removeEventListener("abort", onAbort);
-      resolve({ wasOpen, reason, ...(refusal === undefined ? {} : { refusal }) });
+      resolve({ wasOpen, reason, ...defined({ refusal }) });
     };
     connection.onFrame = ({ kind, head }) => {
       if (kind === frameKind.refusal) {

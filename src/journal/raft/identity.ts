@@ -7,6 +7,7 @@
  * that has established this informs the others (docs/internals/raft-journal.md).
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import type { Disk } from "../../io/disk/disk.ts";
@@ -126,7 +127,7 @@ export class RaftIdentity {
   get self(): PeerIdentity {
     const { id, incarnation } = this.#file;
     const address = this.#address;
-    return { clusterId: this.#clusterId, id, incarnation, ...(address === undefined ? {} : { address }) };
+    return { clusterId: this.#clusterId, id, incarnation, ...defined({ address }) };
   }
 
   get founders(): Configuration | undefined {

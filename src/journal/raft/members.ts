@@ -4,6 +4,7 @@
  */
 
 import { type Address, parseAddress } from "../../base/address.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -424,8 +425,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
       const member: MemberDescription = {
         address: this.#foundAt(id) ?? before.address,
         incarnation: isSelf ? identity.self.incarnation : identity.incarnationOf(id, configuration),
-        ...(rpc === undefined ? {} : { rpc }),
-        ...(http === undefined ? {} : { http }),
+        ...defined({ rpc, http }),
       };
       const isSame =
         member.address === before.address &&

@@ -1,5 +1,6 @@
 /** The members of a shared journal, as seen by the election. Masters join and leave without a membership change. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Candidate, Election } from "../election/election.ts";
@@ -51,7 +52,7 @@ export class SharedMembers {
 
   get election(): NonNullable<JournalStatus["election"]> {
     const { connected, candidates, problem } = this.#options.election.view;
-    return { connected, candidates: candidates.length, ...(problem === undefined ? {} : { problem }) };
+    return { connected, candidates: candidates.length, ...defined({ problem }) };
   }
 
   /** The leader's RPC address, `host:port`. */

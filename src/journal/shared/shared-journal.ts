@@ -8,6 +8,7 @@
  */
 
 import { assert } from "../../base/assert.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Entry, Journal, JournalCluster, JournalStatus, Proposed, Role, SavedCheckpoint } from "../journal.ts";
@@ -199,7 +200,7 @@ export class SharedJournal<Result> implements Journal<Result> {
       appliedIndex: index,
       checkpointIndex: parts?.records.newest?.index ?? 0,
       bytes: parts?.history.bytes ?? 0,
-      election: { ...(noSpace === undefined ? {} : { problem: noSpace }), ...this.#members.election },
+      election: { ...defined({ problem: noSpace }), ...this.#members.election },
     };
   }
 

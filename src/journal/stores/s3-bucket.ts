@@ -6,6 +6,7 @@
  */
 
 import { ListObjectsV2Command } from "@aws-sdk/client-s3";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -115,7 +116,7 @@ class S3Protocol implements BucketProtocol {
         Prefix: this.#connection.childPrefix(directory),
         Delimiter: "/",
         MaxKeys: Math.min(listPageMax, limit - found.length),
-        ...(token === undefined ? {} : { ContinuationToken: token }),
+        ...defined({ ContinuationToken: token }),
         ...(token !== undefined || startAfter === "" ? {} : { StartAfter: this.#connection.objectKey(startAfter) }),
       });
       const page = await this.#requests.gate.run("list", call.signal, async () => {

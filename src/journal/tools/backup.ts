@@ -6,6 +6,7 @@
  * A backup contains the mounts' secrets, encrypted or not as in the journal. Protect it accordingly.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
@@ -128,7 +129,7 @@ export class BackupWriter {
       formatVersion,
       ...rest,
       logBytes: this.#logBytes,
-      ...(checkpoint === undefined ? {} : { checkpoint }),
+      ...defined({ checkpoint }),
     };
     await writeCheckedJson(this.#disk, this.#directory, aboutName, value);
   }
@@ -152,7 +153,7 @@ export async function openBackup(disk: Disk, directory: string): Promise<Backup>
   }
   const fields = value as unknown as BackupAbout & { readonly logBytes: number };
   const { clusterId, master, createdMs, checkpoint, toIndex, logBytes, usesTls } = fields;
-  const about = { clusterId, master, createdMs, checkpoint, toIndex, ...(usesTls === undefined ? {} : { usesTls }) };
+  const about = { clusterId, master, createdMs, checkpoint, toIndex, ...defined({ usesTls }) };
   return {
     about,
     statePath: statePath(directory),

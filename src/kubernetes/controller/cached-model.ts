@@ -117,7 +117,7 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     owner: ownerOf(resource),
     ...defined({ keep, priority, alias, selection }),
     ...(sites === undefined ? {} : { sites: [...sites] }),
-    ...(siteTo === undefined ? {} : { siteTo }),
+    ...defined({ siteTo }),
     ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),
   };
 }

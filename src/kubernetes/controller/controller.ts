@@ -7,6 +7,7 @@
 
 import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { type HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type PendingPod, podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -139,7 +140,7 @@ export class Controller {
   async #report(): Promise<void> {
     const { client, objects, signal } = this.#deps;
     const problem = this.#failure?.message.slice(0, podLimits.detailCharactersMax);
-    const report = { pods: [...objects.pendingPods], ...(problem === undefined ? {} : { problem }) };
+    const report = { pods: [...objects.pendingPods], ...defined({ problem }) };
     // Briefly, so that an outage of the masters does not delay startup taints any further.
     await client.reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs }).catch((error: unknown) => {
       if (!isHeadpondError(error, "unsupported")) throw error;

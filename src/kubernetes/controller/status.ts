@@ -1,6 +1,7 @@
 /** Computes the status of a `CachedModel` from the masters' current state. Nothing but transition times carries over. Pure. */
 
 import type { JobStatus, WorkerStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { type Area, areasOf, parseSpread } from "../../base/models/placement.ts";
@@ -155,7 +156,7 @@ function progressOf(
   const loadedBytes = [...awaited].reduce((sum, id) => sum + (loaded.get(id) ?? 0), readyNodes * sizeBytes);
   const pendingNodes = Array.from(awaited, (name): PendingNode => {
     const error = loaded.has(name) ? undefined : errors.get(name);
-    return { name, percent: percentOf(loaded.get(name) ?? 0, sizeBytes), ...(error === undefined ? {} : { error }) };
+    return { name, percent: percentOf(loaded.get(name) ?? 0, sizeBytes), ...defined({ error }) };
   }).sort((a, b) => Number("error" in b) - Number("error" in a) || a.percent - b.percent || (a.name < b.name ? -1 : 1));
   const active = running.filter((job) => job.workers.some(({ worker }) => awaited.has(worker)));
   const estimates = active.flatMap(({ etaSeconds }) => etaSeconds ?? []);

@@ -5,6 +5,7 @@
 
 import { maySee } from "../../base/auth/access.ts";
 import type { JobStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { type ErrorCode, errorTable, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
@@ -54,7 +55,7 @@ export class ModelAccess {
       await this.#requireGrant(pod, spec, signal);
       const resolved = await this.#resolve(pod, spec, hubToken, signal);
       const path = await currentPath(pod, resolved, { signal });
-      await pod.authorize(path, { to: "bytes", signal, ...(hubToken === undefined ? {} : { token: hubToken }) });
+      await pod.authorize(path, { to: "bytes", signal, ...defined({ token: hubToken }) });
       const model = await this.#directories(signal).model(path, spec.selection);
       const name = repositoryName(model.path, this.#deps.hubRoot)?.name;
       if (name === undefined) {
@@ -65,7 +66,7 @@ export class ModelAccess {
         path,
         // A version directory is a revision of its repository.
         name: resolved.name ?? name.split("/").slice(0, 2).join("/"),
-        ...(resolved.revision === undefined ? {} : { revision: resolved.revision }),
+        ...defined({ revision: resolved.revision }),
         ...fixedCommitOf(resolved),
         ...(resolved.source === "hub" ? { hubUri: `hf://${resolved.name}@${resolved.commit}` } : {}),
       };
@@ -117,7 +118,7 @@ export class ModelAccess {
       job,
       signal,
       timeoutMs: modelAccessLimits.whyMs,
-      ...(pod === undefined ? {} : { waitingPod: pod }),
+      ...defined({ waitingPod: pod }),
     };
     try {
       return (await node.why({ ...options, worker: await worker() }))[0];
@@ -190,7 +191,7 @@ export class ModelAccess {
     signal: AbortSignal,
   ): Promise<ResolvedModel> {
     const { node } = this.#deps;
-    const options = { signal, ...(hubToken === undefined ? {} : { hubToken }) };
+    const options = { signal, ...defined({ hubToken }) };
     try {
       return await pod.resolveModel(model, options);
     } catch (error) {

@@ -6,6 +6,7 @@
  * model's directory is later mounted over it, and is seen by the containers that start after that.
  */
 
+import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { directoryOfRepository, refPath, snapshotPath } from "../../base/models/hub-layout.ts";
 import { commitPattern } from "../../base/models/name.ts";
@@ -79,7 +80,7 @@ export class VolumeMounts {
     const { id, target, spec, pod } = volume;
     const view = {
       ...{ path: pinned.path, commit: pinned.version },
-      ...(spec.selection && { selection: spec.selection }),
+      ...defined({ selection: spec.selection }),
       ...(pod && { pod: `${pod.namespace}/${pod.name}` }),
     };
     const directory = await this.requireLazy().create(target, { source: spec.model, view, hubToken }, signal);

@@ -1,5 +1,6 @@
 /** Validates the kubelet's requests, and turns a volume's attributes into a specification. Pure. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { splitQuantization } from "../../base/models/name.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
@@ -93,7 +94,7 @@ function parseAttributes(context: Readonly<Record<string, string>>): VolumeSpec 
   if (isLazy && waits) throw invalid('a volume with mode: lazy does not wait for its model: remove wait: "true"');
   return {
     model,
-    ...(selection === undefined ? {} : { selection }),
+    ...defined({ selection }),
     layout: choice("layout", "flat", "hub"),
     waits,
     ...(isLazy ? { isLazy } : {}),

@@ -6,6 +6,7 @@
 
 import { anonymousCaller, type Caller, contains, type Limit } from "../../base/auth/access.ts";
 import { descendantsOf, expiryOf, generationsMax, lineageOf } from "../../base/auth/lineage.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
@@ -115,7 +116,7 @@ export class AccessService {
     );
     return {
       kind: "change-access",
-      ...(isOn === undefined ? {} : { isOn }),
+      ...defined({ isOn }),
       // A kept credential is replaced by a copy without its parent.
       removeCredentials: [...removed, ...kept.map(({ id }) => id)],
       addCredentials: [
@@ -184,9 +185,7 @@ export class AccessService {
     return {
       // A JSON request can carry additional fields, which must not reach the state.
       ...{ id, name, groups },
-      ...(hash === undefined ? {} : { hash }),
-      ...(expiresMs === undefined ? {} : { expiresMs }),
-      ...(isPart === undefined ? {} : { isPart }),
+      ...defined({ hash, expiresMs, isPart }),
       ...(secret === undefined ? {} : { sealed: this.#deps.secrets.seal(secret, accessKeyContext(id)) }),
       ...(within === undefined ? {} : { within: within.map(({ right, path }) => ({ right, path: parsePath(path) })) }),
       ...this.#originOf(name, requester, removed),
@@ -280,9 +279,8 @@ function infoOf(
     isPart,
     madeMs,
     madeBy,
-    ...(within === undefined ? {} : { within }),
+    ...defined({ within }),
     ...(expiresMs === Number.POSITIVE_INFINITY ? {} : { expiresMs }),
-    ...(madeWith === undefined ? {} : { madeWith }),
-    ...(usedMs === undefined ? {} : { usedMs }),
+    ...defined({ madeWith, usedMs }),
   };
 }

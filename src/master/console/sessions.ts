@@ -4,6 +4,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { defined } from "../../base/defined.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import { parseAuthorization } from "../../io/http/shown-tokens.ts";
@@ -68,7 +69,7 @@ export function contextOf(request: HttpRequest, session?: PageSession): RequestC
     deadlineMs: Number.POSITIVE_INFINITY,
     remainingMs: () => Number.POSITIVE_INFINITY,
     remote: request.remote,
-    peer: { software: "http", role: "client", name: request.remote, ...(token === undefined ? {} : { token }) },
+    peer: { software: "http", role: "client", name: request.remote, ...defined({ token }) },
     certificate: request.certificate,
   };
 }

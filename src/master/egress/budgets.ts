@@ -8,6 +8,7 @@
  * The recorder makes all changes, serially. The cache here is built from the ledger on first use and after any failure.
  */
 
+import { defined } from "../../base/defined.ts";
 import {
   amountOf,
   type BudgetAllowance,
@@ -256,7 +257,7 @@ export class EgressBudgets {
         ? { spentDollars: 0, limitDollars: 0, spentBytes: spent, limitBytes: limit }
         : { spentDollars: spent / 1e6, limitDollars: limit / 1e6 };
     logger.warn(state === "near" ? "a budget is nearly spent" : "a budget is spent", { budget: name, ...amounts });
-    notices.emit({ kind: "budget", budget: name, ...amounts, state, ...(reason === undefined ? {} : { reason }) });
+    notices.emit({ kind: "budget", budget: name, ...amounts, state, ...defined({ reason }) });
     this.#record(spending.budget, { ...history, notified: state });
     return status;
   }

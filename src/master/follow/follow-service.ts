@@ -1,5 +1,6 @@
 /** RPC handlers at home: the long poll of a site, its report, and the view of all reports. */
 
+import { defined } from "../../base/defined.ts";
 import { parsePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -64,6 +65,6 @@ export class FollowService {
 
   reports({ path }: Request<"siteReports">): Reply<"siteReports"> {
     const { status: home } = this.#deps.follower;
-    return { sites: this.#deps.tracker.views(path === undefined ? undefined : parsePath(path)), ...(home && { home }) };
+    return { sites: this.#deps.tracker.views(path === undefined ? undefined : parsePath(path)), ...defined({ home }) };
   }
 }

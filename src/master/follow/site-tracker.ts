@@ -4,6 +4,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { defined } from "../../base/defined.ts";
 import { drivesSite, type SiteRollout, type StoredPolicy } from "../../base/models/policies.ts";
 import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import {
@@ -112,7 +113,7 @@ export class SiteTracker {
         name,
         paths: [...paths],
         ...this.#stateOf(tracked),
-        ...(tracked.health && { health: tracked.health }),
+        ...defined({ health: tracked.health }),
         versions,
         ...(this.isCloned(name) && { isCloned: true }),
       };

@@ -4,6 +4,7 @@
  * (https://learn.microsoft.com/azure/event-grid/end-point-validation-event-grid-events-schema).
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Change, ChangeMessage } from "./change-notices.ts";
 import { type Fields, fields, text } from "./fields.ts";
@@ -16,7 +17,7 @@ export function readAzureEvents(body: unknown): ChangeMessage {
     return { changes: [], reply: { validationResponse: fields(first["data"])["validationCode"] } };
   }
   const id = events.length === 1 ? text(first["id"]) : undefined;
-  return { ...(id === undefined ? {} : { id }), changes: events.flatMap(changesOf) };
+  return { ...defined({ id }), changes: events.flatMap(changesOf) };
 }
 
 function typeOf(event: Fields): string | undefined {

@@ -4,6 +4,7 @@
  * (https://docs.cloud.google.com/storage/docs/pubsub-notifications). An unwrapped one is the object resource itself.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { ChangeMessage } from "./change-notices.ts";
 import { fields, text } from "./fields.ts";
@@ -18,5 +19,5 @@ export function readGoogleEvents(body: unknown): ChangeMessage {
     throw new HeadpondError("invalid", "not a Cloud Storage notification: bucketId or objectId is missing");
   }
   const id = text(messageId);
-  return { ...(id === undefined ? {} : { id }), changes: [{ place: { store: "gs", bucket, key } }] };
+  return { ...defined({ id }), changes: [{ place: { store: "gs", bucket, key } }] };
 }

@@ -1,5 +1,6 @@
 /** RPC handlers that list, add, remove and test webhooks, and that run refreshes forwarded by standbys. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import type { HookStatus, NewHook } from "../../rpc/hook-schemas.ts";
@@ -94,7 +95,7 @@ export class HookService {
     if (match !== undefined) checkPattern(match);
     const shown = shownUrl(url);
     const sealed = store.seal(name, JSON.stringify({ url, secret }));
-    return { direction: "out", sealed, shownUrl: shown, on, ...(match === undefined ? {} : { match }), format };
+    return { direction: "out", sealed, shownUrl: shown, on, ...defined({ match }), format };
   }
 
   #status(name: string, hook: Hook): HookStatus {
@@ -114,7 +115,7 @@ export class HookService {
       state: last === undefined ? "idle" : states[last.state],
       url,
       on: [...on],
-      ...(match === undefined ? {} : { match }),
+      ...defined({ match }),
       format,
       waiting: delivery?.waiting ?? 0,
       givenUp: last?.givenUp ?? 0,
@@ -141,9 +142,9 @@ function incomingHook(
     direction: "in",
     path,
     kind,
-    ...(hash === undefined ? {} : { hash }),
+    ...defined({ hash }),
     ...(secret === undefined ? {} : { sealed: store.seal(name, secret) }),
-    ...(account === undefined ? {} : { account }),
+    ...defined({ account }),
   };
 }
 

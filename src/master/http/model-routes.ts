@@ -1,6 +1,7 @@
 /** Routes that resolve a model's name and lease its directory, for programs without the SDK (docs/guides/python.md). */
 
 import type { Static } from "typebox";
+import { defined } from "../../base/defined.ts";
 import { holderLengthMax, LeaseKind, LeaseStatus, leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { FileSelection } from "../../base/models/selection-schema.ts";
 import { oneOf, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
@@ -72,8 +73,8 @@ export const modelRoutes: readonly Route[] = [
         durationMs,
         key = crypto.randomUUID(),
       } = body as Static<typeof AcquireRequest>;
-      const chosen = { ...(worker && { worker }), ...(selection && { selection }), ...(kind && { kind }) };
-      const terms = { holder, key, ...chosen, ...(durationMs === undefined ? {} : { durationMs }) };
+      const chosen = { ...(worker && { worker }), ...defined({ selection, kind }) };
+      const terms = { holder, key, ...chosen, ...defined({ durationMs }) };
       return { ...(await models.acquire(model, terms)), key };
     },
   },

@@ -78,7 +78,7 @@ export function endedDocument(run: JobRun, { state, reason, nowMs, timeMs }: Job
   const { baseFiles: _baseFiles, ...kept } = run.document;
   return {
     ...kept,
-    ...(run.traffic && { traffic: run.traffic }),
+    ...defined({ traffic: run.traffic }),
     state,
     finishedMs,
     failed: [...run.failures],

@@ -8,6 +8,7 @@
 import { present } from "../../base/assert.ts";
 import { blockCount } from "../../base/blocks.ts";
 import type { LoadPlan } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { Domains } from "../../base/egress/domains.ts";
 import { defaultTable, ownNetwork, type PriceLocation, Prices } from "../../base/egress/prices.ts";
@@ -224,10 +225,10 @@ export class LoadPlanner {
       workers: plannedWorkers,
       problems,
       ...(leftOut > 0 ? { inexpressible: leftOut } : {}),
-      ...(egress === undefined ? {} : { egress }),
+      ...defined({ egress }),
       ...(exceeded.length === 0 ? {} : { exceeded }),
       ...(unpriced.length === 0 ? {} : { unpriced }),
-      ...(encoding === undefined ? {} : { encoding }),
+      ...defined({ encoding }),
     };
   }
 

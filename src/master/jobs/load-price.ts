@@ -5,6 +5,7 @@
 
 import type { LoadPlan } from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
+import { defined } from "../../base/defined.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { isWorthEncoding, isWorthEncodingFromCluster } from "../../base/egress/encoding.ts";
@@ -122,7 +123,7 @@ export class LoadPrice {
         .map(({ from, to, bytes }) => ({ from, to, bytes: Math.round(bytes) })),
       originBytes: Math.round(originBytes),
       ...this.#savings(all, wireRatio),
-      ...(slowest === undefined ? {} : { slowest }),
+      ...defined({ slowest }),
       ...(micros + copiesMicros === 0
         ? {}
         : {

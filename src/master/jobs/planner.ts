@@ -4,6 +4,7 @@
  */
 
 import type { LoadPlan } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { locationOfPlace } from "../../base/egress/prices.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -120,7 +121,7 @@ export class JobPlanner {
         quotaProblem: () => charge.check(id),
         owners: () => quotas?.owners(id, charge.team),
         encodes,
-        ...(fileBytesMax === undefined ? {} : { fileBytesMax }),
+        ...defined({ fileBytesMax }),
         promisedBytes: (except) => (promisedBytes?.(id, except) ?? 0) + this.#acceptedBytes(id, except),
       };
     });
@@ -143,7 +144,7 @@ export class JobPlanner {
     if (plan.files === 0 || plan.workers.length === 0) planner.refuseProblems(plan);
     const queuedBytes = (worker: WorkerId): number => given.queuedBytes(worker, files);
     const { path, bytes, base } = plan;
-    return { path, bytes, ...estimateLoad({ ...given, planner, rates, queuedBytes }), ...(base && { base }) };
+    return { path, bytes, ...estimateLoad({ ...given, planner, rates, queuedBytes }), ...defined({ base }) };
   }
 
   /**
@@ -243,7 +244,7 @@ export class JobPlanner {
         ? this.#autoEstimate(path, all)
         : { skipped: skippedOf(all, files), ...this.#unmatched(path, all, selection) };
     const budget = this.#deps.originBudgetOf?.(path);
-    const rates = { ...this.#deps.rates, ...(budget === undefined ? {} : { originBudgetBytesPerSecond: budget }) };
+    const rates = { ...this.#deps.rates, ...defined({ originBudgetBytesPerSecond: budget }) };
     const { quotas } = this.#deps;
     await quotas?.prepare(team, signal);
     const charge: Charge = { team, check: () => undefined };
@@ -289,7 +290,7 @@ export class JobPlanner {
       live: this.#plannedWorkers(given.to, charge),
       blockMap,
       domains: registry.domains,
-      ...(prices === undefined ? {} : { prices }),
+      ...defined({ prices }),
     });
     await slices.forEach(files, (file) => planner.add(file), signal);
     return planner;
@@ -327,7 +328,7 @@ export class JobPlanner {
 
 function plannedBase({ path }: BaseModel, survey: Survey | undefined): PlannedBase {
   if (survey === undefined) return { path, files: 0, unused: "not-encoded" };
-  return { path, files: survey.bases.size, ...(survey.unused === undefined ? {} : { unused: survey.unused }) };
+  return { path, files: survey.bases.size, ...defined({ unused: survey.unused }) };
 }
 
 function baseFilesOf(survey: Survey | undefined): Pick<JobDocument, "baseFiles"> {

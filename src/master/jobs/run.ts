@@ -9,6 +9,7 @@
 
 import { present } from "../../base/assert.ts";
 import type { JobFailure, JobStatus, JobWorkerProgress, WireTraffic } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
 import { errorTable, isErrorCode } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -484,7 +485,7 @@ export class JobRun {
     for (const { id, incarnation, originAbsolute, originCounted } of this.#parts.values()) {
       if (incarnation !== "") origin[id] = { incarnation, absolute: originAbsolute, counted: originCounted };
     }
-    return { origin, relayed: this.#relayedOriginBytes, ...(this.#traffic && { traffic: this.#traffic }) };
+    return { origin, relayed: this.#relayedOriginBytes, ...defined({ traffic: this.#traffic }) };
   }
 
   get relayedOriginBytes(): number {

@@ -44,19 +44,19 @@ export function jobStatus(
       numbers,
     ),
     boundSeconds: plan.boundSeconds,
-    ...(numbers.etaSeconds === undefined ? {} : { etaSeconds: numbers.etaSeconds }),
+    ...defined({ etaSeconds: numbers.etaSeconds }),
     originBytes,
     originAmplification: amplification(originBytes, plan),
     workers: [...numbers.workers],
     failed: [...numbers.failed],
-    ...(document.reason === undefined ? {} : { reason: document.reason }),
+    ...defined({ reason: document.reason }),
     ...(plan.egress === undefined
       ? {}
       : { plannedDollars: plan.egress.dollars, copiesDollars: plan.egress.copiesDollars }),
-    ...(document.selection === undefined ? {} : { selection: document.selection }),
+    ...defined({ selection: document.selection }),
     ...(document.planError === undefined ? {} : { errorCode: document.planError.code }),
     ...(traffic === undefined || traffic.wireBytes === traffic.plainBytes ? {} : { encoding: traffic }),
-    ...(entryWorker === undefined ? {} : { entryWorker }),
+    ...defined({ entryWorker }),
   };
 }
 

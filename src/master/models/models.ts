@@ -5,6 +5,7 @@
  */
 
 import type { ModelStatus, SelectionStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -254,7 +255,7 @@ export class Models {
         (model) => model.subset === wanted && (model.commit === commit || path.endsWith(model.commit)),
       );
       if (there === undefined) return {};
-      return { directory: there.directory, ...(there.inUse === undefined ? {} : { inUse: there.inUse }) };
+      return { directory: there.directory, ...defined({ inUse: there.inUse }) };
     };
     const selections = subsets
       .filter((each) => complete >= each.files.length && this.#hasAll(id, each.files))

@@ -1,6 +1,7 @@
 /** RPC handlers that list, switch and remove aliases. The target of an alias must exist. */
 
 import type { Revision } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
@@ -71,7 +72,7 @@ export class AliasService {
       return aliases.await(path, { ...to, by }, request.ifVersion);
     }
     const heldAt = await newestFor(path, context.signal);
-    return aliases.switch(path, to, { by, ...version, ...(heldAt === undefined ? {} : { heldAt }) });
+    return aliases.switch(path, to, { by, ...version, ...defined({ heldAt }) });
   }
 
   async remove(request: Request<"removeAlias">): Promise<Reply<"removeAlias">> {

@@ -3,6 +3,7 @@
  * Repeating a completed request returns the same result.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import {
   type Alias,
@@ -125,7 +126,7 @@ export class AliasStore {
         path,
         target: to,
         version: (now?.version ?? 0) + 1,
-        ...(heldAt === undefined ? {} : { heldAt }),
+        ...defined({ heldAt }),
         history: isThere ? history : [...history, step].slice(-historyMax),
         // After a site has left, home may take its aliases back, unless they have since been set in another store.
         ...(now?.isFromHome === true && this.#home?.isOwnStore(to.path) === false && { isFromHome: true }),
@@ -142,7 +143,7 @@ export class AliasStore {
       if (isSameVersion(now.next, next, series)) return now;
       checkVersion(path, now, ifVersion);
       const { next: _before, ...rest } = now;
-      return { ...rest, version: now.version + 1, ...(next === undefined ? {} : { next }) };
+      return { ...rest, version: now.version + 1, ...defined({ next }) };
     }) as Promise<Alias>;
   }
 

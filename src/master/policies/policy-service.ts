@@ -207,7 +207,7 @@ export class PolicyService {
             ...defined({ policy, reason }),
             ...(obstacle === undefined || alias === undefined || names.includes(alias) ? {} : { blocks: alias }),
             ...(obstacle === undefined ? {} : { cause: obstacle.cause }),
-            ...(alias === undefined ? {} : { policyAlias: alias }),
+            ...defined({ policyAlias: alias }),
             ...(sites.length === 0 ? {} : { sites }),
           };
         });
@@ -229,7 +229,7 @@ export class PolicyService {
       return {
         ...model,
         ...(names.length === 0 ? {} : { aliases: names }),
-        ...(policy === undefined ? {} : { policy }),
+        ...defined({ policy }),
       };
     });
   }
@@ -258,7 +258,7 @@ export class PolicyService {
 
   async #priced(step: PlannedStep, selection: FileSelection | undefined, signal: AbortSignal): Promise<PlannedStep> {
     try {
-      const request = { path: step.path, to: `worker=${step.workers.join("|")}`, ...(selection && { selection }) };
+      const request = { path: step.path, to: `worker=${step.workers.join("|")}`, ...defined({ selection }) };
       const plan = await this.#deps.jobs.plan(request, signal);
       const { bytes, cachedBytes, originBytes, workers, egress } = plan;
       return {

@@ -3,6 +3,7 @@
  * notifications. Side-by-side versions have one entry per directory; overwritten versions have one per commit.
  */
 
+import { defined } from "../../base/defined.ts";
 import type { Path } from "../../base/path.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
@@ -135,7 +136,7 @@ export class VersionStore {
     await this.#stored.change(series, (now) => {
       const versions = step(now?.versions ?? []).slice(-versionsMax);
       const isSame = versions.length === now?.versions.length && versions.every((each, i) => each === now.versions[i]);
-      return isSame ? now : { ...now, path: series, versions, ...(required === undefined ? {} : { required }) };
+      return isSame ? now : { ...now, path: series, versions, ...defined({ required }) };
     });
   }
 }

@@ -13,6 +13,7 @@ import {
   type TeamLease,
 } from "../../base/auth/quotas.ts";
 import { compareText } from "../../base/compare.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
@@ -162,7 +163,7 @@ export class Quotas implements TeamSpace {
         ...status,
         worker: fullest.id,
         protectedBytes: usage.bytesOn(fullest.id),
-        ...(limitBytes === undefined ? {} : { limitBytes }),
+        ...defined({ limitBytes }),
         protections: usage.protectionsOn(fullest.id).slice(0, protectionsListedMax),
       };
     });

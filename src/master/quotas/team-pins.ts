@@ -3,6 +3,7 @@
  * worker. A record names an inode, and so follows a rename.
  */
 
+import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
@@ -45,7 +46,7 @@ export class TeamPins {
   }
 
   async record(team: string, path: Path, selection: FileSelection | undefined): Promise<void> {
-    const pin = { team, inodeId: this.#deps.namespace.stat(path).inodeId, ...(selection && { selection }) };
+    const pin = { team, inodeId: this.#deps.namespace.stat(path).inodeId, ...defined({ selection }) };
     await this.#stored.change(nameOf(pin), (now) => now ?? pin);
   }
 

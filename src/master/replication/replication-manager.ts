@@ -9,6 +9,7 @@
 
 import { present } from "../../base/assert.ts";
 import type { DrainStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type FileVersionId, type JobId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
@@ -506,7 +507,7 @@ export class ReplicationManager {
         to,
         priority,
         wish: name,
-        ...(selection && { selection }),
+        ...defined({ selection }),
         ...baseFields(base),
       });
       this.#jobs.set(job.id, { keys, name, release });

@@ -5,6 +5,7 @@
  */
 
 import type { JobStatus, WorkerState } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { rootPath } from "../../base/path.ts";
 import type { ClusterEvent, ThroughputSample } from "../../base/status/summaries.ts";
@@ -95,7 +96,7 @@ export class Activity {
       originRate: total("originRate"),
       peerRate: total("peerRate"),
       ...(readRate === 0 ? {} : { hitRatio: Math.min(1, total("hitRate") / readRate) }),
-      ...(podWaitMs === undefined ? {} : { podWaitMs }),
+      ...defined({ podWaitMs }),
     };
   }
 
@@ -156,7 +157,7 @@ function nameWorkers(ids: readonly WorkerId[]): string {
 }
 
 function jobEvent({ id, path, state, workers, reason }: JobStatus): Event {
-  const about = { kind: "load", path, ...(reason === undefined ? {} : { detail: reason }) } as const;
+  const about = { kind: "load", path, ...defined({ detail: reason }) } as const;
   const name = `load ${id} of ${path}`;
   if (state === "succeeded")
     return { ...about, level: "good", message: `${name} finished on ${formatCount(workers.length, "worker")}` };

@@ -3,6 +3,7 @@
  * The leases themselves are stored on the workers (worker/files/lease-store.ts).
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import { isWithin, parsePath, rootPath } from "../../base/path.ts";
@@ -55,7 +56,7 @@ export class LeaseService {
     return {
       ...{ path: parsePath(path), address: found.address.data, isPermanent },
       ...(caller?.isPart === false && { owner: caller.name }),
-      ...(team === undefined ? {} : { team }),
+      ...defined({ team }),
     };
   }
 

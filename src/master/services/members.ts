@@ -5,6 +5,7 @@
 
 import { formatAddress, parseAddressSetting } from "../../base/address.ts";
 import type { MasterStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -206,7 +207,7 @@ function troubleOf(
   found: readonly (string | undefined)[],
 ): Pick<MasterStatus, "notReady" | "problems"> {
   const problems = found.filter((problem) => problem !== undefined).filter((problem) => problem !== notReady);
-  return { ...(notReady === undefined ? {} : { notReady }), ...(problems.length === 0 ? {} : { problems }) };
+  return { ...defined({ notReady }), ...(problems.length === 0 ? {} : { problems }) };
 }
 
 function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
@@ -230,13 +231,13 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     role: leader ? "leader" : "standby",
     appliedIndex,
     digest,
-    ...(digestIndex === undefined ? {} : { digestIndex }),
+    ...defined({ digestIndex }),
     lagEntries: Math.max(0, commitIndex - appliedIndex),
     voter,
     ...(address === "" ? {} : { journalAddress: address }),
-    ...(http === undefined ? {} : { http }),
+    ...defined({ http }),
     ...(awaited === true ? { awaited } : {}),
     reachable,
-    ...(software === undefined ? {} : { version: software }),
+    ...defined({ version: software }),
   };
 }

@@ -2,6 +2,7 @@
 
 import { present } from "../../base/assert.ts";
 import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-chain.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { type Path, parsePath } from "../../base/path.ts";
@@ -162,7 +163,7 @@ export class MountService {
     const mount = this.#leadership.mountOf(path);
     if (mount === undefined) return { notes: {} };
     const { token, to, orMount = false } = request;
-    const access = { to, ...(token === undefined ? {} : { token }) };
+    const access = { to, ...defined({ token }) };
     if (!isHubMount(mount)) {
       const ask = async () =>
         (await (await this.#stores.of(mount)).authorize?.(keyOf(mount, path), access, { signal })) ?? {};

@@ -79,7 +79,7 @@ export class PriceService {
       version,
       links: [...links],
       places: [...new Set([...regions, ...stores.map(({ from }) => from)])].sort(),
-      ...(routing === undefined ? {} : { routing }),
+      ...defined({ routing }),
       ...(zoned.length === 0 ? {} : { zoned }),
       ...(unpriced.length === 0 ? {} : { unpriced }),
     };
@@ -105,7 +105,7 @@ function checked({
         from: parsePriceSource(from),
         to: parseLocationPattern(to),
         dollarsPerGb: checkDollarsPerGb(dollarsPerGb),
-        ...(bytesPerSecond === undefined ? {} : { bytesPerSecond }),
+        ...defined({ bytesPerSecond }),
       };
     }),
     remove: remove.map(({ from, to }) => ({ from: parsePriceSource(from), to: parseLocationPattern(to) })),

@@ -3,6 +3,7 @@
 import { isLoopback } from "../../base/address.ts";
 import { exposureWarning } from "../../base/auth/exposure.ts";
 import type { ClusterStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { ArchiveStatus } from "../../base/status/archives.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -50,7 +51,7 @@ export class StatusService {
       clusterId,
       name: clusterName,
       journal: type,
-      ...(leader === undefined ? {} : { leader }),
+      ...defined({ leader }),
       term,
       masters: members.statuses().map((master) => (master.id === id ? { ...master, version } : master)),
       workers: registry.statuses().map((worker) => {
@@ -112,7 +113,7 @@ export class StatusService {
       directory,
       freeBytes,
       clusterMs: this.#deps.leadership.proposer.nowMs(),
-      ...(hub === undefined ? {} : { hub }),
+      ...defined({ hub }),
       usesTls: network.tls !== undefined,
     };
   }

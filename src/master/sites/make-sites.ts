@@ -1,5 +1,6 @@
 /** Assembles both sides of membership: home's registry of sites, and a site's link to its home. A cluster may be both. */
 
+import { defined } from "../../base/defined.ts";
 import type { SiteMembership } from "../../base/status/site-membership.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -49,7 +50,7 @@ export function makeSites(parts: SitesParts) {
   });
   const status = (): SiteMembership => {
     const home = membership.status;
-    return { sites: registry.statuses(), ...(home && { home }) };
+    return { sites: registry.statuses(), ...defined({ home }) };
   };
   addSiteMetrics(parts.metrics, () => (parts.leads() ? status() : { sites: [] }));
   const links: SiteLinks = {

@@ -3,6 +3,7 @@
  * hashes of secrets. A site proves itself with a key that it chose when it joined, and gets short-lived tokens for it.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
@@ -108,7 +109,7 @@ export class SiteRegistry {
     return this.#records.all().map((record) => {
       const { refusal, atMs = Number.NEGATIVE_INFINITY } = this.#refused.get(record.name) ?? {};
       const refused = clock.monotonicMs() - atMs < refusalShownMs ? refusal : undefined;
-      return { ...statusOf(record, clock.wallMs()), ...(refused && { refused }) };
+      return { ...statusOf(record, clock.wallMs()), ...defined({ refused }) };
     });
   }
 

@@ -6,6 +6,7 @@
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
 import { JobFailure, JobState, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode } from "../../base/errors.ts";
 import type { InodeId, JobId } from "../../base/ids.ts";
 import { FileSelection } from "../../base/models/selection-schema.ts";
@@ -34,9 +35,7 @@ export type BaseModel = Static<typeof BaseModel>;
 
 /** A base as the fields of a load request. */
 export function baseFields(base: BaseModel | undefined): { readonly base?: string; readonly baseCommit?: string } {
-  return base === undefined
-    ? {}
-    : { base: base.path, ...(base.commit === undefined ? {} : { baseCommit: base.commit }) };
+  return base === undefined ? {} : { base: base.path, ...defined({ baseCommit: base.commit }) };
 }
 
 /**

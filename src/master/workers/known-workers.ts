@@ -6,6 +6,7 @@
 
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
+import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import { Type, WorkerIdSchema } from "../../base/schema.ts";
@@ -97,7 +98,7 @@ export class KnownWorkers {
         kind: "put-job",
         document: JSON.stringify(document),
         timeMs: proposer.nowMs(),
-        ...(this.#jobId === undefined ? {} : { jobId: this.#jobId }),
+        ...defined({ jobId: this.#jobId }),
       });
       this.#jobId = jobId;
       this.#written = new Set(wanted);

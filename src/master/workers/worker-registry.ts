@@ -20,6 +20,7 @@ import type {
   WorkerState,
   WorkerStatus,
 } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
 import { locationOfPlace, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -533,7 +534,7 @@ export class WorkerRegistry {
         lastSeenMs: worker.seenWallMs,
         problems: [...worker.problems],
         ...(worker.shown === undefined ? {} : { showsModels: true }),
-        ...(worker.limit === undefined ? {} : { limit: worker.limit }),
+        ...defined({ limit: worker.limit }),
         version: worker.version,
         ...(Object.keys(worker.labels).length === 0 ? {} : { labels: worker.labels }),
       }),

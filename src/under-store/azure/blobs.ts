@@ -1,5 +1,6 @@
 /** `ObjectProtocol` for an Azure Blob Storage container, including hierarchical namespaces (Data Lake Storage). */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import { copyStaging } from "../object/copy-staging.ts";
@@ -131,7 +132,7 @@ export class AzureBlobs implements ObjectProtocol {
       "x-ms-copy-source": from,
       "x-ms-source-if-match": source.etag ?? "",
       ...(ifAbsent === true ? { "if-none-match": "*" } : {}),
-      ...(ifEtag === undefined ? {} : { "if-match": ifEtag }),
+      ...defined({ "if-match": ifEtag }),
     };
     const request = { method: "PUT", url: this.#urlOf(targetKey), headers };
     let answer: ObjectResponse | undefined = await this.#requests.call(

@@ -8,6 +8,7 @@
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import type { ClusterLink } from "../../base/cluster-chain.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type ClusterId, fileVersionId } from "../../base/ids.ts";
@@ -218,7 +219,7 @@ export class HeadpondUnderStore implements UnderStore {
       return await this.#call("write", signal, async (call) => {
         await this.#client.write(path, body(), {
           ...call,
-          ...(sizeBytes === undefined ? {} : { sizeBytes }),
+          ...defined({ sizeBytes }),
           exclusive: ifAbsent,
           recursive: true,
         });
@@ -292,7 +293,7 @@ export class HeadpondUnderStore implements UnderStore {
     const { signal, timeoutMs = chainMsMax } = options;
     const { id } = await this.#client.checkChain(this.#pathOf(key), passed, {
       timeoutMs: Math.min(timeoutMs, chainMsMax),
-      ...(signal === undefined ? {} : { signal }),
+      ...defined({ signal }),
     });
     this.#clusterId ??= id;
   }
@@ -423,7 +424,7 @@ type Content = Pick<FileDescriptor, "id" | "sizeBytes" | "etag" | "modifiedMs"> 
 
 function infoOf(content: Content, key: string): ObjectInfo {
   const { sizeBytes, modifiedMs, digest } = content;
-  return { key, sizeBytes, etag: etagOf(content), modifiedMs, ...(digest === undefined ? {} : { digest }) };
+  return { key, sizeBytes, etag: etagOf(content), modifiedMs, ...defined({ digest }) };
 }
 
 /**
@@ -444,6 +445,6 @@ function named(error: HeadpondError, uri: string, site: string | undefined): Hea
     cause: error,
     retryable,
     outcome,
-    ...(allDetails === undefined ? {} : { details: allDetails }),
+    ...defined({ details: allDetails }),
   });
 }

@@ -6,6 +6,7 @@
  */
 
 import { compareCodePoints } from "../../base/compare.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -91,7 +92,7 @@ export class HeadpondListings {
     const more = (): ListPage => ({
       entries,
       skipped: 0,
-      next: JSON.stringify({ held, ...(after === undefined ? {} : { after }) }),
+      next: JSON.stringify({ held, ...defined({ after }) }),
     });
     for (;;) {
       open.next ??= (await open.rows.next()).value as FileStatus | undefined;

@@ -1,5 +1,6 @@
 /** The URI and the options of `headpond://` mounts. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { httpClient, requestGate, requestsMaxOf } from "../requests/connections.ts";
@@ -57,7 +58,7 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
       clock,
       logger,
       network,
-      ...(near === undefined ? {} : { place: near }),
+      ...defined({ place: near }),
     }),
     // Extra connections keep liveness probes from queueing behind the block reads that they check on.
     http: httpClient(dependencies, 2 * requestsMax, { parts: network.tls }),

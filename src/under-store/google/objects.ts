@@ -3,6 +3,7 @@
  * preconditions on every operation. An object's generation serves as its etag.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -74,7 +75,7 @@ export class GoogleObjects implements ObjectProtocol {
       ...(isHierarchical && !isDeep ? { includeFoldersAsPrefixes: "true" } : {}),
       maxResults: String(limit),
       fields: `items(${listedFields}),prefixes,nextPageToken`,
-      ...(from === undefined ? {} : { pageToken: from }),
+      ...defined({ pageToken: from }),
     });
     const url = `${this.#objectsUrl}?${query}`;
     const { body } = await this.#requests.call("list", prefix, () => ({ method: "GET", url }), signal);
@@ -124,7 +125,7 @@ export class GoogleObjects implements ObjectProtocol {
     for (let token = ""; ; ) {
       const query = new URLSearchParams({
         ifSourceGenerationMatch: source.etag ?? "",
-        ...(generation === undefined ? {} : { ifGenerationMatch: generation }),
+        ...defined({ ifGenerationMatch: generation }),
         fields: "done,rewriteToken",
         ...(token === "" ? {} : { rewriteToken: token }),
       });
@@ -228,7 +229,7 @@ export function googleRequestHooks(
       const headers = {
         ...request.headers,
         ...(token === undefined ? {} : { authorization: `Bearer ${token}` }),
-        ...(userProject === undefined ? {} : { "x-goog-user-project": userProject }),
+        ...defined({ "x-goog-user-project": userProject }),
       };
       return { ...request, headers };
     },
@@ -266,6 +267,6 @@ function storedObject({ name, size, generation, timeCreated, crc32c, metadata }:
     etag: generation,
     modifiedMs,
     mark,
-    ...(digest && { digest }),
+    ...defined({ digest }),
   };
 }

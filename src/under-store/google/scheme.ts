@@ -1,5 +1,6 @@
 /** The URI and the options of `gs://` mounts. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { GiB, KiB } from "../../base/units.ts";
 import { openObjectStore } from "../object/open-object-store.ts";
@@ -52,7 +53,7 @@ async function openGoogle(opening: Opening): Promise<UnderStore> {
     ...place,
     endpoint,
     ...(isAnonymous ? {} : { tokens: await googleTokens(clock, outbound, () => options.secret("credentials")) }),
-    ...(userProject === undefined ? {} : { userProject }),
+    ...defined({ userProject }),
     isHierarchical: options.boolean("hierarchical", false),
   };
   return openObjectStore(opening, {

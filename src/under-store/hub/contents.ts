@@ -12,6 +12,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
 import { commitPattern } from "../../base/models/name.ts";
@@ -111,7 +112,7 @@ export class HubContents {
   async signpost(file: HubFile, etag: string, signal: AbortSignal | undefined): Promise<string> {
     const { url, sizeBytes, untilMs } = await this.#checkedPlace(file, etag, signal);
     const keptMs = Math.max(0, Math.floor(untilMs - this.#deps.clock.monotonicMs()));
-    const signpost: Signpost = { url: url.href, keptMs, ...(sizeBytes === undefined ? {} : { sizeBytes }) };
+    const signpost: Signpost = { url: url.href, keptMs, ...defined({ sizeBytes }) };
     return JSON.stringify(signpost);
   }
 

@@ -4,6 +4,7 @@
  * masked.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { HubRepository } from "../../base/models/hub-uri.ts";
 import { retryAfterMs } from "../requests/http-headers.ts";
@@ -32,7 +33,7 @@ export function hubError(refusal: HubRefusal): HeadpondError {
   const message = shownMessage(headers["x-error-message"] ?? "");
   const details = {
     hubStatus: status,
-    ...(code === undefined ? {} : { hubError: code }),
+    ...defined({ hubError: code }),
     ...(message === "" ? {} : { hubMessage: message }),
   };
   const what = nameOf(refusal);

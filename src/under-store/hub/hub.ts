@@ -8,6 +8,7 @@
  * partial, and other entries are found by name.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { formatHubUri, type HubRepository, type HubUri } from "../../base/models/hub-uri.ts";
@@ -279,7 +280,7 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     return {
       entries: entries.map((entry) => listEntry(key === "" ? entry.name : `${key}/${entry.name}`, entry, modifiedMs)),
       skipped: skippedNow,
-      ...(next === undefined ? {} : { next }),
+      ...defined({ next }),
     };
   }
 

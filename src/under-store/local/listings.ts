@@ -6,6 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareCodePoints } from "../../base/compare.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { isValidName } from "../under-store.ts";
@@ -51,7 +52,7 @@ export class LocalListings {
     return {
       names: page.map((key) => (key.endsWith("/") ? key.slice(0, -1) : key)),
       unreadable: continuation === undefined ? listing.unreadable : 0,
-      ...(next === undefined ? {} : { next }),
+      ...defined({ next }),
     };
   }
 

@@ -10,6 +10,7 @@
  * not stop a user with write access to the directory who races with it.
  */
 
+import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { Disk, FileStat } from "../../io/disk/disk.ts";
@@ -96,7 +97,7 @@ export class LocalUnderStore implements UnderStore {
           else if (entry !== "gone") entries.push(entry);
         }
       }
-      return { entries, skipped, ...(next === undefined ? {} : { next }) };
+      return { entries, skipped, ...defined({ next }) };
     } catch (error) {
       throw this.#root.failure(error, directoryKey);
     }

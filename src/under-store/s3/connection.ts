@@ -7,6 +7,7 @@
 
 import { HeadObjectCommand, S3Client, type S3ClientConfig } from "@aws-sdk/client-s3";
 import { SignatureV4 } from "@smithy/signature-v4";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { percentEncode } from "../../base/uri-encoding.ts";
 import type { AddressGuard } from "../../io/address-guard.ts";
@@ -82,7 +83,7 @@ export class S3Connection {
         this.#region ??= await regionOfSdk();
         return this.#region;
       },
-      ...(endpoint === undefined ? {} : { endpoint }),
+      ...defined({ endpoint }),
       forcePathStyle: isPathStyle as unknown as boolean,
       maxAttempts: 1,
       requestChecksumCalculation: checksums ? "WHEN_SUPPORTED" : "WHEN_REQUIRED",

@@ -8,6 +8,7 @@ import {
   ListObjectsV2Command,
   PutObjectCommand,
 } from "@aws-sdk/client-s3";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { AddressGuard } from "../../io/address-guard.ts";
@@ -139,7 +140,7 @@ class S3Objects implements ObjectProtocol {
     if (etag === undefined) throw noIdentity(objectKey);
     const digest = digestOf(output);
     const mark = output.Metadata?.[markName];
-    return { objectKey, sizeBytes, etag, modifiedMs, mark, ...(digest === undefined ? {} : { digest }) };
+    return { objectKey, sizeBytes, etag, modifiedMs, mark, ...defined({ digest }) };
   }
 
   isEtag(): boolean {

@@ -71,7 +71,7 @@ export async function readS3Settings(
       throw new HeadpondError("invalid", "accessKeyId and secretAccessKey go together: give both, or neither");
     }
     if (accessKeyId === undefined || secretAccessKey === undefined) return undefined;
-    return { accessKeyId, secretAccessKey, ...(sessionToken === undefined ? {} : { sessionToken }) };
+    return { accessKeyId, secretAccessKey, ...defined({ sessionToken }) };
   };
   const current = await rereading(clock, readCredentials);
   const first = await current();

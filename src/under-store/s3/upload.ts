@@ -13,6 +13,7 @@ import {
   UploadPartCommand,
   UploadPartCopyCommand,
 } from "@aws-sdk/client-s3";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { bulkCrc32 } from "../../io/hash/native-crc.ts";
@@ -292,7 +293,7 @@ export class S3Upload {
       UploadId,
       MultipartUpload: { Parts: etags.map((ETag, i) => ({ PartNumber: i + 1, ETag })) },
       ...(ifAbsent ? { IfNoneMatch: "*" } : {}),
-      ...(ifEtag === undefined ? {} : { IfMatch: ifEtag }),
+      ...defined({ IfMatch: ifEtag }),
     });
     const send = (): Promise<Committed> => this.#connection.client.send(command, sending(signal));
     return this.#commit(key, mark, ifAbsent, { operation: "complete-upload", signal, send });

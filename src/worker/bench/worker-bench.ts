@@ -1,5 +1,6 @@
 /** A worker's part in `headpond bench`: reports facts about itself, and runs one measurement at a time. */
 
+import { defined } from "../../base/defined.ts";
 import { type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
@@ -50,7 +51,7 @@ export class WorkerBench {
       hasTls: tls !== undefined,
       freeBytes: Math.floor(freeBytes),
       keepsModelsTogether,
-      ...(originDollarsPerGb === undefined ? {} : { originDollarsPerGb }),
+      ...defined({ originDollarsPerGb }),
       zoneDollarsPerGb: prices.current.betweenZones(regionOf(members.domain)),
       cpu: cpuTimes(),
     };

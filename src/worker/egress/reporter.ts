@@ -3,6 +3,7 @@
  * reports are retried; nothing is lost or counted twice.
  */
 
+import { defined } from "../../base/defined.ts";
 import type { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
 import type { EgressReport } from "../../base/egress/egress.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -118,7 +119,7 @@ export class EgressReporter {
     const report = await meter.report();
     const demands = this.#options.allowances.demands();
     if (report === undefined && demands.length === 0) return 0;
-    const update = { ...(report === undefined ? {} : { report }), ...(demands.length === 0 ? {} : { demands }) };
+    const update = { ...defined({ report }), ...(demands.length === 0 ? {} : { demands }) };
     try {
       const { clusterMs, nextMs = 0, allowances = [] } = await send({ meter: meter.name, ...update });
       meter.learnTime(clusterMs);

@@ -5,6 +5,7 @@
  */
 
 import type { Address } from "../../base/address.ts";
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -143,7 +144,7 @@ export class MasterRelay {
       addresses,
       service: masterService,
       mastersMethod: masterService.methods.masters,
-      self: { ...self, role: "client", relayedFor: host, ...(token === undefined ? {} : { token }) },
+      self: { ...self, role: "client", relayedFor: host, ...defined({ token }) },
       limits: { timeoutMs: relayLimits.leaderMs },
       clock,
       logger,

@@ -5,6 +5,7 @@
  * invisible until the commit (`writes/worker-storage-writes.ts`). The worker's own gateways call `put` directly.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, type MountId, parseFileVersionId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
@@ -138,7 +139,7 @@ export class ObjectRoutes {
           if (expected === undefined || expected === sha256) return;
           throw new HeadpondError("invalid", `${key}: the body has the SHA-256 ${sha256}, not ${expected}`);
         };
-        const options = { body: body(), signal, ...(sizeBytes === undefined ? {} : { sizeBytes }) };
+        const options = { body: body(), signal, ...defined({ sizeBytes }) };
         const info =
           handle !== undefined
             ? await stage(store, key, handle, options)

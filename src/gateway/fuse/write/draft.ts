@@ -6,6 +6,7 @@
  * server continues wherever this one is killed.
  */
 
+import { defined } from "../../../base/defined.ts";
 import { toHeadpondError } from "../../../base/errors.ts";
 import { Mutex } from "../../../base/mutex.ts";
 import type { Clock } from "../../../io/clock.ts";
@@ -290,8 +291,7 @@ export class Draft {
     const { sizeBytes, mode, uid, gid, modifiedMs } = this.entry;
     const attributes = {
       mode,
-      ...(uid !== undefined && { uid }),
-      ...(gid !== undefined && { gid }),
+      ...defined({ uid, gid }),
       modifiedMs,
     };
     const spool = sizeBytes === 0 ? undefined : this.#spool;
@@ -307,7 +307,7 @@ export class Draft {
     const { ino } = this.entry;
     state.atomically(() => {
       nodes.update(this.node, { ...(entry ?? this.entry), ino });
-      this.update({ ...settled, ...(base !== undefined && { base }) });
+      this.update({ ...settled, ...defined({ base }) });
       if (base === undefined) this.leavePath();
     });
   }

@@ -4,6 +4,7 @@
  */
 
 import { type ContentMetadata, metadataOf } from "../../../base/content-metadata.ts";
+import { defined } from "../../../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../../base/file.ts";
 import { isWithin, type Path } from "../../../base/path.ts";
@@ -153,7 +154,7 @@ export class NamespaceWriter {
     const entry = status && entryOf(status);
     if (entry?.kind !== "file") return {};
     const { mode, uid, gid } = entry;
-    return { mode, ...(uid !== undefined && { uid }), ...(gid !== undefined && { gid }) };
+    return { mode, ...defined({ uid, gid }) };
   }
 
   /** One attempt of an early upload. `workers://` is left out, because it needs the size first. */
