@@ -12,7 +12,7 @@ function run(
   let most = 0;
   let got = 0;
   for (let ms = 0; got < total; ms += 50) {
-    climb.look(got, Math.max(0, total - got - climb.atOnce), ms);
+    climb.sample(got, Math.max(0, total - got - climb.atOnce), ms);
     most = Math.max(most, climb.atOnce);
     got += 50 * Math.min(climb.atOnce / eachMs, mostPerMs);
   }
@@ -49,7 +49,7 @@ test("a beginning that takes long does not count for those that were tried first
   let tried = 0;
   // Eight fill the line, but the first ones take two seconds; sixteen bring a fifth less.
   for (let ms = 0, got = 0; got < 80; ms += 50) {
-    climb.look(got, 1000, ms);
+    climb.sample(got, 1000, ms);
     if (climb.atOnce > 8) tried++;
     if (ms >= 2000) got += climb.atOnce > 8 ? 0.4 : 0.5;
   }

@@ -51,36 +51,36 @@ export class AdaptiveConcurrency {
   }
 
   /** Continues from a concurrency that was found elsewhere. `got`: as for `look`. */
-  set(atOnce: number, got: number): void {
+  set(atOnce: number, received: number): void {
     this.#before = undefined;
     this.#most = Math.max(this.#most, atOnce);
-    this.#begin(atOnce, got);
+    this.#begin(atOnce, received);
   }
 
   /** `got`: items received so far, including fractions. `left`: items not started yet. */
-  look(got: number, left: number, nowMs: number): void {
+  sample(received: number, left: number, nowMs: number): void {
     // Timing starts with the first item, because startup latency does not depend on concurrency.
-    if (got === 0 || got < this.#from) return;
+    if (received === 0 || received < this.#from) return;
     if (this.#fromMs === undefined) {
-      this.#from = got;
+      this.#from = received;
       this.#fromMs = nowMs;
-    } else if (got - this.#from >= roundsTimed * this.#atOnce && nowMs - this.#fromMs >= timedMsMin) {
-      this.#judge((got - this.#from) / (nowMs - this.#fromMs), got, left);
+    } else if (received - this.#from >= roundsTimed * this.#atOnce && nowMs - this.#fromMs >= timedMsMin) {
+      this.#evaluate((received - this.#from) / (nowMs - this.#fromMs), received, left);
     }
   }
 
-  #judge(rate: number, got: number, left: number): void {
+  #evaluate(rate: number, received: number, left: number): void {
     const before = this.#before;
     this.#before = undefined;
     const next = Math.min(2 * this.#atOnce, this.#most);
     if (before !== undefined && rate < gain * before.rate) {
-      this.#restUntil = got + restRounds * 2 ** this.#rests++ * this.#atOnce;
-      this.#begin(before.atOnce, got);
-    } else if (next >= gain * this.#atOnce && left >= roundsLeftMin * next && got >= this.#restUntil) {
+      this.#restUntil = received + restRounds * 2 ** this.#rests++ * this.#atOnce;
+      this.#begin(before.atOnce, received);
+    } else if (next >= gain * this.#atOnce && left >= roundsLeftMin * next && received >= this.#restUntil) {
       this.#before = { atOnce: this.#atOnce, rate };
-      this.#begin(next, got + next);
+      this.#begin(next, received + next);
     } else {
-      this.#begin(this.#atOnce, got);
+      this.#begin(this.#atOnce, received);
     }
   }
 

@@ -262,7 +262,7 @@ function connectParts(options: ConnectOptions): ClientParts {
   );
 }
 
-type Surroundings = {
+type ClientEnvironment = {
   readonly network: Network;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -271,7 +271,7 @@ type Surroundings = {
 
 function clientParts(
   options: Omit<ConnectOptions, "masters">,
-  mastersIn: (surroundings: Surroundings) => MasterCalls,
+  mastersIn: (surroundings: ClientEnvironment) => MasterCalls,
 ): ClientParts {
   const clock = options.clock ?? new NodeClock();
   const logger = options.logger ?? silentLogger;
@@ -312,7 +312,7 @@ function clientParts(
 
 function tunnelOf(
   { via: url, token }: Pick<ConnectOptions, "via" | "token">,
-  surroundings: Pick<Surroundings, "clock" | "logger">,
+  surroundings: Pick<ClientEnvironment, "clock" | "logger">,
 ): TunnelNetwork | undefined {
   const current = async () => (typeof token === "function" ? checkedToken((await token()).trim()) : token);
   return url === undefined ? undefined : new TunnelNetwork({ url, token: current, ...surroundings });

@@ -17,7 +17,7 @@ export type MetadataRead<T> = {
   readonly subject: string;
   readonly ask: (last: T | undefined) => Promise<T>;
   /** Whether the reply stays usable: it cannot change, or decides nothing about names and contents. */
-  readonly isLasting: (reply: T) => boolean;
+  readonly staysValid: (reply: T) => boolean;
   /** Keep every reply, because `ask` uses the last one. */
   readonly needsLast?: boolean;
   readonly weigh?: (reply: T) => number;
@@ -37,9 +37,9 @@ export class OutageCache {
   }
 
   /** Throws `unavailable` if no master is reachable and no usable reply is cached. */
-  read<T>({ key, subject, ask, isLasting, needsLast, weigh }: MetadataRead<T>): Promise<T> {
+  read<T>({ key, subject, ask, staysValid, needsLast, weigh }: MetadataRead<T>): Promise<T> {
     if (this.#mode === "stale") return this.#cache.answer(key, ask, { weigh });
-    return this.#cache.answer(key, ask, { weigh, mayRepeat: isLasting, needsLast }).catch((error: unknown) => {
+    return this.#cache.answer(key, ask, { weigh, mayRepeat: staysValid, needsLast }).catch((error: unknown) => {
       if (!isOutage(error) || !this.#cache.isDown) throw error;
       const remedy = "start the masters, or restore this machine's connection to them";
       const message = `${subject} may have changed, and no master is reachable to confirm it (${error.message}): ${remedy}`;

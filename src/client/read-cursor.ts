@@ -15,10 +15,10 @@ import type { StreamingDigest } from "../io/hash/streaming-digest.ts";
 import type { DigestCheck, DigestState } from "../rpc/worker-service.ts";
 
 /** Replays in a row that may break before they deliver a new byte. */
-const fruitlessReplaysMax = 3;
+const replaysWithoutProgressMax = 3;
 
 /** The xxh64 of the first `length` bytes of a block. */
-type BlockSum = { readonly length: number; readonly hex: string };
+type BlockChecksum = { readonly length: number; readonly hex: string };
 
 /** What is known about the response in progress. */
 type Attempt = {
@@ -47,8 +47,8 @@ export class ReadCursor implements DigestCheck {
   /** Some delivered bytes came from a copy that had not matched its digest. They end at this position. */
   #unverifiedEnd = 0;
   /** By block, for those bytes. */
-  readonly #sums: (BlockSum | undefined)[] = [];
-  #fruitlessReplays = 0;
+  readonly #checksums: (BlockChecksum | undefined)[] = [];
+  #replaysWithoutProgress = 0;
   #attempt: Attempt;
 
   constructor(file: FileDescriptor, position: number, length: number) {
@@ -91,7 +91,7 @@ export class ReadCursor implements DigestCheck {
     const length = Math.min(blockSizeBytes, sizeBytes - index * blockSizeBytes);
     const sum = { length, hex: Buffer.from(checksum).toString("hex") };
     // Blocks are replaced with other bytes only after a mismatch, which ends the attempt.
-    this.#sums[index] ??= sum;
+    this.#checksums[index] ??= sum;
   }
 
   /** Takes the attempt's next bytes, and returns those that are new. Throws `corrupt`. */
@@ -127,14 +127,15 @@ export class ReadCursor implements DigestCheck {
     }
     const error = toHeadpondError(thrown);
     const hasReceived = attempt.at > attempt.start;
-    this.#settleSums(attempt);
+    this.#settleChecksums(attempt);
     const isSuspect = this.#unverifiedEnd > 0;
     if (isSuspect && error.code === "corrupt") {
       throw new HeadpondError("corrupt", error.message, { cause: error, details: { heldBack: true } });
     }
-    if (this.offset > attempt.deliveredBefore) this.#fruitlessReplays = 0;
-    else if (hasReceived) this.#fruitlessReplays++;
-    if (this.#fruitlessReplays > fruitlessReplaysMax || !this.#areSumsComplete()) throw this.#heldBack(error);
+    if (this.offset > attempt.deliveredBefore) this.#replaysWithoutProgress = 0;
+    else if (hasReceived) this.#replaysWithoutProgress++;
+    if (this.#replaysWithoutProgress > replaysWithoutProgressMax || !this.#areChecksumsComplete())
+      throw this.#heldBack(error);
     this.#attempt = this.#newAttempt(isSuspect || attempt.isDeclined ? 0 : this.offset);
     // A worker reports a mismatch by closing the connection. It repairs the file or refuses it when asked again, while
     // every other worker would fetch the file from the under store.
@@ -178,9 +179,9 @@ export class ReadCursor implements DigestCheck {
     const chunkEnd = attempt.at + chunk.length;
     for (let { at } = attempt; at < chunkEnd; ) {
       const block = Math.floor(at / blockSizeBytes);
-      if (attempt.isVerified && block >= this.#sums.length) break;
+      if (attempt.isVerified && block >= this.#checksums.length) break;
       const blockEnd = Math.min((block + 1) * blockSizeBytes, this.end);
-      const known = this.#sums[block];
+      const known = this.#checksums[block];
       const knownEnd = block * blockSizeBytes + (known?.length ?? 0);
       const stop = Math.min(chunkEnd, knownEnd > at ? knownEnd : blockEnd);
       const hash = (attempt.blockHash ??= newHash()).update(chunk.subarray(at - attempt.at, stop - attempt.at));
@@ -197,32 +198,32 @@ export class ReadCursor implements DigestCheck {
   }
 
   /** Makes the sums describe exactly the unverified bytes that were delivered, after an attempt has ended. */
-  #settleSums({ at, deliveredBefore, blockHash, isVerified }: Attempt): void {
+  #settleChecksums({ at, deliveredBefore, blockHash, isVerified }: Attempt): void {
     const { blockSizeBytes } = this.#file;
-    const last = this.#sums.length - 1;
-    const isCompared = at >= last * blockSizeBytes + (this.#sums[last]?.length ?? 0);
+    const last = this.#checksums.length - 1;
+    const isCompared = at >= last * blockSizeBytes + (this.#checksums[last]?.length ?? 0);
     if (isVerified) {
-      if (isCompared && this.#areSumsComplete()) this.#unverifiedEnd = 0;
+      if (isCompared && this.#areChecksumsComplete()) this.#unverifiedEnd = 0;
     } else if (blockHash !== undefined) {
       // New bytes within an in-process worker's checksum of a whole block: no sum covers both them and the old ones.
-      if (!isCompared && at > deliveredBefore) this.#sums[last] = undefined;
+      if (!isCompared && at > deliveredBefore) this.#checksums[last] = undefined;
       else this.#record(at, blockHash);
     }
-    if (this.#unverifiedEnd === 0) this.#sums.length = 0;
+    if (this.#unverifiedEnd === 0) this.#checksums.length = 0;
   }
 
   /** Records the hash of a block's bytes before `end`, unless more of the block is already known. */
   #record(end: number, hash: Xxh64): void {
     const block = Math.floor((end - 1) / this.#file.blockSizeBytes);
     const length = end - block * this.#file.blockSizeBytes;
-    if (length > (this.#sums[block]?.length ?? 0)) this.#sums[block] = { length, hex: hash.hex() };
+    if (length > (this.#checksums[block]?.length ?? 0)) this.#checksums[block] = { length, hex: hash.hex() };
   }
 
   /** Whether a replay can compare every unverified byte. */
-  #areSumsComplete(): boolean {
+  #areChecksumsComplete(): boolean {
     const { blockSizeBytes } = this.#file;
     for (let block = 0, start = 0; start < this.#unverifiedEnd; block++, start += blockSizeBytes) {
-      if ((this.#sums[block]?.length ?? 0) < Math.min(blockSizeBytes, this.#unverifiedEnd - start)) return false;
+      if ((this.#checksums[block]?.length ?? 0) < Math.min(blockSizeBytes, this.#unverifiedEnd - start)) return false;
     }
     return true;
   }

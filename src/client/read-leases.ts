@@ -101,7 +101,7 @@ export class LeasedCache<T> {
       let timer = this.#clock.timer(idleMs, checkIdle);
       let pauseMs: number = retryMs;
       try {
-        await this.#obeyRecalls(replaces, AbortSignal.any([signal, idle.signal]));
+        await this.#handleRecalls(replaces, AbortSignal.any([signal, idle.signal]));
       } catch (error) {
         if (isHeadpondError(error, "unsupported", "denied", "unauthenticated", "invalid")) pauseMs = refusedMs;
         this.#logger.debug("the stream of read lease recalls has ended", { error: toHeadpondError(error).message });
@@ -116,7 +116,7 @@ export class LeasedCache<T> {
     }
   }
 
-  async #obeyRecalls(replaces: string | undefined, signal: AbortSignal): Promise<void> {
+  async #handleRecalls(replaces: string | undefined, signal: AbortSignal): Promise<void> {
     const recalls = this.#masters.openStream(methods.readLeaseRecalls, replaces === undefined ? {} : { replaces }, {
       signal,
     });

@@ -84,7 +84,7 @@ export class WorkerDataPort implements DataPort {
         signal,
         connectTimeoutMs,
         idleTimeoutMs,
-        goesOn: () => this.#awaits(address, id),
+        keepWaiting: () => this.#awaits(address, id),
       }),
       signal,
     );

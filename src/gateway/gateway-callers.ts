@@ -27,7 +27,7 @@ import type { Clock } from "../io/clock.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import type { HttpRequest } from "../io/http/request.ts";
 import type { HttpHandler } from "../io/http/server.ts";
-import { clientFor, type GatewayClient, type Rights, refused } from "./gateway-client.ts";
+import { clientFor, type GatewayClient, type Permissions, refused } from "./gateway-client.ts";
 import { HubConsents } from "./hub/consent.ts";
 import { type Authenticated, RunningRequests } from "./running-requests.ts";
 
@@ -86,7 +86,7 @@ export class GatewayCallers {
   readonly #known = new BoundedMap<string, Known | Refusal>({ entriesMax: callersMax });
   readonly #pending = new SingleFlight<string, GatewayCaller>();
   /** The entry for all callers while access control is off. */
-  #everybody: Known | undefined;
+  #sharedEntry: Known | undefined;
   /** When access control was last seen to be on. An older "off" response applies only to its own request. */
   #limitedMs = Number.NEGATIVE_INFINITY;
 
@@ -99,7 +99,7 @@ export class GatewayCallers {
     this.#shared = { client, hub: new HubConsents(parts), running, rates };
     access.onChange(() => {
       this.#known.clear();
-      if (access.isOn) this.#everybody = undefined;
+      if (access.isOn) this.#sharedEntry = undefined;
       void running.check();
     });
     this.#fallback = new MetadataCache(parts);
@@ -114,7 +114,7 @@ export class GatewayCallers {
   /** Returns a cached caller synchronously. Rejects with `unauthenticated` if the credential is not valid. */
   find(credential: Credential): GatewayCaller | Promise<GatewayCaller> {
     const key = keyOf(credential);
-    const known = this.#everybody ?? this.#known.get(key);
+    const known = this.#sharedEntry ?? this.#known.get(key);
     const ageMs = known === undefined ? Number.POSITIVE_INFINITY : this.#parts.clock.monotonicMs() - known.atMs;
     if (known === undefined || ageMs >= knownMs) return this.#refresh(key, credential);
     if ("error" in known) return ageMs < refusedMs ? Promise.reject(known.error) : this.#refresh(key, credential);
@@ -137,7 +137,7 @@ export class GatewayCallers {
     let identity: Identification;
     try {
       identity = await fallback.answer<Identification>(key, (last) => {
-        const isFirst = last === undefined && this.#everybody === undefined;
+        const isFirst = last === undefined && this.#sharedEntry === undefined;
         const options = { timeoutMs: isFirst ? firstTimeoutMs : timeoutMs };
         return client.identify(isNobody ? { isNobody } : credential, options);
       });
@@ -156,12 +156,12 @@ export class GatewayCallers {
       if (error.details?.["missingMethod"] === "identify" && !this.#access.isOn) return this.#allowAll(atMs);
       // The masters last reported that access control is off, which applies to all callers.
       const isUnreachable = !isJwt && isHeadpondError(error, "unavailable", "not-leader", "timeout");
-      if (isUnreachable && this.#everybody !== undefined) return this.#allowAll(atMs);
+      if (isUnreachable && this.#sharedEntry !== undefined) return this.#allowAll(atMs);
       if (isHeadpondError(error, "unauthenticated")) this.#known.set(key, { error, atMs });
       throw error;
     }
     if (!identity.isOn) return this.#allowAll(atMs);
-    this.#everybody = undefined;
+    this.#sharedEntry = undefined;
     this.#limitedMs = Math.max(this.#limitedMs, atMs);
     const now = isNobody ? { ...identity, caller: anonymousCaller } : identity;
     const before = this.#known.get(key);
@@ -178,16 +178,16 @@ export class GatewayCallers {
   }
 
   #allowAll(atMs: number): GatewayCaller {
-    const caller = this.#everybody?.caller ?? new GatewayCaller(undefined, this.#shared);
+    const caller = this.#sharedEntry?.caller ?? new GatewayCaller(undefined, this.#shared);
     if (atMs < this.#limitedMs || this.#access.isOn) return caller;
-    this.#everybody = { caller, atMs };
+    this.#sharedEntry = { caller, atMs };
     this.#known.clear();
     return caller;
   }
 }
 
 /** An authenticated caller. The instance is reused while its identity and permissions are unchanged. */
-export class GatewayCaller implements Rights {
+export class GatewayCaller implements Permissions {
   /** A client restricted to this caller's permissions. */
   readonly client: GatewayClient;
   /** Undefined if access control is off, in which case everything is allowed. */

@@ -22,7 +22,7 @@ export type GatewayClient = Pick<
 >;
 
 /** A caller's permissions, evaluated by `base/auth/access.ts`. */
-export type Rights = {
+export type Permissions = {
   readonly name: string;
   mayDo(right: Right, path: Path): boolean;
   maySee(path: Path): boolean;
@@ -39,37 +39,38 @@ export type HubConsent = {
   require(path: Path, mount: MountId | Path | undefined, to: "names" | "bytes"): Promise<void> | undefined;
 };
 
-export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClient): GatewayClient {
+export function clientFor(permissions: Permissions, hub: HubConsent, client: HeadpondClient): GatewayClient {
   const writable = (text: string): void => {
     const path = parsePath(text);
-    if (!rights.mayDo("write", path)) throw refused("write", path, rights);
+    if (!permissions.mayDo("write", path)) throw refused("write", path, permissions);
   };
   /** The gateway's own client gets errors that may name any path. */
   const redacted = (error: unknown, path: string): unknown =>
-    rights.mayDo("read", rootPath)
+    permissions.mayDo("read", rootPath)
       ? error
-      : redactError(error, { sees: (named) => rights.maySee(named), known: [path] });
+      : redactError(error, { sees: (named) => permissions.maySee(named), known: [path] });
   const orRedacted = <T>(request: Promise<T>, path: string): Promise<T> =>
     request.catch((error: unknown) => {
       throw redacted(error, path);
     });
   const shown = (status: FileStatus): FileStatus =>
-    (status.kind === "file" && status.linkTarget === undefined) || rights.mayDo("read", status.target ?? status.path)
+    (status.kind === "file" && status.linkTarget === undefined) ||
+    permissions.mayDo("read", status.target ?? status.path)
       ? status
       : redactStatus(status);
   /** Reports hidden and missing paths with the same error. */
   const orHidden = <T>(request: Promise<T>, path: Path): Promise<T> =>
     request.catch((error: unknown) => {
       // A path that may be an alias is looked up before its permission is known.
-      const isHidden = isHeadpondError(error, "not-found") || (mayNeedFollowing(error) && !rights.maySee(path));
-      throw isHidden ? hidden(path, rights) : redacted(error, path);
+      const isHidden = isHeadpondError(error, "not-found") || (mayNeedFollowing(error) && !permissions.maySee(path));
+      throw isHidden ? hidden(path, permissions) : redacted(error, path);
     });
   const stat: GatewayClient["stat"] = async (text, options) => {
     const path = parsePath(text);
     const isMaybeAlias = mayHaveAlias(path);
-    if (!isMaybeAlias && !rights.maySee(path)) throw hidden(path, rights);
+    if (!isMaybeAlias && !permissions.maySee(path)) throw hidden(path, permissions);
     const status = await orHidden(client.stat(path, options), path);
-    if (isMaybeAlias && !rights.maySee(status.target ?? path)) throw hidden(path, rights);
+    if (isMaybeAlias && !permissions.maySee(status.target ?? path)) throw hidden(path, permissions);
     const consent = hub.require(status.target ?? path, status.mount, "names");
     if (consent !== undefined) await orHidden(consent, path);
     return shown(status);
@@ -81,15 +82,15 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
       const isMaybeAlias = mayHaveAlias(path);
       // Every caller may list the root, though it may appear empty.
       if (isMaybeAlias) await stat(path);
-      else if (path !== rootPath && !rights.maySee(path)) throw hidden(path, rights);
+      else if (path !== rootPath && !permissions.maySee(path)) throw hidden(path, permissions);
       const isOfHub = await hub.isWanted();
-      if (!isOfHub && !isMaybeAlias && rights.mayDo("read", path)) return yield* client.list(path, options);
+      if (!isOfHub && !isMaybeAlias && permissions.mayDo("read", path)) return yield* client.list(path, options);
       if (isOfHub && path !== rootPath) await stat(path);
       const { limit = Number.POSITIVE_INFINITY, ...rest } = options ?? {};
       let count = 0;
       for await (const row of client.list(path, rest)) {
         if (count >= limit) return;
-        if (!rights.maySee(row.target ?? row.path) || (isOfHub && !(await isGranted(hub, row)))) continue;
+        if (!permissions.maySee(row.target ?? row.path) || (isOfHub && !(await isGranted(hub, row)))) continue;
         yield shown(row);
         count++;
       }
@@ -97,14 +98,14 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
     open: async (text, options) => {
       const path = parsePath(text);
       const isMaybeAlias = mayHaveAlias(path);
-      if (!isMaybeAlias && !rights.mayDo("read", path)) {
+      if (!isMaybeAlias && !permissions.mayDo("read", path)) {
         // The caller may read something below this path, so if it exists it is a directory.
-        if (rights.maySee(path)) throw new HeadpondError("is-a-directory", `${path} is a directory`);
-        throw hidden(path, rights);
+        if (permissions.maySee(path)) throw new HeadpondError("is-a-directory", `${path} is a directory`);
+        throw hidden(path, permissions);
       }
       const file = await orHidden(client.open(path, options), path);
       // The permissions of an alias are those of its target.
-      if (isMaybeAlias && !rights.mayDo("read", file.descriptor.path)) throw hidden(path, rights);
+      if (isMaybeAlias && !permissions.mayDo("read", file.descriptor.path)) throw hidden(path, permissions);
       const consent = hub.require(isMaybeAlias ? file.descriptor.path : path, file.descriptor.mountId, "bytes");
       if (consent !== undefined) await orHidden(consent, path);
       return file;
@@ -138,11 +139,11 @@ export function clientFor(rights: Rights, hub: HubConsent, client: HeadpondClien
 }
 
 /** The same error for hidden and for missing paths. */
-export function hidden(path: string, { name }: Pick<Rights, "name">): HeadpondError {
+export function hidden(path: string, { name }: Pick<Permissions, "name">): HeadpondError {
   return new HeadpondError("not-found", `no such path: ${JSON.stringify(path)}, as far as ${name} may see`);
 }
 
-export function refused(right: Right, path: string, { name }: Pick<Rights, "name">): HeadpondError {
+export function refused(right: Right, path: string, { name }: Pick<Permissions, "name">): HeadpondError {
   const remedy = "an administrator can allow it (headpond access grant)";
   return new HeadpondError("denied", `${name} may not ${right} ${JSON.stringify(path)}: ${remedy}`);
 }

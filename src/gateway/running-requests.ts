@@ -1,6 +1,13 @@
 /** Tracks the requests that the gateways are serving, and closes their connections when their caller loses access. */
 
-import { type Credential, type Identification, type Limit, mayDo, reachOf, rights } from "../base/auth/access.ts";
+import {
+  type Credential,
+  type Identification,
+  type Limit,
+  mayDo,
+  rights as permissions,
+  reachOf,
+} from "../base/auth/access.ts";
 import { isHeadpondError } from "../base/errors.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { HttpRequest } from "../io/http/request.ts";
@@ -114,5 +121,5 @@ export class RunningRequests {
 }
 
 function permissionsOf({ caller, grants }: Identification): Limit[] {
-  return rights.flatMap((right) => reachOf(caller, right, grants).map((path) => ({ right, path })));
+  return permissions.flatMap((right) => reachOf(caller, right, grants).map((path) => ({ right, path })));
 }

@@ -56,7 +56,7 @@ export class LowWaterMark {
   readonly #calls: SystemCalls;
   readonly #marked: Marked;
   #bytes = 1;
-  #cameSinceSweep = false;
+  #receivedSinceSweep = false;
 
   constructor(socket: net.Socket, calls: SystemCalls, marked: Marked) {
     this.#socket = socket;
@@ -66,7 +66,7 @@ export class LowWaterMark {
 
   /** Call after each read. `certainBytes` more will arrive without any action from this side; 0 if unknown. */
   expect(certainBytes: number): void {
-    this.#cameSinceSweep = true;
+    this.#receivedSinceSweep = true;
     // Wait for half of the remainder, so that a forwarding reader has little backlog at the end.
     const bytes = Math.min(Math.max(certainBytes >> 1, markBytesMin), certainBytes, markBytesMax);
     this.#set(Math.max(1, bytes));
@@ -74,8 +74,8 @@ export class LowWaterMark {
 
   /** Clears the mark if nothing was read since the previous sweep. */
   sweep(): void {
-    if (!this.#cameSinceSweep) this.#set(1);
-    this.#cameSinceSweep = false;
+    if (!this.#receivedSinceSweep) this.#set(1);
+    this.#receivedSinceSweep = false;
   }
 
   #set(bytes: number): void {

@@ -16,8 +16,8 @@ export function unreadBytes(socket: net.Socket, calls: SystemCalls | undefined, 
   if (socket.destroyed || leftBytes === 0) return 0;
   const arrivals = arrivalsOf(socket, calls);
   if (arrivals === undefined) return leftBytes;
-  const comingBytes = arrivals.quietMs > quietMsMax ? 0 : arrivals.roundTripBytes;
-  return Math.min(leftBytes, arrivals.unreadBytes + comingBytes);
+  const inFlightBytes = arrivals.quietMs > quietMsMax ? 0 : arrivals.roundTripBytes;
+  return Math.min(leftBytes, arrivals.unreadBytes + inFlightBytes);
 }
 
 /** Undefined if the system gives no data. */

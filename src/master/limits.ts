@@ -37,7 +37,7 @@ export type MasterLimits = {
   readonly housekeeping: Partial<HousekeepingLimits>;
   readonly deadVersions: Partial<DeadVersionLimits>;
   readonly events: Partial<EventLimits>;
-  readonly storeLooks: Partial<StoreRefreshLimits>;
+  readonly storeRefresh: Partial<StoreRefreshLimits>;
   readonly hubMonitor: Partial<HubMonitorLimits>;
   readonly follow: Partial<FollowLimits>;
 };
@@ -59,7 +59,7 @@ export const masterLimits: MasterLimits = {
   housekeeping: {},
   deadVersions: {},
   events: {},
-  storeLooks: {},
+  storeRefresh: {},
   hubMonitor: {},
   follow: {},
 };

@@ -55,7 +55,7 @@ test("a client that was given masters of two clusters changes neither, and names
       await assert.rejects(client.call(methods.stat, { path: "/" }, { readOnly: true }), mixed);
     };
     // Both live, however late their answers are.
-    await withClient(addresses, check, { meetingMs: 15_000 });
+    await withClient(addresses, check, { discoveryMs: 15_000 });
   }
   for (const { namespace } of [one, other]) assert.equal(namespace.counters.directories, 1);
 });

@@ -169,7 +169,7 @@ export function makeMaster(context: MasterContext) {
     audit: context.audit ?? noAudit,
     hubRoot: hubRoot ?? hubRootDefault,
     beforeReadySubscription: () => automation.skipReadyModels(),
-    limits: limits.storeLooks,
+    limits: limits.storeRefresh,
   });
   const sites = makeSites({
     ...{ leadership, proposer, secrets, network, metrics, clock, logger },

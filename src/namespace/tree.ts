@@ -181,7 +181,7 @@ export class Tree {
     if (isDirectory) header.directoryCount++;
     else header.fileCount++;
     inodes.insert(inode, parent);
-    this.#childCame(parent, 1);
+    this.#countChild(parent, 1);
     return inode;
   }
 
@@ -204,7 +204,7 @@ export class Tree {
     if (!inodes.insertRow(id, parent, hash)) return undefined;
     header.nextInodeId++;
     header.fileCount++;
-    this.#childCame(parent, 1);
+    this.#countChild(parent, 1);
     return id;
   }
 
@@ -218,9 +218,9 @@ export class Tree {
     inode.parentId = parent.id;
     inode.name = name;
     inode.version = header.version;
-    this.#childCame(from, -1);
+    this.#countChild(from, -1);
     from.childRemovedVersion = header.version;
-    this.#childCame(parent, 1);
+    this.#countChild(parent, 1);
     if (inode.isDirectory) this.changedTree();
   }
 
@@ -248,7 +248,7 @@ export class Tree {
     const { inodes, header } = this.state;
     const parent = this.parentOf(inode) as Inode;
     inodes.unlink(parent, inode.name);
-    this.#childCame(parent, -1);
+    this.#countChild(parent, -1);
     inodes.touch(inode);
     inode.parentId = 0;
     inode.version = header.version;
@@ -293,7 +293,7 @@ export class Tree {
     this.#directories.clear();
   }
 
-  #childCame(parent: Inode, change: 1 | -1): void {
+  #countChild(parent: Inode, change: 1 | -1): void {
     const { inodes, header } = this.state;
     inodes.touch(parent);
     parent.childCount += change;

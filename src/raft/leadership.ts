@@ -240,12 +240,12 @@ export class Leadership {
       return refused("transferring", `leadership is on its way to ${this.#transfer.target}`);
     }
     this.#transfer = { target, sinceMs: this.#uptimeMs, sent: false };
-    this.pursueTransfer();
+    this.advanceTransfer();
     return { accepted: true };
   }
 
   /** Asks the target to take over once it has everything and everything is decided. */
-  pursueTransfer(): void {
+  advanceTransfer(): void {
     const { id, term, log, outbox } = this.#options;
     const transfer = this.#transfer;
     if (transfer === undefined || transfer.sent || log.commit < log.lastIndex) return;

@@ -392,12 +392,12 @@ export class Raft {
 
   #tickLeader(leadership: Leadership, elapsedMs: number, judge: boolean): void {
     const lostQuorum = leadership.tick(elapsedMs, this.#uptimeMs, this.#nowMs, judge);
-    if (judge && this.#isDiskHung()) this.#abdicate(leadership);
+    if (judge && this.#isDiskHung()) this.#stepDownAndTransfer(leadership);
     else if (lostQuorum) this.#follow(this.term, undefined);
   }
 
   /** Steps down, and asks the member that has most to take over at once. */
-  #abdicate(leadership: Leadership): void {
+  #stepDownAndTransfer(leadership: Leadership): void {
     const { successor } = leadership;
     this.#follow(this.term, undefined);
     if (successor !== undefined) this.#outbox.send({ type: "timeout-now", ...this.#envelope(successor) });
@@ -414,9 +414,9 @@ export class Raft {
         // The majority that decides is another one now.
         return this.#advance(leadership);
       }
-      if (leadership.isChangeDone && !isVoter(current, this.id)) return this.#abdicate(leadership);
+      if (leadership.isChangeDone && !isVoter(current, this.id)) return this.#stepDownAndTransfer(leadership);
     }
-    leadership.pursueTransfer();
+    leadership.advanceTransfer();
   }
 
   #read(leadership: Leadership, from: NodeId, context: number): void {

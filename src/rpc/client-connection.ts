@@ -200,7 +200,7 @@ export class ClientConnection implements CallCarrier {
   }
 
   /** The client has switched servers. Repeatable calls fail at once; the rest wait while the server answers pings. */
-  retreat(error: HeadpondError): void {
+  abandon(error: HeadpondError): void {
     for (const call of [...this.#calls.values()]) if (call.repeatable) call.abandonWith(error);
     if (this.#calls.size === 0) return;
     this.#isSuspected = true;

@@ -60,7 +60,7 @@ export type CallOptions = {
   readonly signal?: AbortSignal | undefined;
   /** Infinity for none. Default: the limit `timeoutMs` for calls, none for streams. */
   readonly timeoutMs?: number;
-  /** The caller retries if the outcome is unknown, so `retreat` may end the call at once. */
+  /** The caller retries if the outcome is unknown, so `abandon` may end the call at once. */
   readonly repeatable?: boolean;
 };
 
@@ -173,12 +173,12 @@ export class RpcClient implements CallOwner {
    * Switches away from this server. Unsent calls fail as `unavailable`, and sent repeatable calls with an unknown
    * outcome. The rest continue unless the server is unresponsive.
    */
-  retreat(reason: string): void {
+  abandon(reason: string): void {
     const error = new HeadpondError("unavailable", reason);
     for (const call of [...this.#waiting]) call.abandonWith(error);
     for (const connection of [...this.#connections]) {
       if (connection.isQuiet) connection.break(error);
-      else connection.retreat(error);
+      else connection.abandon(error);
     }
   }
 

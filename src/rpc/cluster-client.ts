@@ -29,14 +29,14 @@ export type ClusterClientLimits = ClientLimits &
     readonly retryMinMs: number;
     readonly retryMaxMs: number;
     /** How long the first call waits for configured addresses that are silent and that no other master lists. */
-    readonly meetingMs: number;
+    readonly discoveryMs: number;
   };
 
 const defaultClusterLimits = {
   attemptTimeoutMs: 10_000,
   retryMinMs: 10,
   retryMaxMs: 500,
-  meetingMs: 500,
+  discoveryMs: 500,
   mastersMax: 16,
   watchDelayMs: 100,
   restMs: 1_000,
@@ -151,7 +151,7 @@ export class ClusterClient {
     if (this.#masters.cluster.isSettled) return this.#call(startMs, method, request, options);
     const timeoutMs = options.timeoutMs ?? this.#timeoutMs;
     return this.#masters
-      .meet(Math.min(this.#limits.meetingMs, timeoutMs / 2), options.signal)
+      .meet(Math.min(this.#limits.discoveryMs, timeoutMs / 2), options.signal)
       .then(() => this.#call(startMs, method, request, options));
   }
 
@@ -252,7 +252,7 @@ export class ClusterClient {
     const startMs = this.#clock.monotonicMs();
     const attempts = new Attempts(this.#clock, startMs, options.timeoutMs ?? this.#timeoutMs, { readOnly: true });
     let from: ReadFrom = this.#follow ? (options.from ?? "leader") : "leader";
-    if (!this.#masters.cluster.isSettled) await this.#masters.meet(this.#limits.meetingMs, signal);
+    if (!this.#masters.cluster.isSettled) await this.#masters.meet(this.#limits.discoveryMs, signal);
     for (;;) {
       this.#masters.listenSoon();
       const address =
@@ -325,7 +325,7 @@ export class ClusterClient {
         // not.
         throw error.retryable || isBeforeState(code) ? attempts.final(error, methodName) : error;
     }
-    if (!this.#isWorthwhile(attempts, waitMs)) throw attempts.final(error, methodName);
+    if (!this.#hasTimeToRetry(attempts, waitMs)) throw attempts.final(error, methodName);
     if (waitMs > 0) this.#onWait?.(error, attempts.remainingMs());
     if (waitMs > 0 && (await this.#masters.untilLeader(waitMs, signal))) attempts.restart();
     if (isAborted(signal)) throw cancelled(attempts, methodName, signal);
@@ -371,7 +371,7 @@ export class ClusterClient {
     const retryAfterMs = error.code === "overloaded" ? Number(error.details?.["retryAfterMs"] ?? 0) : 0;
     const isRound = attempts.triedAll(this.#masters.known.addresses.length);
     const waitMs = Math.max(retryAfterMs, isRound ? this.#backoff(attempts) : 0);
-    if (!this.#isWorthwhile(attempts, waitMs)) throw attempts.final(error, methodName);
+    if (!this.#hasTimeToRetry(attempts, waitMs)) throw attempts.final(error, methodName);
     if (waitMs > 0) this.#onWait?.(error, attempts.remainingMs());
     if (waitMs > 0 && (await this.#masters.untilLeader(waitMs, signal))) attempts.restart();
     if (isAborted(signal)) throw cancelled(attempts, methodName, signal);
@@ -403,7 +403,7 @@ export class ClusterClient {
   }
 
   /** Whether enough time remains for an attempt after the wait. */
-  #isWorthwhile(attempts: Attempts, waitMs: number): boolean {
+  #hasTimeToRetry(attempts: Attempts, waitMs: number): boolean {
     return attempts.remainingMs() > waitMs + attemptMinMs;
   }
 

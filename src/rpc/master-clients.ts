@@ -55,12 +55,12 @@ export class MasterClients {
   readonly #watch: MastersWatch | undefined;
   #isWatching = false;
   /** While true, all seeds are contacted, to check which cluster they belong to. */
-  #isMeeting = false;
+  #isDiscovering = false;
   /** Masters whose streams are open. */
   readonly #streaming = new Set<string>();
   #watchTimer: Timer | undefined;
   /** Monotonic times until which masters are skipped. */
-  readonly #restingUntilMs = new Map<string, number>();
+  readonly #skippedUntilMs = new Map<string, number>();
   #rotation: number;
   #target: string;
   /** Woken when the view changes. */
@@ -133,7 +133,7 @@ export class MasterClients {
     this.#isWatching = true;
     const { members, isComplete, addresses } = this.known;
     // While some master reports the membership, stop dialling seeds that are not members.
-    const isKnown = isComplete && this.#streaming.size > 0 && !this.#isMeeting;
+    const isKnown = isComplete && this.#streaming.size > 0 && !this.#isDiscovering;
     const wanted = isKnown ? members.values() : addresses;
     this.#watch.watch([...new Set([this.#target, ...wanted])]);
   }
@@ -184,10 +184,10 @@ export class MasterClients {
    */
   async meet(waitMs: number, signal: AbortSignal | undefined): Promise<void> {
     const { cluster, known } = this;
-    this.#isMeeting = true;
+    this.#isDiscovering = true;
     this.listen();
     await this.#until(() => cluster.isKnown([...known.members.values()]), waitMs, signal);
-    this.#isMeeting = false;
+    this.#isDiscovering = false;
     if (cluster.mixed !== undefined) throw cluster.mixed;
     if (signal?.aborted !== true) cluster.settle();
   }
@@ -197,14 +197,14 @@ export class MasterClients {
     const nowMs = this.#clock.monotonicMs();
     const { members, addresses } = this.known;
     const all = members.size > 0 ? [...members.values()] : addresses;
-    const awake = all.filter((address) => (this.#restingUntilMs.get(address) ?? nowMs) <= nowMs);
+    const awake = all.filter((address) => (this.#skippedUntilMs.get(address) ?? nowMs) <= nowMs);
     const candidates = awake.length > 0 ? awake : all;
     return candidates[this.#rotation++ % candidates.length] as string;
   }
 
   /** Makes `next` skip a failed master for a while. */
   rest(address: string): void {
-    this.#restingUntilMs.set(address, this.#clock.monotonicMs() + this.#options.limits.restMs);
+    this.#skippedUntilMs.set(address, this.#clock.monotonicMs() + this.#options.limits.restMs);
   }
 
   async close(): Promise<void> {
@@ -228,7 +228,7 @@ export class MasterClients {
     if (this.#closed) return;
     this.#streaming.add(from);
     const leaderChanged = this.known.note(from, list);
-    this.#restingUntilMs.delete(from);
+    this.#skippedUntilMs.delete(from);
     this.listen();
     if (leaderChanged) this.#followLeader();
     this.#wake();
@@ -241,7 +241,7 @@ export class MasterClients {
     this.#target = leader;
     if (old !== leader) {
       this.#options.logger.debug("another master leads", { leader, before: old, term });
-      this.#clients.get(old)?.retreat(`${old} is no longer the leader: ${leader} leads in term ${term}`);
+      this.#clients.get(old)?.abandon(`${old} is no longer the leader: ${leader} leads in term ${term}`);
     }
     this.#wake();
   }
@@ -256,7 +256,7 @@ export class MasterClients {
       this.#target = leader;
     }
     this.rest(address);
-    this.#clients.get(address)?.retreat(`no response from ${address}`);
+    this.#clients.get(address)?.abandon(`no response from ${address}`);
   }
 
   /** Waits until the condition holds, the time is up, the signal fires, or the client is closed. */

@@ -20,7 +20,6 @@ import { SecretKeys } from "../io/crypto/seal.ts";
 import { type RaftIdentityFile, readIdentity } from "../journal/raft/identity.ts";
 import type { MemberList } from "../rpc/master/administration.ts";
 import { answerProbes, probe, type WaitingMaster } from "./bootstrap-probe.ts";
-import { journalToFormat } from "./founding.ts";
 import { Joining, journalAddress } from "./joining.ts";
 import {
   clusterIn,
@@ -31,7 +30,8 @@ import {
   type NewJournal,
   secretsFile,
 } from "./master-directory.ts";
-import { type RestoreRequest, readRestoreRequest, restoreSeat, setAside } from "./restore-request.ts";
+import { journalToFormat } from "./new-journal.ts";
+import { type RestoreRequest, readRestoreRequest, restoreMaster, setAside } from "./restore-request.ts";
 import type { Runtime, Served } from "./serve.ts";
 import { serveMaster } from "./serve-master.ts";
 
@@ -41,7 +41,7 @@ const membersTimeoutMs = 3000;
 const remindMs = 60_000;
 const suffixBytes = 3;
 /** Leaves room for the suffix in a master id. */
-const seatLengthMax = 56;
+const configuredIdLengthMax = 56;
 
 /** `seeds` are the RPC addresses of all seats. Waits, until `signal` aborts, while the master cannot start safely. */
 export async function serveAutoJoining(
@@ -50,18 +50,18 @@ export async function serveAutoJoining(
   { seeds, restoreFile }: { readonly seeds: readonly string[]; readonly restoreFile?: string | undefined },
   signal: AbortSignal,
 ): Promise<Served> {
-  const seat = new Seat(
+  const master = new ConfiguredMaster(
     config,
     runtime,
     seeds,
     restoreFile === undefined ? undefined : readRestoreRequest(restoreFile),
   );
-  const identity = await seat.prepare(signal);
-  const served = await serveMaster(identity === undefined ? config : seat.configOf(identity.id), runtime);
+  const identity = await master.prepare(signal);
+  const served = await serveMaster(identity === undefined ? config : master.configOf(identity.id), runtime);
   if (identity === undefined || identity.founders !== undefined) return served;
   // In the background, because the others may need this master's vote to elect a leader.
   const closing = new AbortController();
-  const joining = seat.becomeVoter(identity.id, closing.signal).catch(() => {});
+  const joining = master.becomeVoter(identity.id, closing.signal).catch(() => {});
   const close = async (): Promise<void> => {
     closing.abort(new HeadpondError("cancelled", "this master is closing"));
     await joining;
@@ -70,7 +70,7 @@ export async function serveAutoJoining(
   return { ...served, close };
 }
 
-class Seat {
+class ConfiguredMaster {
   readonly #config: Config;
   readonly #runtime: Runtime;
   readonly #seeds: readonly string[];
@@ -137,10 +137,10 @@ class Seat {
   async #wait(formattedFor: ClusterId | undefined, signal: AbortSignal): Promise<void> {
     let clusterId = formattedFor;
     const listener = await answerProbes(this.#runtime, this.#config["journal.raft.listen"], () => ({ clusterId }));
-    const seats = Object.entries(this.#config["journal.raft.members"]).filter(([name]) => name !== this.#name);
+    const peers = Object.entries(this.#config["journal.raft.members"]).filter(([name]) => name !== this.#name);
     const step = async (): Promise<string | undefined> => {
-      const others = await Promise.all(seats.map(([, address]) => probe(this.#runtime, address)));
-      const silent = seats.flatMap(([name], i) => (others[i] === undefined ? [name] : []));
+      const others = await Promise.all(peers.map(([, address]) => probe(this.#runtime, address)));
+      const silent = peers.flatMap(([name], i) => (others[i] === undefined ? [name] : []));
       if (silent.length > 0) {
         const cluster = await this.#members(signal);
         if (cluster === undefined) return `no master is running, and ${silent.join(", ")} did not respond`;
@@ -164,7 +164,7 @@ class Seat {
   async #restoreIfAsked(request: RestoreRequest, signal: AbortSignal): Promise<string | undefined> {
     if (request.seat !== this.#name) return `${request.seat} is to restore the cluster: its log has the progress`;
     const address = journalAddress(this.#config);
-    await restoreSeat(this.#directory, request, { runtime: this.#runtime, address, signal });
+    await restoreMaster(this.#directory, request, { runtime: this.#runtime, address, signal });
     return undefined;
   }
 
@@ -194,7 +194,7 @@ class Seat {
         "If most masters have lost their disks, restore the journal (docs/operations/backup-restore.md)"
       );
     }
-    const id = `${this.#name.slice(0, seatLengthMax)}-${randomBytes(suffixBytes).toString("hex")}`;
+    const id = `${this.#name.slice(0, configuredIdLengthMax)}-${randomBytes(suffixBytes).toString("hex")}`;
     const joining = this.#joining(id, cluster, signal);
     const journal = await joining.prepare();
     await joining.takeKeys(await SecretKeys.of(this.#runtime.privateDisk, secretsFile(this.#config)));

@@ -9,7 +9,7 @@ import { NodeDisk } from "../io/disk/node-disk.ts";
 import { silentLogger } from "../io/logger.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { clusterIn, formatMaster } from "./master-directory.ts";
-import { restoreSeat, setAside } from "./restore-request.ts";
+import { restoreMaster, setAside } from "./restore-request.ts";
 import type { Runtime } from "./serve.ts";
 
 test("a survivor can be restored from after a restore that failed", async (t) => {
@@ -23,7 +23,7 @@ test("a survivor can be restored from after a restore that failed", async (t) =>
     await mkdir(directory, { recursive: true });
   };
   const restore = (id: string) =>
-    restoreSeat(directory, request(id), { runtime, address: "127.0.0.1:7072", signal: t.signal });
+    restoreMaster(directory, request(id), { runtime, address: "127.0.0.1:7072", signal: t.signal });
   const format = (clusterId: string) =>
     formatMaster({ disk, clock, directory, journal: { type: "local", clusterId: clusterId as ClusterId } });
 

@@ -60,7 +60,7 @@ export async function setAside(
 }
 
 /** Makes the empty, locked `directory` that of the only member of the restored cluster. */
-export async function restoreSeat(
+export async function restoreMaster(
   directory: string,
   request: RestoreRequest,
   { runtime, address, signal }: { readonly runtime: Runtime; readonly address: string; readonly signal: AbortSignal },
@@ -90,7 +90,7 @@ export async function restoreSeat(
     });
   };
   if (backup === undefined) {
-    const survivor = lastAside(directory);
+    const survivor = lastSetAside(directory);
     if (survivor === undefined) {
       throw new HeadpondError(
         "not-found",
@@ -113,7 +113,7 @@ function recordOf(directory: string, id: string): string {
 }
 
 /** After a restore that failed, the seat is empty, and its state is in the directory of that earlier request. */
-function lastAside(directory: string): string | undefined {
+function lastSetAside(directory: string): string | undefined {
   const prefix = basename(asideOf(directory, ""));
   const setAsideMs = (id: string): number => statSync(recordOf(directory, id), { throwIfNoEntry: false })?.mtimeMs ?? 0;
   const id = readdirSync(dirname(directory))

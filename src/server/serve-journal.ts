@@ -170,7 +170,7 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
     random,
     listen: config["journal.raft.listen"],
     snapshots: { disk, directory: join(directory, "incoming") },
-    hearsay: new Map(Object.entries(config["journal.raft.members"])),
+    fallbackAddresses: new Map(Object.entries(config["journal.raft.members"])),
     limits: { snapshotBytesPerSecond: config["journal.raft.snapshotRate"] },
   });
   let refusal: { readonly reason: string; readonly atMs: number } | undefined;

@@ -1,6 +1,6 @@
 /**
  * Starts a master: lock, directory, state, journal, then the master itself. See `master-directory.ts` for the directory
- * and `founding.ts` for when an empty one bootstraps a cluster.
+ * and `new-journal.ts` for when an empty one bootstraps a cluster.
  */
 
 import { readFile } from "node:fs/promises";
@@ -32,7 +32,6 @@ import { MountSecrets } from "../master/state/mount-secrets.ts";
 import { Namespace } from "../namespace/namespace.ts";
 import { LmdbStore } from "../namespace/store/lmdb-store.ts";
 import { certificateSigner } from "./certificate-renewal.ts";
-import { journalOfFirstStart } from "./founding.ts";
 import { hubSettingsOf } from "./hub-settings.ts";
 import { Joining, type JoinOptions } from "./joining.ts";
 import {
@@ -45,6 +44,7 @@ import {
   stateDirectory,
 } from "./master-directory.ts";
 import { modelLayerOf } from "./model-layer.ts";
+import { journalOfFirstStart } from "./new-journal.ts";
 import { nodeDiagnostics } from "./node-diagnostics.ts";
 import { podIssuer } from "./pod-issuer.ts";
 import { readRecovery } from "./recovery.ts";

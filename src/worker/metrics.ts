@@ -9,7 +9,7 @@ import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
 import { RateMeter } from "./origin/rate-meter.ts";
-import type { Pace } from "./peers/pace.ts";
+import type { Pace } from "./peers/throughput-monitor.ts";
 import type { DataServer } from "./serve/data-server.ts";
 
 export class WorkerMetrics {
@@ -198,17 +198,17 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
   metrics.total(
     name("pass_through_reads_total"),
     "Reads that were served without caching, because there was no space that they could take.",
-    () => cache.reads.passThrough.reads,
+    () => cache.reads.passThroughStats.reads,
   );
   metrics.gauge(
     name("pass_through_blocks"),
     "Blocks in memory for reads that are served without caching.",
-    () => cache.reads.passThrough.blocks,
+    () => cache.reads.passThroughStats.blocks,
   );
   metrics.gauge(
     name("pass_through_waiting_reads"),
     "Reads that are served without caching and wait for memory.",
-    () => cache.reads.passThrough.waiting,
+    () => cache.reads.passThroughStats.waiting,
   );
   metrics.gauge(
     name("shown_models"),

@@ -39,7 +39,7 @@ test("threads and buffers together stay within the memory limit, however many CP
     const threads = automaticThreads(192, memoryBytes);
     const { cache, fetcher, piecesMax } = scaledLimits({ ...small, memoryBytes, threads });
     const writes = cache.writtenAtOnceMax + cache.copiedAtOnceMax + cache.keptAtOnceMax;
-    const blocks = cache.passingBlocksMax + fetcher.reservedBuffers + 2 * writes;
+    const blocks = cache.passThroughBlocksMax + fetcher.reservedBuffers + 2 * writes;
     const onDemandBytes =
       threads * 25 * MiB +
       blocks * cache.blockSizeBytesMax +

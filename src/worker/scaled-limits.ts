@@ -87,11 +87,11 @@ export function scaledLimits({
   return {
     cache: {
       ...cache,
-      passingBlocksMax: fitting(
+      passThroughBlocksMax: fitting(
         memoryShares.passThrough,
         blockBytes,
-        2 * cache.passingAheadBlocks,
-        cache.passingBlocksMax,
+        2 * cache.passThroughAheadBlocks,
+        cache.passThroughBlocksMax,
       ),
       writtenAtOnceMax: writes(cache.writtenAtOnceMax),
       copiedAtOnceMax: writes(cache.copiedAtOnceMax),

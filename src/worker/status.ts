@@ -22,7 +22,7 @@ import type { MasterLinks } from "./masters/master-links.ts";
 import type { WorkerMetrics } from "./metrics.ts";
 import type { OriginShares } from "./origin/shares.ts";
 import type { Members } from "./peers/members.ts";
-import type { Pace } from "./peers/pace.ts";
+import type { Pace } from "./peers/throughput-monitor.ts";
 import type { DataServer } from "./serve/data-server.ts";
 import type { DamageLog } from "./verify/damage-log.ts";
 import type { FileRepairs } from "./verify/file-repairs.ts";

@@ -24,7 +24,7 @@ import type { MasterConnection } from "./masters/master-link.ts";
 import type { Order } from "./masters/master-links.ts";
 import type { WorkerOptions } from "./options.ts";
 import type { Members } from "./peers/members.ts";
-import type { Pace } from "./peers/pace.ts";
+import type { Pace } from "./peers/throughput-monitor.ts";
 import { AccessState } from "./serve/access-state.ts";
 import type { HeldFiles } from "./serve/held-files.ts";
 import type { ObjectRoutes } from "./serve/object-routes.ts";
@@ -219,11 +219,11 @@ export class Worker {
       data: formatAddress(this.#dataAddress),
       http: formatAddress(this.#httpAddress),
     });
-    masters.links.start(status, (order, from) => this.#obey(order, from));
+    masters.links.start(status, (order, from) => this.#handleOrder(order, from));
     void verification.digests.catchUp([...this.cache.list()]);
   }
 
-  async #obey(order: Order, from: MasterConnection): Promise<void> {
+  async #handleOrder(order: Order, from: MasterConnection): Promise<void> {
     const { binding, links, descriptors } = this.#parts.masters;
     const { stores, origins, allowances } = this.#parts.origin;
     const { reports, loads } = this.#parts.loading;

@@ -236,10 +236,10 @@ export class Session {
       connection.destroy();
       return false;
     }
-    return this.#converse(connection);
+    return this.#runConnection(connection);
   }
 
-  #converse(connection: Connection): Promise<boolean> {
+  #runConnection(connection: Connection): Promise<boolean> {
     const { clock } = this.#options;
     return new Promise((resolve) => {
       let wasConnected = false;

@@ -84,6 +84,6 @@ export function leaf(parent: Command, name: string, summary: string, example: st
 }
 
 /** A hidden flag accepted for compatibility with Unix tools, e.g. `ls -l`. `why` documents it in the code. */
-export function habit(flag: string, why: string): Option {
+export function compatibilityFlag(flag: string, why: string): Option {
   return new Option(flag, why).hideHelp();
 }

@@ -3,7 +3,7 @@
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatCount, parseDurationMs } from "../../base/units.ts";
-import { type Commands, habit, leaf } from "../core/command.ts";
+import { type Commands, compatibilityFlag, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
 import { wholeModelPath } from "../core/hub-path.ts";
@@ -50,7 +50,7 @@ function addNames({ fs, signal }: Commands): void {
     .argument("<paths...>", "Paths or glob patterns")
     .option("-r, --recursive", "Remove directories with their contents")
     .option("-f, --force", "Ignore paths that do not exist")
-    .addOption(habit("-R", "as -r"))
+    .addOption(compatibilityFlag("-R", "as -r"))
     .run(signal, async (context, flags, words: readonly string[]) => {
       const recursive = flags["recursive"] === true || flags["R"] === true;
       const isOptional = (error: unknown): boolean => flags["force"] === true && isHeadpondError(error, "not-found");

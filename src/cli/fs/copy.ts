@@ -14,7 +14,7 @@ import { markerRank } from "../../base/marker-files.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
-import { type Commands, habit, leaf } from "../core/command.ts";
+import { type Commands, compatibilityFlag, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { localTree } from "../core/local-tree.ts";
 import { namedPaths } from "../core/path-arguments.ts";
@@ -30,10 +30,10 @@ export function addFsCopy({ fs, signal }: Commands): void {
     .argument("<from-and-to...>", "One or more sources, followed by the destination")
     .option("-r, --recursive", "Copy directories with their contents")
     .option("--exclusive", "Fail if the target exists")
-    .addOption(habit("-R", "as -r"))
-    .addOption(habit("-a", "as -r"))
-    .addOption(habit("-p", "times and modes are the copy's own"))
-    .addOption(habit("-f", "what is there is replaced"))
+    .addOption(compatibilityFlag("-R", "as -r"))
+    .addOption(compatibilityFlag("-a", "as -r"))
+    .addOption(compatibilityFlag("-p", "times and modes are the copy's own"))
+    .addOption(compatibilityFlag("-f", "what is there is replaced"))
     .run(signal, async (context, flags, words: readonly string[]) => {
       const [to, ...reversed] = words.toReversed();
       if (to === undefined || reversed.length === 0) {

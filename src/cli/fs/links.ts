@@ -10,7 +10,7 @@ import { explainSystemError } from "../../base/system-errors.ts";
 import type { HeadpondFile } from "../../client/connect.ts";
 import { mayNeedFollowing } from "../../client/links.ts";
 import { readCurrent } from "../../client/read-current.ts";
-import { type Commands, habit, leaf } from "../core/command.ts";
+import { type Commands, compatibilityFlag, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { readWithDeadline } from "../core/wait-deadline.ts";
 
@@ -24,8 +24,8 @@ export function addFsLink({ fs, signal }: Commands): void {
     .option("-s, --symbolic", "Create a symbolic link (required: there are no hard links)")
     .option("-f, --force", "Atomically replace a file or link at the path")
     .option("-r, --relative", "Take the target as a Headpond path, and store it relative to the link")
-    .addOption(habit("-n", "a link at the path is never followed"))
-    .addOption(habit("-T", "the path is always the link itself"))
+    .addOption(compatibilityFlag("-n", "a link at the path is never followed"))
+    .addOption(compatibilityFlag("-T", "the path is always the link itself"))
     .run(signal, async (context, flags, text: string, word: string) => {
       if (flags["symbolic"] !== true)
         throw new HeadpondError("unsupported", "there are no hard links: add -s for a symbolic link");

@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, type Path, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import { formatBytes, parseSizeBytes } from "../../base/units.ts";
-import { type Commands, habit, leaf } from "../core/command.ts";
+import { type Commands, compatibilityFlag, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import type { Column } from "../core/output.ts";
 import { globPattern, namedPaths } from "../core/path-arguments.ts";
@@ -33,9 +33,9 @@ export function addFsList({ fs, signal }: Commands): void {
     .option("-R, --recursive", "List the whole tree")
     .option("-L, --dereference", "Follow symbolic links in the given paths")
     .option("--limit <n>", "Maximum number of rows")
-    .addOption(habit("-l", "rows are long"))
-    .addOption(habit("-a", "nothing is hidden"))
-    .addOption(habit("-h", "sizes have units"))
+    .addOption(compatibilityFlag("-l", "rows are long"))
+    .addOption(compatibilityFlag("-a", "nothing is hidden"))
+    .addOption(compatibilityFlag("-h", "sizes have units"))
     .run(signal, async (context, flags, words: readonly string[]) => {
       const { limit } = flags;
       const most = limit === undefined ? Number.POSITIVE_INFINITY : parseCount(String(limit), "--limit");
@@ -99,8 +99,8 @@ export function addFsList({ fs, signal }: Commands): void {
 
   leaf(fs, "du", "Show the file count, size and cached size of trees", "headpond fs du /models/org/name")
     .argument("[paths...]", "Paths or glob patterns (default: /)")
-    .addOption(habit("-s", "it sums up"))
-    .addOption(habit("-h", "sizes have units"))
+    .addOption(compatibilityFlag("-s", "it sums up"))
+    .addOption(compatibilityFlag("-h", "sizes have units"))
     .run(signal, async (context, _flags, words: readonly string[]) => {
       const paths = words.length === 0 ? [rootPath] : await namedPaths(context.client(), words, signal);
       for (const path of paths) {

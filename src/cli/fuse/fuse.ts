@@ -20,7 +20,7 @@ import type { Context } from "../core/context.ts";
 import { userHubToken } from "../core/hub-path.ts";
 import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { keep } from "./keep.ts";
-import { type ControlChannel, Keepers, mountAt, mountPoint, type UnkeptMount } from "./keepers.ts";
+import { type ControlChannel, Keepers, mountAt, mountPoint, type OrphanedMount } from "./keepers.ts";
 
 type Flags = Readonly<Record<string, unknown>>;
 type Outcome = { readonly status: MountStatus } | { readonly error: unknown };
@@ -213,7 +213,7 @@ async function status(context: Context, flags: Flags, word: string | undefined):
   return mounts.every(({ state }) => state === "serving") ? 0 : 4;
 }
 
-function factsOf(mounted: MountStatus | UnkeptMount, nowMs: number): (readonly [string, string])[] {
+function factsOf(mounted: MountStatus | OrphanedMount, nowMs: number): (readonly [string, string])[] {
   if (mounted.state === "no-keeper") {
     return [
       ["shows", mounted.source],

@@ -13,7 +13,7 @@ import { type KernelMount, kernelMounts } from "../../io/system/mount-table.ts";
 export type ControlChannel = Channel<ControlMethods, None>;
 
 /** A mount of Headpond whose keeper does not answer. */
-export type UnkeptMount = Pick<MountStatus, "directory" | "source"> & { readonly state: "no-keeper" };
+export type OrphanedMount = Pick<MountStatus, "directory" | "source"> & { readonly state: "no-keeper" };
 
 export class Keepers {
   readonly directory: string;
@@ -46,8 +46,8 @@ export class Keepers {
   }
 
   /** All mounts with a keeper, and those in this mount namespace without one. */
-  async statuses(): Promise<(MountStatus | UnkeptMount)[]> {
-    const found = new Map<string, MountStatus | UnkeptMount>(await this.#askAll());
+  async statuses(): Promise<(MountStatus | OrphanedMount)[]> {
+    const found = new Map<string, MountStatus | OrphanedMount>(await this.#askAll());
     for (const { type, device, directory, source } of kernelMounts()) {
       const socket = this.socketOf(device);
       if (type === fileSystemType && !found.has(socket)) found.set(socket, { directory, source, state: "no-keeper" });

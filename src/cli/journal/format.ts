@@ -63,7 +63,7 @@ async function journalOf(
       throw error;
     }
   }
-  const { journalToFormat } = await import("../../server/founding.ts");
+  const { journalToFormat } = await import("../../server/new-journal.ts");
   const close = async (): Promise<void> => {};
   if (!joins) return { journal: journalToFormat(config, clusterId), close };
   const id = clusterId ?? config["cluster.id"];

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import type { PlannedStep } from "../../base/models/policies.ts";
 import type { Place } from "../../base/place.ts";
-import { bytesFreedBy, warningOfNobody } from "./policy.ts";
+import { bytesFreedBy, emptySelectionWarning } from "./policy.ts";
 
 test("a policy is asked about for what it frees itself, not for what others free", () => {
   const step = (kind: PlannedStep["kind"], policy: string, bytes: number): PlannedStep => ({
@@ -22,7 +22,7 @@ test("a policy is asked about for what it frees itself, not for what others free
 
 test("a policy for places without workers is taken, and says so", () => {
   const workers = [{ id: "w1" as WorkerId, place: "aws/us-east-1/a/h1" as Place }];
-  assert.equal(warningOfNobody("region=aws/us-east-1", workers), undefined);
-  assert.match(warningOfNobody("region=us-east1", workers) ?? "", /no worker is there.* in aws\/us-east-1$/);
-  assert.match(warningOfNobody("all", []) ?? "", /in no place$/);
+  assert.equal(emptySelectionWarning("region=aws/us-east-1", workers), undefined);
+  assert.match(emptySelectionWarning("region=us-east1", workers) ?? "", /no worker is there.* in aws\/us-east-1$/);
+  assert.match(emptySelectionWarning("all", []) ?? "", /in no place$/);
 });

@@ -74,7 +74,7 @@ export function addPolicy({ program, signal }: Commands): void {
       const plan = await client.policies.plan({ policy: { name, ...policy } }, { signal });
       if (policy.to !== undefined) {
         const { workers } = await client.cluster({ signal });
-        const warning = warningOfNobody(policy.to, workers);
+        const warning = emptySelectionWarning(policy.to, workers);
         if (warning !== undefined) context.output.note(warning);
       }
       if (flags["plan"] === true) {
@@ -176,7 +176,7 @@ function siteFieldsOf({ sites = "all", siteTo, waitForSites: wait }: Flags): Par
 }
 
 /** Warns if `--to` selects no worker: they may be added later, or it may be a typo. */
-export function warningOfNobody(
+export function emptySelectionWarning(
   to: string,
   workers: readonly Pick<WorkerStatus, "id" | "place" | "labels">[],
 ): string | undefined {

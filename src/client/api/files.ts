@@ -92,7 +92,7 @@ export abstract class FilesApi extends NamespaceApi {
         leased === undefined
           ? this.#open(path, options, undefined).then(({ value }) => value)
           : leased.fill(path, (holder) => this.#open(path, options, holder)),
-      isLasting: isMarkedImmutable,
+      staysValid: isMarkedImmutable,
     }));
     const opened = this.#file(file, { holders, workers: workers.workers, ticket }, metadata);
     return { file: opened, isSettled: isImmutable || holders.length > 0 };
@@ -154,7 +154,7 @@ export abstract class FilesApi extends NamespaceApi {
       subject: `the location of ${id}`,
       ask: () => this.#core.read(methods.describe, { id }, options),
       // Only a hint: a read tries other workers too.
-      isLasting: () => true,
+      staysValid: () => true,
     });
     return reply.holders;
   }

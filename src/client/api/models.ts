@@ -244,7 +244,7 @@ export abstract class ModelsApi extends FilesApi {
       subject: "the list of models",
       ask: async () =>
         (await this.#core.read(methods.models, defined({ path, limit, readyOn, selection }), options)).models,
-      isLasting: () => false,
+      staysValid: () => false,
       weigh: (models) => models.length,
     });
   }
@@ -271,7 +271,7 @@ export abstract class ModelsApi extends FilesApi {
         return unchanged === true && last !== undefined ? last : answer;
       },
       // A commit id is a digest of the files, in every store.
-      isLasting: (reply) => reply.commit === revision || isMarkedImmutable(reply),
+      staysValid: (reply) => reply.commit === revision || isMarkedImmutable(reply),
       needsLast: true,
       weigh: (answer) => answer.files.length,
     });

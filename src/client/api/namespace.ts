@@ -157,7 +157,7 @@ export abstract class NamespaceApi {
       ask: async () =>
         reportReadInfo(await this.#core.read(methods.mounts, readFields(options), options), options).mounts,
       // Gateways need it to authorize the readers of Hub commits.
-      isLasting: () => true,
+      staysValid: () => true,
     });
   }
 
@@ -186,7 +186,7 @@ export abstract class NamespaceApi {
     const request = { path, ...readFields(options) };
     const ask = () => this.#core.read(methods.stat, request, options);
     return this.#core
-      .lastKnown({ key: `stat ${path}`, subject: path, ask, isLasting: isMarkedImmutable })
+      .lastKnown({ key: `stat ${path}`, subject: path, ask, staysValid: isMarkedImmutable })
       .then((reply) => reportReadInfo(reply, options).status);
   }
 

@@ -212,8 +212,8 @@ class FileContent implements Content {
     const { holds, prefetcher } = this.#shared;
     if (holds !== undefined && !this.#isBulk && !(this.#isPrefetched && prefetcher !== undefined)) {
       // The worker reserves only the blocks of this read, and those that the window requests ahead.
-      const goesOn = prefetcher !== undefined && this.#readBytes > this.#file.blockSizeBytes;
-      await (goesOn ? this.#readWindow(target, position, signal) : this.#readRange(target, position, signal));
+      const isSequential = prefetcher !== undefined && this.#readBytes > this.#file.blockSizeBytes;
+      await (isSequential ? this.#readWindow(target, position, signal) : this.#readRange(target, position, signal));
       if (!this.#isClosed) this.#held ??= holds.find(this.#file);
       return;
     }

@@ -146,7 +146,7 @@ export class OpenFiles {
       if (backingId === undefined) open.cached.add(handle);
       return { handle, backingId };
     } catch (error) {
-      this.#unuse(node, undefined);
+      this.#release(node, undefined);
       throw error;
     }
   }
@@ -162,7 +162,7 @@ export class OpenFiles {
     if (closed === undefined) return;
     this.#handles.delete(handle);
     this.#nodes.get(closed.node)?.cached.delete(handle);
-    this.#unuse(closed.node, closed.backingId);
+    this.#release(closed.node, closed.backingId);
   }
 
   /** Call when a keeper has attached. */
@@ -187,7 +187,7 @@ export class OpenFiles {
     return open;
   }
 
-  #unuse(node: number, backingId: number | undefined): void {
+  #release(node: number, backingId: number | undefined): void {
     const open = this.#nodes.get(node);
     if (open === undefined || --open.users > 0) return;
     this.#nodes.delete(node);

@@ -11,7 +11,7 @@ import { Xxh64 } from "../hash/hash.ts";
 import { alignedBuffer, directAlignmentBytes } from "../system/aligned-buffer.ts";
 import { type Disk, readFully } from "./disk.ts";
 
-export type PacedCopyLimits = {
+export type RateLimitedCopyLimits = {
   /** Size of one write; a multiple of 4096. */
   readonly pieceBytes: number;
   readonly bytesPerSecond: number;
@@ -19,13 +19,13 @@ export type PacedCopyLimits = {
   readonly unsyncedBytesMax: number;
 };
 
-export const pacedCopyLimits: PacedCopyLimits = {
+export const rateLimitedCopyLimits: RateLimitedCopyLimits = {
   pieceBytes: 256 * KiB,
   bytesPerSecond: 256 * MiB,
   unsyncedBytesMax: 16 * MiB,
 };
 
-export type PacedCopyRequest = {
+export type RateLimitedCopyRequest = {
   readonly from: { read(buffer: Uint8Array, position: number): Promise<number> };
   /** Must not exist. Removed if the copy fails. */
   readonly to: string;
@@ -44,17 +44,21 @@ export type FileChecksum = { readonly bytes: number; readonly xxh64: string };
 export class RateLimitedCopier {
   readonly #disk: Disk;
   readonly #clock: Clock;
-  readonly #limits: PacedCopyLimits;
+  readonly #limits: RateLimitedCopyLimits;
 
-  constructor(options: { readonly disk: Disk; readonly clock: Clock; readonly limits?: Partial<PacedCopyLimits> }) {
+  constructor(options: {
+    readonly disk: Disk;
+    readonly clock: Clock;
+    readonly limits?: Partial<RateLimitedCopyLimits>;
+  }) {
     this.#disk = options.disk;
     this.#clock = options.clock;
-    this.#limits = { ...pacedCopyLimits, ...options.limits };
+    this.#limits = { ...rateLimitedCopyLimits, ...options.limits };
     assert(this.#limits.pieceBytes % directAlignmentBytes === 0, "pieces of a direct copy are multiples of 4096 bytes");
   }
 
   /** Returns the checksum once the contents are durable. The caller must sync the directory. */
-  async copy(request: PacedCopyRequest): Promise<FileChecksum> {
+  async copy(request: RateLimitedCopyRequest): Promise<FileChecksum> {
     const { to, sizeBytes, head } = request;
     const { pieceBytes } = this.#limits;
     assert(head.length <= pieceBytes, `the head of a copy has at most ${pieceBytes} bytes`);
@@ -73,7 +77,7 @@ export class RateLimitedCopier {
   }
 
   async #copyPieces(
-    { from, sizeBytes, head, runs, amend, signal }: PacedCopyRequest,
+    { from, sizeBytes, head, runs, amend, signal }: RateLimitedCopyRequest,
     file: { write(buffer: Uint8Array, position: number): Promise<void>; datasync(): Promise<void> },
   ): Promise<FileChecksum> {
     const { pieceBytes, bytesPerSecond, unsyncedBytesMax } = this.#limits;
@@ -141,7 +145,7 @@ type Piece = { readonly bytes: Buffer; readonly position: number };
 const zeros = new Uint8Array(MiB);
 
 function* piecesOf(
-  runs: PacedCopyRequest["runs"],
+  runs: RateLimitedCopyRequest["runs"],
   pieceBytes: number,
 ): Generator<{ position: number; length: number }, void> {
   for (const [position, length] of runs) {

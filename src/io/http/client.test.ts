@@ -207,14 +207,14 @@ test("a silent peer is waited for as long as the caller says so", async (context
     response.bytes(200, Buffer.from("late"));
   });
   const client = makeClient(context);
-  const goesOn = async (): Promise<boolean> => {
+  const keepWaiting = async (): Promise<boolean> => {
     if (++asked === 3) answered.resolve();
     return asked <= 3;
   };
-  const response = await client.request({ method: "GET", url: `${url}/slow`, idleTimeoutMs: 30, goesOn });
+  const response = await client.request({ method: "GET", url: `${url}/slow`, idleTimeoutMs: 30, keepWaiting });
   assert.equal(await response.text(10), "late");
   await assert.rejects(
-    client.request({ method: "GET", url: `${url}/never`, idleTimeoutMs: 30, goesOn }),
+    client.request({ method: "GET", url: `${url}/never`, idleTimeoutMs: 30, keepWaiting }),
     coded("timeout"),
   );
 });

@@ -85,7 +85,7 @@ export type HttpClientRequest = {
   /** How long to wait for the peer's next bytes. */
   readonly idleTimeoutMs?: number;
   /** Called when the idle timeout expires. Return true to wait another period. */
-  readonly goesOn?: (() => Promise<boolean>) | undefined;
+  readonly keepWaiting?: (() => Promise<boolean>) | undefined;
   /** Expect a large body and use an I/O thread, if available. Default: true for large ranges. */
   readonly isBulk?: boolean;
   /** Each pool has its own connections to the origin, so its requests never wait for those of another. */
@@ -159,7 +159,7 @@ export class HttpClient {
       body: request.body,
       signal: request.signal,
       idleTimeoutMs: request.idleTimeoutMs ?? 30_000,
-      goesOn: request.goesOn,
+      keepWaiting: request.keepWaiting,
     };
     checkHead(exchangeRequest);
     const thread = isBulk(request, exchangeRequest.headers) ? this.#threads?.pick() : undefined;
@@ -221,14 +221,14 @@ export class HttpClient {
 
   #requestOn(thread: IoThread, request: HttpClientRequest, url: URL): Promise<HttpClientResponse> {
     if (this.#closed) throw closedError();
-    const { signal: _, goesOn, ...rest } = request;
+    const { signal: _, keepWaiting, ...rest } = request;
     request.signal?.throwIfAborted();
     const isKnown = this.#usedThreads.has(thread);
     const order: ThreadRequest = {
       client: this.#id,
       options: isKnown ? undefined : this.#postableOptions(),
       request: Object.assign(rest, { url: url.href }),
-      asks: goesOn !== undefined,
+      asks: keepWaiting !== undefined,
     };
     if (!isKnown) {
       for (const used of this.#usedThreads) if (!used.isReady) this.#usedThreads.delete(used);
@@ -392,10 +392,10 @@ export const httpRequest: Operation<ThreadRequest, ExchangeResult, ExchangeUpdat
     const known = counterparts.get(client);
     if (known === undefined) throw closedError();
     known.client ??= counterpartOf(known.options);
-    const goesOn = asks ? async () => (await call.ask({ kind: "silent" })) === true : undefined;
+    const keepWaiting = asks ? async () => (await call.ask({ kind: "silent" })) === true : undefined;
     // The SDK includes this file and must load with `require`, but the hash modules use top-level await.
     const { receiveRun } = await import("../ring/receive-run.ts");
-    const response = await known.client.request(Object.assign(request, { signal: call.signal, goesOn }));
+    const response = await known.client.request(Object.assign(request, { signal: call.signal, keepWaiting }));
     return serveExchange(response, call, receiveRun);
   },
 };

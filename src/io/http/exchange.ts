@@ -19,7 +19,7 @@ export type ExchangeRequest = {
   readonly body: Uint8Array | AsyncIterable<Uint8Array> | undefined;
   readonly signal: AbortSignal | undefined;
   readonly idleTimeoutMs: number;
-  readonly goesOn: (() => Promise<boolean>) | undefined;
+  readonly keepWaiting: (() => Promise<boolean>) | undefined;
 };
 
 export type ExchangeOptions = {
@@ -261,9 +261,9 @@ export class HttpExchange {
   }
 
   async #onSilence(idleMs: number): Promise<void> {
-    const goesOn = await this.#request.goesOn?.().catch(() => false);
+    const keepWaiting = await this.#request.keepWaiting?.().catch(() => false);
     if (this.#done) return;
-    if (goesOn === true) this.#watch(this.#request.idleTimeoutMs);
+    if (keepWaiting === true) this.#watch(this.#request.idleTimeoutMs);
     else this.#fail(new HeadpondError("timeout", `${this.#what}: nothing came for ${Math.round(idleMs)} ms`));
   }
 }

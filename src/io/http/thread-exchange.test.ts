@@ -170,7 +170,7 @@ test("errors keep their code, a silent peer is asked about, and a request after 
   const silent = client.request({
     ...bulk(`${url}/silent`),
     idleTimeoutMs: 20,
-    goesOn: async () => ++asked < 3,
+    keepWaiting: async () => ++asked < 3,
   });
   await assert.rejects(silent, (error) => isHeadpondError(error, "timeout"));
   assert.equal(asked, 3);

@@ -64,7 +64,7 @@ export async function serveExchange(
 export class ThreadExchange {
   readonly #aborter = new AbortController();
   readonly #head = Promise.withResolvers<HttpClientResponse>();
-  readonly #goesOn: (() => Promise<boolean>) | undefined;
+  readonly #keepWaiting: (() => Promise<boolean>) | undefined;
   /** Settles when the thread has finished with the request. */
   readonly result: Promise<ExchangeResult>;
   #response: HttpClientResponse | undefined;
@@ -77,10 +77,10 @@ export class ThreadExchange {
     start: (options: CallOptions<ExchangeUpdate, unknown>) => Promise<ExchangeResult>,
     {
       signal,
-      goesOn,
-    }: { readonly signal?: AbortSignal | undefined; readonly goesOn?: (() => Promise<boolean>) | undefined },
+      keepWaiting,
+    }: { readonly signal?: AbortSignal | undefined; readonly keepWaiting?: (() => Promise<boolean>) | undefined },
   ) {
-    this.#goesOn = goesOn;
+    this.#keepWaiting = keepWaiting;
     const onAbort = (): void => this.abort(signal?.reason);
     if (signal?.aborted) onAbort();
     signal?.addEventListener("abort", onAbort, { once: true });
@@ -121,7 +121,7 @@ export class ThreadExchange {
 
   #handle(update: ExchangeUpdate): unknown {
     if (typeof update === "number") return this.#onBytes?.(update);
-    if (update.kind === "silent") return this.#goesOn?.().catch(() => false);
+    if (update.kind === "silent") return this.#keepWaiting?.().catch(() => false);
     if (update.kind === "lost") return this.#response?.onLost?.(update.bytes);
     const command = new Promise<Command>((resolve) => (this.#command = resolve));
     if (update.kind === "piece") {

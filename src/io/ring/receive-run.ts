@@ -88,7 +88,7 @@ async function receiveBlocks(
   };
   const receiveBlock = async (isLast: boolean): Promise<ReceiveOutcome | undefined> => {
     do {
-      const free = (await writer.room())?.subarray(0, progress.allowedBytes);
+      const free = (await writer.nextBuffer())?.subarray(0, progress.allowedBytes);
       if (free === undefined || (await source.readInto(free, onBytes)) < free.length) return "short";
       await progress.pace();
     } while (!writer.isBlockFull);

@@ -80,7 +80,7 @@ export class RingWriter {
   }
 
   /** The unfilled rest of the current block, once its slot is free. Undefined after a failed write. */
-  async room(): Promise<Uint8Array | undefined> {
+  async nextBuffer(): Promise<Uint8Array | undefined> {
     const { ring, block } = this;
     const previous = block - ring.ref.slots.length;
     if (previous >= 0 && !ring.holds(block)) await this.#freeSlot(previous);

@@ -39,7 +39,7 @@ class Bench {
   /** Receives up to `endBytes`, in pieces of the given sizes. */
   async receive(pieceBytes: () => number, endBytes = this.content.length): Promise<void> {
     for (let at = 0; at < endBytes; await nextTurn()) {
-      const piece = (await this.writer.room())?.subarray(0, Math.min(pieceBytes(), endBytes - at));
+      const piece = (await this.writer.nextBuffer())?.subarray(0, Math.min(pieceBytes(), endBytes - at));
       if (piece === undefined) return;
       piece.set(this.content.subarray(at, at + piece.length));
       at += piece.length;
@@ -153,7 +153,7 @@ test("when a run is abandoned, its follower ends with what has arrived, and send
 test("a block that fails its checksum never reaches the file, and a failed write stops the run", async () => {
   const bench = new Bench(4 * blockBytes, 1, 0);
   const { writer, ring } = bench;
-  writer.advance(((await writer.room()) ?? assert.fail()).fill(7));
+  writer.advance(((await writer.nextBuffer()) ?? assert.fail()).fill(7));
   assert.equal(writer.endBlock(new Uint8Array(8)), false);
   await writer.settled();
   assert.deepEqual([ring.get("received"), ring.get("verified"), bench.disk[0]], [0, 0, 0]);

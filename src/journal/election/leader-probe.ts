@@ -85,7 +85,7 @@ export class LeaderProbe {
       (connection) => {
         this.#attempt = undefined;
         if (this.#closing.signal.aborted) connection.destroy();
-        else this.#converse(connection);
+        else this.#exchange(connection);
       },
       (error: unknown) => {
         this.#attempt = undefined;
@@ -95,7 +95,7 @@ export class LeaderProbe {
     );
   }
 
-  #converse(connection: Connection): void {
+  #exchange(connection: Connection): void {
     const outbox = new Outbox(connection);
     const current = { outbox, end: () => connection.destroy(), hasReceived: false };
     this.#connection = current;

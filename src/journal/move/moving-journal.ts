@@ -353,7 +353,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
       );
     } catch (error) {
       if (leaderEpoch.gate.cut === undefined) {
-        await this.#learnFate(leaderEpoch, toHeadpondError(error));
+        await this.#resolveOutcome(leaderEpoch, toHeadpondError(error));
         if (leaderEpoch.gate.cut === undefined) throw error;
       }
     } finally {
@@ -520,7 +520,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   }
 
   /** The mark's proposal failed, and the mark may be committed all the same. */
-  async #learnFate({ journal, gate }: LeaderEpoch<Result>, error: HeadpondError): Promise<void> {
+  async #resolveOutcome({ journal, gate }: LeaderEpoch<Result>, error: HeadpondError): Promise<void> {
     const { clock } = this.#options;
     if (error.outcome === "none") return;
     while (gate.cut === undefined && !this.#closing.signal.aborted) {

@@ -15,8 +15,8 @@ export const peerProtocol = { min: 1, max: 1 } as const;
  * What a connection is for. Entries have one of their own, so that heartbeats and votes never wait behind megabytes of
  * them; so has the transfer of a checkpoint.
  */
-export const laneKinds = ["control", "log", "snapshot"] as const;
-export type LaneKind = (typeof laneKinds)[number];
+export const channelKinds = ["control", "log", "snapshot"] as const;
+export type LaneKind = (typeof channelKinds)[number];
 
 export type Hello = {
   readonly peer: PeerIdentity;
@@ -38,7 +38,7 @@ export function welcomeDocument(peer: PeerIdentity): unknown {
 /** Throws `corrupt`. */
 export function readHello(head: Uint8Array): Hello {
   const value = parse(head);
-  const lane = laneKinds.find((kind) => kind === value["lane"]);
+  const lane = channelKinds.find((kind) => kind === value["lane"]);
   const protocolMin = value["protocolMin"];
   const protocolMax = value["protocolMax"];
   if (typeof protocolMin !== "number" || typeof protocolMax !== "number") throw malformed("no protocol versions");

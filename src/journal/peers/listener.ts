@@ -9,12 +9,12 @@ import type { Logger } from "../../io/logger.ts";
 import type { Connection, Listener, Network } from "../../io/network.ts";
 import { PeerConnection } from "./connection.ts";
 import { frameKind, peerFrameLimits, strangerFrameLimits } from "./frame.ts";
-import { type Hello, type LaneKind, laneKinds, readHello, refusalOfHello, welcomeDocument } from "./hello.ts";
+import { channelKinds, type Hello, type LaneKind, readHello, refusalOfHello, welcomeDocument } from "./hello.ts";
 import type { PeerIdentity } from "./peers.ts";
 
 export type ListenerLimits = {
   /** Maximum connections that have not completed the handshake. More are closed at once. */
-  readonly strangersMax: number;
+  readonly unidentifiedMax: number;
   /** Maximum connections in total. */
   readonly connectionsMax: number;
   /** Timeout for the hello, and for a refused peer to disconnect. */
@@ -36,7 +36,7 @@ type PeerListenerOptions = {
 
 export class PeerListener {
   readonly #options: PeerListenerOptions;
-  readonly #strangers = new Map<PeerConnection, Timer>();
+  readonly #unidentified = new Map<PeerConnection, Timer>();
   /** Inbound connections, by `lane id`. */
   readonly #guests = new Map<string, PeerConnection>();
   #listener: Listener | undefined;
@@ -52,12 +52,12 @@ export class PeerListener {
   }
 
   /** The connection that the peer `id` has dialled for `lane`. */
-  guest(id: string, lane: LaneKind): PeerConnection | undefined {
+  inbound(id: string, lane: LaneKind): PeerConnection | undefined {
     return this.#guests.get(`${lane} ${id}`);
   }
 
   /** Peers that have dialled for small messages. */
-  guestIds(): string[] {
+  inboundIds(): string[] {
     return [...this.#guests.keys()].filter((key) => key.startsWith("control ")).map((key) => key.slice(8));
   }
 
@@ -67,20 +67,20 @@ export class PeerListener {
 
   /** The peer is not to be talked to any more. */
   disconnect(id: string, reason: string): void {
-    for (const lane of laneKinds) this.guest(id, lane)?.destroy(reason);
+    for (const lane of channelKinds) this.inbound(id, lane)?.destroy(reason);
   }
 
   async close(): Promise<void> {
     this.#isClosing = true;
     await this.#listener?.close();
-    for (const connection of [...this.#strangers.keys(), ...this.#guests.values()]) connection.destroy("closing");
+    for (const connection of [...this.#unidentified.keys(), ...this.#guests.values()]) connection.destroy("closing");
   }
 
   #accept(stream: Connection): void {
     const { limits, silentTicksMax, clock, logger } = this.#options;
-    const { strangersMax, connectionsMax, helloTimeoutMs } = limits;
-    const count = this.#strangers.size + this.#guests.size;
-    if (this.#isClosing || this.#strangers.size >= strangersMax || count >= connectionsMax) {
+    const { unidentifiedMax, connectionsMax, helloTimeoutMs } = limits;
+    const count = this.#unidentified.size + this.#guests.size;
+    if (this.#isClosing || this.#unidentified.size >= unidentifiedMax || count >= connectionsMax) {
       stream.destroy();
       return;
     }
@@ -93,10 +93,10 @@ export class PeerListener {
     const timer = clock.timer(helloTimeoutMs, () => {
       // After a pause of the own process the timer comes before what arrived meanwhile.
       void clock.nextTurn().then(() => {
-        if (this.#strangers.has(connection)) connection.destroy(`no hello within ${helloTimeoutMs} ms`);
+        if (this.#unidentified.has(connection)) connection.destroy(`no hello within ${helloTimeoutMs} ms`);
       });
     });
-    this.#strangers.set(connection, timer);
+    this.#unidentified.set(connection, timer);
     connection.onClose = (reason) => {
       if (!this.#forget(connection) || this.#isClosing) return;
       logger.info("a connection closed before the handshake", { remote: connection.remote, reason });
@@ -136,7 +136,7 @@ export class PeerListener {
   }
 
   #forget(connection: PeerConnection): boolean {
-    this.#strangers.get(connection)?.clear();
-    return this.#strangers.delete(connection);
+    this.#unidentified.get(connection)?.clear();
+    return this.#unidentified.delete(connection);
   }
 }

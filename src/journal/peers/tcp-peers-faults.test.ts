@@ -151,7 +151,7 @@ describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
     await world.clock.advance(defaultTcpPeersLimits.helloTimeoutMs);
     assert.deepEqual(closed.sort(), ["half", "http", "large", "no hello", "other", "silent"]);
     const crowd = Promise.all(
-      Array.from({ length: defaultTcpPeersLimits.strangersMax + 10 }, (_, i) =>
+      Array.from({ length: defaultTcpPeersLimits.unidentifiedMax + 10 }, (_, i) =>
         stranger(`crowd ${i}`, Buffer.alloc(0)),
       ),
     );

@@ -17,12 +17,12 @@ import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Network } from "../../io/network.ts";
 import type { Message, NodeId } from "../../raft/types.ts";
+import { type BackoffLimits, PeerChannel } from "./channel.ts";
 import { decodeMessages } from "./codec.ts";
 import type { PeerConnection } from "./connection.ts";
 import type { DialEnd, DialOptions } from "./dial.ts";
 import { type Frame, frameKind, readJson } from "./frame.ts";
 import { type Hello, type LaneKind, readRefusal } from "./hello.ts";
-import { type BackoffLimits, PeerLane } from "./lane.ts";
 import { type ListenerLimits, PeerListener } from "./listener.ts";
 import type { CheckpointFile, PeerEvents, PeerIdentity, PeerReport, Peers, SnapshotMessage } from "./peers.ts";
 import { defaultSenderLimits, EntriesCache, PeerSender, type SenderLimits } from "./sender.ts";
@@ -43,7 +43,7 @@ export type TcpPeersLimits = ListenerLimits &
 
 export const defaultTcpPeersLimits: TcpPeersLimits = {
   ...defaultSenderLimits,
-  strangersMax: 64,
+  unidentifiedMax: 64,
   connectionsMax: 256,
   helloTimeoutMs: 3_000,
   connectTimeoutMs: 1_000,
@@ -60,7 +60,7 @@ export const defaultTcpPeersLimits: TcpPeersLimits = {
 /** Of one member: how it is reached, and what it has been sent by which connection. */
 type Link = {
   readonly address: Address;
-  readonly lanes: Readonly<Record<"control" | "log", PeerLane>>;
+  readonly channels: Readonly<Record<"control" | "log", PeerChannel>>;
 };
 
 type TcpPeersOptions = {
@@ -72,7 +72,7 @@ type TcpPeersOptions = {
   /** Checkpoints are read from this disk, and received into this dedicated directory. */
   readonly snapshots: { readonly disk: Disk; readonly directory: string };
   /** Tried where members are not found and say nothing themselves: all may have moved at once. */
-  readonly hearsay?: ReadonlyMap<NodeId, Address>;
+  readonly fallbackAddresses?: ReadonlyMap<NodeId, Address>;
   readonly limits?: Partial<TcpPeersLimits>;
 };
 
@@ -85,7 +85,7 @@ export class TcpPeers implements Peers {
   readonly #sendings = new Map<NodeId, SnapshotSending>();
   readonly #links = new Map<NodeId, Link>();
   /** Alternative member addresses: reported by third parties, and by the members themselves. */
-  readonly #hearsay: ReadonlyMap<NodeId, Address>;
+  readonly #fallbackAddresses: ReadonlyMap<NodeId, Address>;
   readonly #reportedAddresses = new Map<NodeId, Address>();
   readonly #senders = new Map<PeerConnection, PeerSender>();
   readonly #entries = new EntriesCache();
@@ -102,7 +102,7 @@ export class TcpPeers implements Peers {
   constructor(options: TcpPeersOptions) {
     this.#options = options;
     this.#logger = options.logger.child({ part: "peers" });
-    this.#hearsay = options.hearsay ?? new Map();
+    this.#fallbackAddresses = options.fallbackAddresses ?? new Map();
     this.#limits = { ...defaultTcpPeersLimits, ...options.limits };
     this.#throttle = new Throttle({ clock: this.#options.clock, bytesPerSecond: this.#limits.snapshotBytesPerSecond });
   }
@@ -121,7 +121,7 @@ export class TcpPeers implements Peers {
       silentTicksMax: this.#limits.silentTicksMax,
       refuses: (peer) => events.refuses(peer),
       onOpen: (connection, hello) => this.#letIn(connection, hello),
-      onClosed: (id, lane) => this.#guestLeft(id, lane),
+      onClosed: (id, lane) => this.#inboundClosed(id, lane),
     });
     this.#listener = listener;
     this.#receiver = new SnapshotReceiver({
@@ -157,7 +157,7 @@ export class TcpPeers implements Peers {
     for (const message of messages) {
       assert(message.from === this.#self?.id, () => `a message of ${message.from} is not sent by ${this.#self?.id}`);
       assert(message.type !== "snapshot", "a snapshot is sent with its checkpoint");
-      const sender = this.#path(message.to, laneOf(message));
+      const sender = this.#path(message.to, channelOf(message));
       if (sender === undefined) continue;
       if (sender.add(message)) dirty.add(sender);
       else overflowed.add(message.to);
@@ -177,7 +177,7 @@ export class TcpPeers implements Peers {
 
   sendSnapshot(message: SnapshotMessage, file: CheckpointFile): void {
     const { to } = message;
-    const address = this.#links.get(to)?.lanes.control.address;
+    const address = this.#links.get(to)?.channels.control.address;
     const before = this.#sendings.get(to);
     if (this.#isClosed || before?.renew(message, file) === true) return;
     if (before !== undefined) this.#await(before.cancel());
@@ -227,7 +227,7 @@ export class TcpPeers implements Peers {
   }
 
   #link(id: NodeId, address: Address): Link {
-    return { address, lanes: { control: this.#lane(id, address, "control"), log: this.#lane(id, address, "log") } };
+    return { address, channels: { control: this.#lane(id, address, "control"), log: this.#lane(id, address, "log") } };
   }
 
   #dialOptions(to: NodeId, address: Address): Omit<DialOptions, "onOpen" | "lane" | "silentTicksMax"> {
@@ -244,27 +244,29 @@ export class TcpPeers implements Peers {
     };
   }
 
-  #lane(id: NodeId, address: Address, kind: "control" | "log"): PeerLane {
+  #lane(id: NodeId, address: Address, kind: "control" | "log"): PeerChannel {
     const silentTicksMax = this.#limits.silentTicksMax[kind];
-    const lane: PeerLane = new PeerLane({
+    const lane: PeerChannel = new PeerChannel({
       dial: { ...this.#dialOptions(id, address), lane: kind, silentTicksMax },
       backoff: this.#limits,
       random: this.#options.random,
       logger: this.#logger,
       onOpen: (connection, peer) => this.#opened(connection, peer, kind),
       onEnd: (end) => {
-        if (this.#links.get(id)?.lanes[kind] === lane) this.#ended(id, kind, end);
+        if (this.#links.get(id)?.channels[kind] === lane) this.#ended(id, kind, end);
       },
       // A peer without any contact is down, and has not moved.
       elsewhere: () =>
-        (this.#listener?.guest(id, "control") === undefined ? this.#hearsay : this.#reportedAddresses).get(id),
+        (this.#listener?.inbound(id, "control") === undefined ? this.#fallbackAddresses : this.#reportedAddresses).get(
+          id,
+        ),
     });
     return lane;
   }
 
-  #giveUp({ lanes }: Link): void {
-    this.#await(lanes.control.close());
-    this.#await(lanes.log.close());
+  #giveUp({ channels }: Link): void {
+    this.#await(channels.control.close());
+    this.#await(channels.log.close());
   }
 
   /** Something that was given up and ends soon: `close` waits for it. */
@@ -279,7 +281,7 @@ export class TcpPeers implements Peers {
     const link = this.#links.get(peer.id);
     if (link === undefined || !isOpen(link)) return;
     this.#logger.info("connected with a peer", { peer: peer.id, remote: connection.remote });
-    const { address } = link.lanes.control;
+    const { address } = link.channels.control;
     this.#events?.onConnected(peer, address === link.address ? undefined : formatAddress(address));
   }
 
@@ -287,7 +289,7 @@ export class TcpPeers implements Peers {
     if (end.refusal === "theirs" && kind === "control") this.#events?.onRefused(id, end.reason);
     if (!end.wasOpen) return;
     // The entries connection is useless without the control connection, and would notice a silent peer later.
-    if (kind === "control") this.#links.get(id)?.lanes.log.connection?.destroy("the control connection broke");
+    if (kind === "control") this.#links.get(id)?.channels.log.connection?.destroy("the control connection broke");
     this.#events?.onUnreachable(id);
   }
 
@@ -301,13 +303,13 @@ export class TcpPeers implements Peers {
     if (peer.address !== undefined) this.#reportedAddresses.set(peer.id, parseAddress(peer.address));
     const link = this.#links.get(peer.id);
     if (link === undefined) this.#sendReport(connection);
-    else for (const own of Object.values(link.lanes)) own.hurry();
+    else for (const own of Object.values(link.channels)) own.redialNow();
   }
 
-  #guestLeft(id: NodeId, lane: LaneKind): void {
+  #inboundClosed(id: NodeId, lane: LaneKind): void {
     // If there is an outbound connection, it reports losses: the peer's connection carried none of this side's
     // messages.
-    if (lane === "control" && this.#links.get(id)?.lanes.control.connection === undefined)
+    if (lane === "control" && this.#links.get(id)?.channels.control.connection === undefined)
       this.#events?.onUnreachable(id);
   }
 
@@ -345,8 +347,8 @@ export class TcpPeers implements Peers {
   /** By which connection `id` gets this: our own, else the one by which it has dialled us. */
   #path(id: NodeId, lane: "control" | "log"): PeerSender | undefined {
     const link = this.#links.get(id);
-    let connection = link?.lanes[lane].connection;
-    connection ??= link?.lanes.control.connection === undefined ? this.#listener?.guest(id, "control") : undefined;
+    let connection = link?.channels[lane].connection;
+    connection ??= link?.channels.control.connection === undefined ? this.#listener?.inbound(id, "control") : undefined;
     if (connection === undefined || connection.isClosed) return undefined;
     let sender = this.#senders.get(connection);
     if (sender === undefined) {
@@ -359,7 +361,7 @@ export class TcpPeers implements Peers {
 
   /** One connection to each peer for small messages. */
   *#controls(): Generator<PeerConnection> {
-    const ids = new Set([...this.#links.keys(), ...(this.#listener?.guestIds() ?? [])]);
+    const ids = new Set([...this.#links.keys(), ...(this.#listener?.inboundIds() ?? [])]);
     for (const id of ids) {
       const sender = this.#path(id, "control");
       if (sender !== undefined) yield sender.connection;
@@ -376,19 +378,20 @@ export class TcpPeers implements Peers {
     this.#beat = this.#options.clock.timer(this.#limits.keepAliveMs, () => {
       this.#plan();
       this.#listener?.tick();
-      for (const { lanes } of this.#links.values()) for (const lane of Object.values(lanes)) lane.connection?.tick();
+      for (const { channels } of this.#links.values())
+        for (const lane of Object.values(channels)) lane.connection?.tick();
       for (const sending of this.#sendings.values()) sending.tick();
     });
   }
 }
 
 /** Appends stay in order, and a commit notification must not overtake its entries. */
-function laneOf({ type }: Message): "control" | "log" {
+function channelOf({ type }: Message): "control" | "log" {
   return type === "append" || type === "commit" ? "log" : "control";
 }
 
-function isOpen({ lanes }: Link): boolean {
-  return lanes.control.connection !== undefined && lanes.log.connection !== undefined;
+function isOpen({ channels }: Link): boolean {
+  return channels.control.connection !== undefined && channels.log.connection !== undefined;
 }
 
 /** As it arrives; other releases may know more fields. Throws `corrupt`. */

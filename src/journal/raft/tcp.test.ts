@@ -39,7 +39,7 @@ class World {
   readonly clock = new RunningClock();
   readonly network = new MemoryNetwork({ clock: this.clock, latencyMs: 1 });
   readonly lives = new Map<string, Life>();
-  hearsay = new Map<string, Address>();
+  fallbackAddresses = new Map<string, Address>();
   readonly #random = new Random(seed);
   readonly #disks = new Map<string, MemoryDisk>();
 
@@ -71,7 +71,7 @@ class World {
       random,
       listen,
       snapshots,
-      hearsay: this.hearsay,
+      fallbackAddresses: this.fallbackAddresses,
     });
     const journal = new RaftJournal<string>({
       disk,
@@ -194,7 +194,7 @@ describe(`Raft journals with the real peers (SEED=${seed})`, () => {
     await world.cluster(ids);
     await (await world.leader()).journal.propose(command("before"));
     await Promise.all([...world.lives.values()].map(({ kill }) => kill()));
-    world.hearsay = new Map(ids.map((id) => [id, { host: `new-${id}`, port: 7072 }]));
+    world.fallbackAddresses = new Map(ids.map((id) => [id, { host: `new-${id}`, port: 7072 }]));
     await Promise.all(ids.map((id) => world.open(id, `new-${id}`)));
     const leader = await world.leader();
     await leader.journal.propose(command("after"));

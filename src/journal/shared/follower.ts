@@ -62,9 +62,9 @@ export class SharedFollower {
       return false;
     }
     for (const slot of ahead.slots) {
-      const misfit = this.#misfit(slot);
-      if (misfit !== undefined) {
-        await this.#rebuild(misfit, signal);
+      const mismatch = this.#mismatch(slot);
+      if (mismatch !== undefined) {
+        await this.#rebuild(mismatch, signal);
         return false;
       }
       history.add(slot, slot.bytes);
@@ -98,7 +98,7 @@ export class SharedFollower {
   }
 
   /** Why the state is not of this log; it has applied entries that come again. */
-  #misfit({ entries }: SharedSlot): string | undefined {
+  #mismatch({ entries }: SharedSlot): string | undefined {
     const { index, term } = this.#options.machine.applied;
     const same = entries[index - (entries[0]?.index ?? 0)];
     if (index === 0 || same === undefined || same.term === term) return undefined;

@@ -107,7 +107,7 @@ export class SharedLeaderEpoch {
     const leaderEpoch = new SharedLeaderEpoch(options, epoch);
     // Skips the first epoch check: every acknowledgement and read makes its own.
     leaderEpoch.#checkEpoch();
-    leaderEpoch.#patrol();
+    leaderEpoch.#watchEpoch();
     return leaderEpoch;
   }
 
@@ -154,7 +154,7 @@ export class SharedLeaderEpoch {
   }
 
   /** Checks the epoch periodically, or an idle primary would never learn that it was deposed. */
-  #patrol(): void {
+  #watchEpoch(): void {
     const { clock, limits } = this.#options;
     this.#timer = clock.timer(limits.idleCheckMs, () => {
       if (this.#isOver) return;
@@ -166,7 +166,7 @@ export class SharedLeaderEpoch {
         return;
       }
       if (this.#askedAtMs === undefined) this.#checkEpoch();
-      this.#patrol();
+      this.#watchEpoch();
     });
   }
 

@@ -107,8 +107,8 @@ export class SharedMembers {
 
   #answerOf(id: string): Answer | undefined {
     const answer = this.#answers.get(id);
-    const isYoung = answer !== undefined && this.#options.clock.monotonicMs() - answer.atMs < answerKeptMs;
-    return isYoung ? answer : undefined;
+    const isRecent = answer !== undefined && this.#options.clock.monotonicMs() - answer.atMs < answerKeptMs;
+    return isRecent ? answer : undefined;
   }
 
   #ask(id: string, rpc: string): void {

@@ -37,7 +37,7 @@ export class SharedObjects {
   readonly store: SharedStore;
   readonly clusterId: ClusterId;
   readonly #options: SharedObjectsOptions;
-  #isTroubled = false;
+  #isFailing = false;
 
   constructor(options: SharedObjectsOptions) {
     this.#options = options;
@@ -112,20 +112,20 @@ export class SharedObjects {
       signal.throwIfAborted();
       try {
         const result = await attempt();
-        this.#troubled(undefined);
+        this.#failing(undefined);
         return result;
       } catch (cause) {
         const error = toHeadpondError(cause);
         if (signal.aborted || !error.retryable || error.code === "no-space") throw error;
-        this.#troubled(error);
+        this.#failing(error);
       }
       await clock.sleep(exponentialMs(failures, retryMinMs, retryMaxMs) * (0.5 + random.float()), signal);
     }
   }
 
-  #troubled(error: HeadpondError | undefined): void {
-    if (error === undefined && !this.#isTroubled) return;
-    this.#isTroubled = error !== undefined;
+  #failing(error: HeadpondError | undefined): void {
+    if (error === undefined && !this.#isFailing) return;
+    this.#isFailing = error !== undefined;
     this.#options.onTrouble(error);
   }
 }

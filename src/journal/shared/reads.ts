@@ -22,7 +22,7 @@ export class SharedReads {
   readonly #options: SharedReadsOptions;
   readonly #barriers = new Barriers();
   /** Since when calls to the store fail. */
-  #troubledAtMs: number | undefined;
+  #failingSinceMs: number | undefined;
 
   constructor(options: SharedReadsOptions) {
     this.#options = options;
@@ -89,13 +89,13 @@ export class SharedReads {
   onTrouble(error: HeadpondError | undefined): void {
     const { clock, logger, timeoutMs } = this.#options;
     if (error === undefined) {
-      if (this.#troubledAtMs !== undefined) logger.info("the store answers again");
-      this.#troubledAtMs = undefined;
+      if (this.#failingSinceMs !== undefined) logger.info("the store answers again");
+      this.#failingSinceMs = undefined;
       return;
     }
-    if (this.#troubledAtMs === undefined) logger.warn("the store does not answer", { error: error.message });
-    this.#troubledAtMs ??= clock.monotonicMs();
-    if (clock.monotonicMs() - this.#troubledAtMs < timeoutMs) return;
+    if (this.#failingSinceMs === undefined) logger.warn("the store does not answer", { error: error.message });
+    this.#failingSinceMs ??= clock.monotonicMs();
+    if (clock.monotonicMs() - this.#failingSinceMs < timeoutMs) return;
     this.end(new HeadpondError("unavailable", `the store of the journal does not answer: ${error.message}`));
   }
 

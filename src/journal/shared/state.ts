@@ -7,7 +7,7 @@ import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { StateMachine } from "../journal.ts";
-import { type Checkpoint, sumFile } from "../state/checkpoints.ts";
+import { type Checkpoint, checksumFile } from "../state/checkpoints.ts";
 import { resetTo } from "../state/recovery.ts";
 import type { Cursor } from "./names.ts";
 import type { SharedObjects } from "./objects.ts";
@@ -132,7 +132,7 @@ export class SharedState {
       return objects.store.download(state, path, signal);
     }, signal);
     if (arrived === undefined) return undefined;
-    const sum = await sumFile(disk, path);
+    const sum = await checksumFile(disk, path);
     if (sum.xxh64 !== xxh64 || sum.bytes !== bytes) {
       await place.clearIncoming();
       throw new HeadpondError(

@@ -94,7 +94,7 @@ export class Checkpoints {
       return existing;
     }
     const path = `${this.#directory}/${stateName(index)}`;
-    const { bytes, xxh64 } = sum ?? (await sumFile(this.#disk, unfinished));
+    const { bytes, xxh64 } = sum ?? (await checksumFile(this.#disk, unfinished));
     const configuration = configurationAt?.(index);
     await this.#disk.rename(unfinished, path);
     return this.#count({ index, term, digest, bytes, xxh64, path, configuration });
@@ -169,7 +169,7 @@ export async function verifyCheckpoint(disk: Disk, checkpoint: Checkpoint): Prom
   const { path } = checkpoint;
   let found: { bytes: number; xxh64: string };
   try {
-    found = await sumFile(disk, path);
+    found = await checksumFile(disk, path);
   } catch (error) {
     if (errnoOf(error) !== "ENOENT") throw error;
     throw damaged(path, "the file is missing, its manifest is there");
@@ -217,7 +217,7 @@ function manifestName(index: number): string {
   return `${stateName(index)}.json`;
 }
 
-export async function sumFile(disk: Disk, path: string): Promise<{ bytes: number; xxh64: string }> {
+export async function checksumFile(disk: Disk, path: string): Promise<{ bytes: number; xxh64: string }> {
   const file = await disk.open(path, "read");
   try {
     const hash = new Xxh64();

@@ -28,7 +28,7 @@ export async function recoverState(options: RecoverStateOptions): Promise<void> 
   if (ahead !== undefined) {
     throw lostTail(options, `the checkpoint ${ahead.path} holds entries up to ${ahead.index}`);
   }
-  const reason = (await trust.doubt()) ?? (await misfit(options));
+  const reason = (await trust.doubt()) ?? (await mismatch(options));
   if (reason !== undefined) {
     if (machine.applied.index > 0) logger.warn("the state is rebuilt from checkpoint and log", { reason });
     // A crash in the middle must not leave a mark that trusts half a state.
@@ -39,7 +39,7 @@ export async function recoverState(options: RecoverStateOptions): Promise<void> 
 }
 
 /** Why a trusted state cannot be continued by the log, or `undefined`. */
-async function misfit(options: RecoverStateOptions): Promise<string | undefined> {
+async function mismatch(options: RecoverStateOptions): Promise<string | undefined> {
   const { wal, machine } = options;
   const { index, term } = machine.applied;
   if (index < wal.firstIndex - 1) return `it ends at ${index}, before the log begins at ${wal.firstIndex}`;

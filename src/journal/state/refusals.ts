@@ -33,9 +33,9 @@ export function fullMajority(): HeadpondError {
 }
 
 export function fullDisk(code: "no-space" | "unknown-outcome"): HeadpondError {
-  const fate =
+  const outcome =
     code === "no-space" ? "free some space, the journal then resumes automatically" : "it may be applied or not";
-  return new HeadpondError(code, `the disk of this master became full while it had the command: ${fate}`);
+  return new HeadpondError(code, `the disk of this master became full while it had the command: ${outcome}`);
 }
 
 export function wrongSize(payloadBytes: number, maxBytes: number): HeadpondError | undefined {

@@ -20,7 +20,7 @@ export type TemporaryFilesDependencies = {
 const hourMs = 60 * 60 * 1000;
 const leftoverAgeMs = 24 * hourMs;
 /** Interval for rewriting the marker and collecting leftovers. */
-const careIntervalMs = hourMs;
+const maintenanceIntervalMs = hourMs;
 /** Leftovers that one round removes. */
 const leftoversMax = 1000;
 const closeTimeoutMs = 2000;
@@ -38,7 +38,7 @@ export class TemporaryFiles {
   #marker: DiskFile | undefined;
   /** An empty file, opened in advance for the next write. */
   #spare: Promise<DiskFile | undefined> | undefined;
-  #care: Promise<void> = Promise.resolve();
+  #maintenance: Promise<void> = Promise.resolve();
   #count = 0;
 
   private constructor({ directory, disk, clock, logger }: TemporaryFilesDependencies) {
@@ -123,7 +123,7 @@ export class TemporaryFiles {
   }
 
   async #clear(): Promise<void> {
-    await this.#care;
+    await this.#maintenance;
     await this.#dropSpare();
     await Promise.all(this.#discards);
     await this.#marker?.close();
@@ -142,7 +142,7 @@ export class TemporaryFiles {
     } finally {
       this.discard(probe);
     }
-    this.#care = this.#takeCare();
+    this.#maintenance = this.#maintain();
   }
 
   async #tryLinks(probe: string): Promise<void> {
@@ -163,7 +163,7 @@ export class TemporaryFiles {
     );
   }
 
-  async #takeCare(): Promise<void> {
+  async #maintain(): Promise<void> {
     while (!this.#stop.signal.aborted) {
       try {
         await this.#marker?.write(new Uint8Array(1), 0);
@@ -174,7 +174,9 @@ export class TemporaryFiles {
         this.#logger.warn("shared store: leftovers could not be collected", { directory: this.#directory, error });
       }
       // By a timer: it must not keep a process alive.
-      await sleepBy((callback) => this.#clock.timer(careIntervalMs, callback), this.#stop.signal).catch(() => {});
+      await sleepBy((callback) => this.#clock.timer(maintenanceIntervalMs, callback), this.#stop.signal).catch(
+        () => {},
+      );
     }
   }
 

@@ -113,7 +113,7 @@ export async function* entriesUpTo(
 }
 
 /** Throws `corrupt` unless the sum is that of the file when it was saved. */
-export function checkSum(
+export function verifyChecksum(
   checkpoint: SourceCheckpoint,
   { bytes, xxh64 }: Pick<SavedCheckpoint, "bytes" | "xxh64">,
 ): void {
@@ -229,7 +229,7 @@ async function copyCheckpoint({ disk, directory }: RestoreOptions, checkpoint: S
     await from.close();
     await to.close();
   }
-  checkSum(checkpoint, { bytes, xxh64: sum.hex() });
+  verifyChecksum(checkpoint, { bytes, xxh64: sum.hex() });
   const { index, term, digest, xxh64 } = checkpoint;
   const checkpoints = new Checkpoints({ disk, directory: checkpointDirectory(directory) });
   await checkpoints.adopt(copy, { index, term, digest, bytes, xxh64, configuration: undefined });

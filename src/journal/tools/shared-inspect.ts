@@ -27,7 +27,7 @@ import { objectKind, type SharedObjectContent } from "../shared/object.ts";
 import { defaultRetryLimits, SharedObjects } from "../shared/objects.ts";
 import { checkSeal, slotOf } from "../shared/reader.ts";
 import { cursorBehind, recordOf, type SharedRecord, SharedRecords } from "../shared/records.ts";
-import { type Checkpoint, sumFile } from "../state/checkpoints.ts";
+import { type Checkpoint, checksumFile } from "../state/checkpoints.ts";
 import type { SharedStore } from "../stores/shared-store.ts";
 import type { LogAtRest } from "./compare.ts";
 import { type DumpedRecord, type VerifyReport, withFindings } from "./inspect.ts";
@@ -265,7 +265,7 @@ export class SharedLogAtRest {
         if (!this.checkpoints.some(({ path }) => path === name)) return;
         throw new HeadpondError("corrupt", `${name}: the state is missing, its record is there`);
       }
-      const sum = await sumFile(disk, scratch);
+      const sum = await checksumFile(disk, scratch);
       if (sum.bytes === bytes && sum.xxh64 === xxh64) return;
       const detail = `it has ${sum.bytes} bytes with xxh64 ${sum.xxh64}, its record says ${bytes} with ${xxh64}`;
       throw new HeadpondError("corrupt", `${name}: ${detail}`, { details: { file: name, offset: 0 } });

@@ -17,15 +17,15 @@ import { epochName, slotName, stateName } from "../shared/names.ts";
 import { type ObjectKind, objectKind } from "../shared/object.ts";
 import type { SharedObjects } from "../shared/objects.ts";
 import { SharedRecords } from "../shared/records.ts";
-import { sumFile } from "../state/checkpoints.ts";
+import { checksumFile } from "../state/checkpoints.ts";
 import type { SharedStore } from "../stores/shared-store.ts";
 import {
-  checkSum,
   entriesUpTo,
   type Restored,
   type RestoreSource,
   restoredIndex,
   type SourceCheckpoint,
+  verifyChecksum,
 } from "./restore.ts";
 import { objectsAtRest, type SharedLogAtRest } from "./shared-inspect.ts";
 
@@ -139,7 +139,7 @@ async function copyCheckpoint(
   epoch: number,
 ): Promise<void> {
   const { index, term, digest, bytes, xxh64, path } = checkpoint;
-  checkSum(checkpoint, await sumFile(disk, path));
+  verifyChecksum(checkpoint, await checksumFile(disk, path));
   const state = stateName(index, mark);
   await objects.repeat(() => objects.store.upload(state, path, signal), signal);
   const upTo = { epoch, slot: 0 };

@@ -105,7 +105,7 @@ export class Archiver {
     const mounts = this.#archivedMounts().filter((mount) => isWithin(path, mount.path) || isWithin(mount.path, path));
     const version = asOf ?? Math.max(0, ...mounts.map((mount) => this.#lastChange(mount, path)));
     for (const { id } of asOf === undefined && version > 0 ? mounts : []) {
-      this.#runOf(id).schedule.hurry(version);
+      this.#runOf(id).schedule.expedite(version);
       this.#advance(id);
     }
     return { asOf: version, archives: mounts.map((mount) => this.#statusOf(mount, version)) };

@@ -36,7 +36,7 @@ test("a change waits for the settle time, unless a client waits for it", async (
   const { schedule, add, after } = open();
   add("copy", "copy");
   assert.deepEqual(await after(settleMs - 1), []);
-  schedule.hurry(1);
+  schedule.expedite(1);
   assert.deepEqual(await after(0), ["stage 1"]);
   assert.deepEqual(await after(1), ["stage 2"]);
 });
@@ -93,7 +93,7 @@ test("a waiting client gets a new attempt at once, but does not make a failure y
   await after(settleMs);
   const sinceMs = clock.monotonicMs();
   schedule.failed(1, error, sinceMs);
-  schedule.hurry(1);
+  schedule.expedite(1);
   assert.deepEqual(await after(1), ["stage 1"]);
   schedule.failed(1, error, clock.monotonicMs());
   assert.partialDeepStrictEqual(schedule.failureOf(1), { sinceMs, attempts: 1 });
@@ -102,7 +102,7 @@ test("a waiting client gets a new attempt at once, but does not make a failure y
 test("a pause holds back the marker behind it, also for a waiting client", async () => {
   const { queue, schedule, add, after } = open();
   add("pause", "pause", "copy");
-  schedule.hurry(3);
+  schedule.expedite(3);
   assert.deepEqual(await after(0), ["stage 3"]);
   schedule.succeeded(3);
   assert.deepEqual(await after(settleMs - 1), []);

@@ -63,7 +63,7 @@ export class ArchiveSchedule {
   readonly #limits: ScheduleLimits;
   readonly #attempts = new Map<number, Attempt>();
   /** Changes up to this version of the state do not wait for `settleMs`. */
-  #hurriedVersion = 0;
+  #expeditedVersion = 0;
 
   constructor(limits: ScheduleLimits) {
     this.#limits = limits;
@@ -125,8 +125,8 @@ export class ArchiveSchedule {
    * A client waits for the changes up to `version`: start them now. It may have fixed a failure, so the attempts are
    * counted again. The failure keeps its age, or regular callers would put off every deadline and alert.
    */
-  hurry(version: number): void {
-    this.#hurriedVersion = Math.max(this.#hurriedVersion, version);
+  expedite(version: number): void {
+    this.#expeditedVersion = Math.max(this.#expeditedVersion, version);
     for (const attempt of this.#attempts.values()) {
       attempt.retryAtMs = 0;
       attempt.failure &&= { ...attempt.failure, attempts: 0 };
@@ -156,7 +156,7 @@ export class ArchiveSchedule {
   }
 
   #isSettled({ kind, version, sinceMs }: ArchiveEntry, nowMs: number): boolean {
-    return nowMs >= sinceMs + this.#limits.settleMs || (kind !== "pause" && version <= this.#hurriedVersion);
+    return nowMs >= sinceMs + this.#limits.settleMs || (kind !== "pause" && version <= this.#expeditedVersion);
   }
 
   #attemptOf({ sequence, kind }: ArchiveEntry): Attempt {

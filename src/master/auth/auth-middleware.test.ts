@@ -16,7 +16,7 @@ import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Access, Requester } from "./access.ts";
 import { guarded } from "./auth-middleware.ts";
-import type { Whereabouts } from "./rules/rule.ts";
+import type { IdResolver } from "./rules/rule.ts";
 import { rules } from "./rules/rules.ts";
 
 const { methods } = masterService;
@@ -259,7 +259,7 @@ test("a watcher receives nothing after its token has expired", async () => {
   };
   const handlers = guarded({ watch } as unknown as Handlers<MasterMethods>, {
     access,
-    where: {} as Whereabouts,
+    where: {} as IdResolver,
     catchUp: () => undefined,
   });
   const context = { peer: { token: "hp_ann_secret" }, remote: "" } as unknown as RequestContext;

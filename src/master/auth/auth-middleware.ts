@@ -10,7 +10,7 @@ import type { Policy } from "../../namespace/policy.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access, Requester } from "./access.ts";
-import type { AnyHandler, AnyRule, View, Whereabouts } from "./rules/rule.ts";
+import type { AnyHandler, AnyRule, IdResolver, View } from "./rules/rule.ts";
 import { wrapHandlers } from "./rules/rules.ts";
 
 /** A stream's authorization, valid until the policy changes or the credential expires. */
@@ -22,7 +22,7 @@ type Pass = {
 
 export type GuardDependencies = {
   readonly access: Access;
-  readonly where: Whereabouts;
+  readonly where: IdResolver;
   /** Resolves when the state includes all acknowledged changes. Undefined if it already does. */
   readonly catchUp: () => Promise<void> | undefined;
 };

@@ -13,7 +13,7 @@ import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Access } from "./access.ts";
 import { guarded } from "./auth-middleware.ts";
-import type { Whereabouts } from "./rules/rule.ts";
+import type { IdResolver } from "./rules/rule.ts";
 
 const off: Policy = { version: 0, isOn: false, grants: [], credentials: new Map() };
 const ann = { id: "ann", name: "ann", groups: [], hash: digestHex("sha256", "secret"), madeMs: 0, madeBy: "root" };
@@ -34,7 +34,7 @@ function start(policy: Policy, record: AccessRecord | undefined, isExpected = fa
     asLeader: () => "m1",
   });
   const inner = { journalStatus: () => ({}) } as unknown as Handlers<MasterMethods>;
-  const handlers = guarded(inner, { access, where: {} as Whereabouts, catchUp: () => undefined });
+  const handlers = guarded(inner, { access, where: {} as IdResolver, catchUp: () => undefined });
   const ask = async (token?: string): Promise<string> => {
     try {
       await handlers.journalStatus({}, { peer: { token } } as RequestContext);

@@ -9,7 +9,7 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
 import type { Access, Requester } from "./access.ts";
 import { Refusal } from "./auth-middleware.ts";
-import type { AnyHandler, Whereabouts } from "./rules/rule.ts";
+import type { AnyHandler, IdResolver } from "./rules/rule.ts";
 import { wrapHandlers } from "./rules/rules.ts";
 
 type Redact = (error: unknown, request: unknown, context: RequestContext) => unknown;
@@ -17,7 +17,7 @@ type Redact = (error: unknown, request: unknown, context: RequestContext) => unk
 export function redacted(
   handlers: Handlers<MasterMethods>,
   access: Access,
-  where: Whereabouts,
+  where: IdResolver,
 ): Handlers<MasterMethods> {
   return wrapHandlers(handlers, ({ isStream, rule, handler }) => {
     const redact: Redact = (error, request, context) => {

@@ -52,7 +52,7 @@ export function makeHooks(dependencies: HooksDependencies) {
   const nowMs = (): number => clocks.nowMs();
   const pattern = (text: string): PathPattern => PathPattern.parse(text, hubRoot);
   const store = new HookStore({ documents, keys: secretKeys });
-  const looks = new StoreRefresh({ leadership, clock, logger, limits });
+  const storeRefresh = new StoreRefresh({ leadership, clock, logger, limits });
   const outgoing = new OutgoingHooks({
     store,
     outbox: new Outbox({ documents, proposer }),
@@ -65,13 +65,20 @@ export function makeHooks(dependencies: HooksDependencies) {
     logger,
   });
   notices.listen((notice) => outgoing.enqueue(notice));
-  const leaderRefresh = new LeaderRefresh({ leadership, looks, network, self, clock, logger });
+  const leaderRefresh = new LeaderRefresh({ leadership, looks: storeRefresh, network, self, clock, logger });
   const isAudited = (): boolean => namespace.policy.isOn;
   const checkPattern = (text: string): void => void pattern(text);
   return {
     store,
-    refresh: looks,
-    service: new HookService({ store, leadership, outgoing, looks, checkPattern, beforeReadySubscription }),
+    refresh: storeRefresh,
+    service: new HookService({
+      store,
+      leadership,
+      outgoing,
+      looks: storeRefresh,
+      checkPattern,
+      beforeReadySubscription,
+    }),
     incoming: new IncomingHooks({
       store,
       leadership,
@@ -88,7 +95,7 @@ export function makeHooks(dependencies: HooksDependencies) {
     /** Called when this master becomes leader. */
     start: () => outgoing.start(),
     stop: async () => {
-      looks.close();
+      storeRefresh.close();
       await outgoing.stop();
     },
     close: () => leaderRefresh.close(),

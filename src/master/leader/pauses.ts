@@ -66,8 +66,8 @@ export class Pauses {
       return;
     }
     const isConfirmed = verdict.kind === "others" || (verdict.kind === "own" && verdict.isConfirmed);
-    const isBelieved = verdict.kind === "own" && !leaderClock.isWatched && !this.#isWaiting();
-    if ((!isConfirmed && !isBelieved) || namespace.counters.requestIds > 0) return;
+    const isTrusted = verdict.kind === "own" && !leaderClock.isWatched && !this.#isWaiting();
+    if ((!isConfirmed && !isTrusted) || namespace.counters.requestIds > 0) return;
     await this.#deps.proposer.alone(async (propose) => {
       const extended = await this.#extendTtls(propose, pauseMs);
       const timeMs = beforeMs + pauseMs;

@@ -235,7 +235,7 @@ export class Automation implements PolicyDemands {
     const { aliases, lines, publishing, proposer, slices } = this.#deps;
     const waits: Parameters<ModelLines["lines"]>[2] = (model, series, rule) => publishing.waits(model, series, rule);
     const found = await lines.lines(rules, aliases.all(), waits, signal);
-    const circumstances = {
+    const inputs = {
       nowMs: proposer.nowMs(),
       lacksSpace: (version: Version): boolean => this.reports.lacksSpace(version),
       isChecked: (version: Version): boolean => assumeSound || this.#isChecked(version),
@@ -243,7 +243,7 @@ export class Automation implements PolicyDemands {
     const decisions: Decision[] = [];
     const visit = (line: Line): void => {
       const own = this.#deps.mirror.restrict(line);
-      if (own !== undefined) decisions.push(decide(own, circumstances));
+      if (own !== undefined) decisions.push(decide(own, inputs));
     };
     await slices.forEach(found, visit, signal);
     return this.#deps.withinQuotas(decisions, isBinding);
@@ -329,7 +329,7 @@ export class Automation implements PolicyDemands {
     const nextMs = decisions.reduce((least, { againMs = least }) => Math.min(least, againMs), Number.POSITIVE_INFINITY);
     this.#againMs = clock.monotonicMs() + nextMs - this.#deps.proposer.nowMs();
     this.#retention.hold(decisions);
-    const isGoing = this.#retention.free(decisions);
+    const isEvicting = this.#retention.free(decisions);
     const demands = [...this.demandsOf(decisions), ...this.#switches.aliasDemands(decisions)];
     const open: PolicyDemand[] = [];
     // The loss of a copy goes unnoticed while it is not in demand.
@@ -346,7 +346,7 @@ export class Automation implements PolicyDemands {
     if (!this.#term.signal.aborted) this.reports.record(decisions, { all: demands, open });
     const names = new Set(demands.map(({ name }) => name));
     // A version that has just reached its targets must still be marked READY.
-    const isDone = open.length === 0 && !demands.some(({ isNew }) => isNew) && !isGoing && !this.#isWaiting;
+    const isDone = open.length === 0 && !demands.some(({ isNew }) => isNew) && !isEvicting && !this.#isWaiting;
     this.#idle = isDone ? { tag, changes, index, pass: { names, open, costMs: 0 } } : undefined;
     return { names, open, costMs };
   }

@@ -57,7 +57,7 @@ export type Decision = Line & {
   readonly againMs: number | undefined;
 };
 
-export type Circumstances = {
+export type PolicyInputs = {
   readonly nowMs: number;
   /** Whether the version does not fit on its targets. */
   readonly lacksSpace: (version: Version) => boolean;
@@ -76,7 +76,7 @@ export function baseOf({ versions, held }: Decision, version: Version): BaseMode
   return base && { path: base.path, ...(base.isCurrent ? {} : { commit: base.commit }) };
 }
 
-export function decide(line: Line, { nowMs, lacksSpace, isChecked = () => true }: Circumstances): Decision {
+export function decide(line: Line, { nowMs, lacksSpace, isChecked = () => true }: PolicyInputs): Decision {
   const { versions, governing } = line;
   const aliased = versions.filter(({ isAliased }) => isAliased);
   const idle = { ...line, newest: undefined, wanted: [], held: aliased, leaving: [], againMs: undefined };
@@ -89,7 +89,7 @@ export function decide(line: Line, { nowMs, lacksSpace, isChecked = () => true }
   const complete = versions.slice(0, versions.indexOf(newest) + 1).filter(({ ignored }) => ignored === undefined);
   const isReady = newest.readyMs !== undefined;
   // The previous version stays until the newest is READY, unless `makeRoom` is set and both do not fit.
-  const isSqueezed = makeRoom && !isReady && lacksSpace(newest);
+  const mustEvictPrevious = makeRoom && !isReady && lacksSpace(newest);
   const ready = complete.filter(({ readyMs }) => readyMs !== undefined);
   // The version that a rollback needs comes before more recent ones, which may have been rolled back.
   const rollbacks = keep > 1 ? versions.filter(({ isRollback }) => isRollback === true) : [];
@@ -107,15 +107,15 @@ export function decide(line: Line, { nowMs, lacksSpace, isChecked = () => true }
   const freeMs = ({ leftMs = 0 }: Version): number =>
     newest.readyMs === undefined ? Number.POSITIVE_INFINITY : Math.max(newest.readyMs, leftMs) + freeAfterMs;
   const staying = new Set(
-    [newest, ...(isSqueezed ? [] : [...aliased, ...retained])].filter((version) => !isOver(version)),
+    [newest, ...(mustEvictPrevious ? [] : [...aliased, ...retained])].filter((version) => !isOver(version)),
   );
   const isWanted = (version: Version): boolean =>
     staying.has(version) && version.isCurrent && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
-  const spared = new Set(isSqueezed ? [] : fromBefore.filter((version) => !isOver(version)));
+  const spared = new Set(mustEvictPrevious ? [] : fromBefore.filter((version) => !isOver(version)));
   // With `keep` 1 the version for a rollback is evictable, but only `makeRoom` frees it.
   const others = complete.filter(
-    (version) => !staying.has(version) && !spared.has(version) && (isSqueezed || version.isRollback !== true),
+    (version) => !staying.has(version) && !spared.has(version) && (mustEvictPrevious || version.isRollback !== true),
   );
   const times = [...[...staying].map(overMs), ...others.map(freeMs)].filter((timeMs) => timeMs > nowMs);
   const againMs = Math.min(...times);
@@ -125,7 +125,7 @@ export function decide(line: Line, { nowMs, lacksSpace, isChecked = () => true }
     candidate,
     wanted: spread === undefined ? [] : rest.filter(isWanted),
     held: rest.filter((version) => (staying.has(version) || spared.has(version)) && (pin || version.isAliased)),
-    leaving: others.filter((version) => isOver(version) || isSqueezed || freeMs(version) <= nowMs),
+    leaving: others.filter((version) => isOver(version) || mustEvictPrevious || freeMs(version) <= nowMs),
     againMs: Number.isFinite(againMs) ? againMs : undefined,
   };
 }

@@ -84,7 +84,7 @@ export class Retention {
     const loading = new Set(decisions.some(({ leaving }) => leaving.length > 0) ? jobs.runningVersions() : []);
     const going: FileVersionId[] = [];
     const left = new Set<FileVersionId>();
-    let isGoing = false;
+    let isEvicting = false;
     for (const { versions, leaving } of decisions) {
       if (leaving.length === 0) continue;
       const staying = versions.filter((version) => !leaving.includes(version));
@@ -94,7 +94,7 @@ export class Retention {
           if (needed.has(id)) return [];
           left.add(id);
           if (this.#holdersOf([id]).size === 0 || this.#isWantedByOthers(id, path)) return [];
-          isGoing = true;
+          isEvicting = true;
           const isOrderedRecently = nowMs - (this.#freedMs.get(id) ?? -freeAgainMs) < freeAgainMs;
           const isWantedNow = nowMs - (this.#reloadedMs.get(id) ?? -freeAfterMsDefault) < freeAfterMsDefault;
           return isOrderedRecently || isWantedNow || loading.has(id) ? [] : id;
@@ -112,7 +112,7 @@ export class Retention {
     const holders = this.#holdersOf(going);
     orders.pin(holders, false);
     orders.free(holders);
-    return isGoing;
+    return isEvicting;
   }
 
   /**

@@ -227,17 +227,18 @@ export class FleetReader {
       const endCount = await life.meter.begin(movement);
       // Some reads break off; their bytes have come all the same.
       const endBytes = random.chance(0.1) ? random.between(0, blockBytes / chunkBytes) * chunkBytes : blockBytes;
-      let [cameBytes, readBytes] = [0, 0];
+      let [receivedBytes, readBytes] = [0, 0];
       while (readBytes < endBytes && !life.isOver) {
         const nextBytes = Math.min(blockBytes, readBytes + random.between(chunkBytes, unreadBytesMax));
-        this.movedBytes += Math.max(0, nextBytes - cameBytes);
-        cameBytes = Math.max(cameBytes, nextBytes);
+        this.movedBytes += Math.max(0, nextBytes - receivedBytes);
+        receivedBytes = Math.max(receivedBytes, nextBytes);
         readBytes += chunkBytes;
         life.meter.moved({ ...movement, bytes: chunkBytes });
         if (readBytes % (8 * chunkBytes) === 0) await clock.sleep(1);
       }
       // A worker that aborts a read counts the bytes in its socket; a dead one cannot.
-      if (!life.isOver && cameBytes > readBytes) life.meter.moved({ ...movement, bytes: cameBytes - readBytes });
+      if (!life.isOver && receivedBytes > readBytes)
+        life.meter.moved({ ...movement, bytes: receivedBytes - readBytes });
       endCount();
       leave?.();
     }

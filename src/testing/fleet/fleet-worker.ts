@@ -26,9 +26,9 @@ import { Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
 import { originLimits } from "../../worker/origin/source.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
-import { type Life, Liveness, signsOfLifeLimits } from "../../worker/peers/liveness.ts";
+import { type Life, Liveness, livenessLimits } from "../../worker/peers/liveness.ts";
 import { Members } from "../../worker/peers/members.ts";
-import { SourcePace } from "../../worker/peers/source-pace.ts";
+import { SourceThroughput } from "../../worker/peers/source-throughput.ts";
 import { loadPriority } from "../../worker/slots.ts";
 import type { ProcessClock } from "./fleet-time.ts";
 
@@ -189,7 +189,7 @@ class FleetResources implements RunBlock {
     this.#signal = signal;
   }
 
-  get isCrowding(): boolean {
+  get isBlockingOthers(): boolean {
     for (const slots of this.#slots.keys()) if (slots.waiterCount > 0) return true;
     return false;
   }
@@ -241,7 +241,7 @@ export class FleetWorker {
     signal: this.closing.signal,
   };
   readonly #planning: ClaimPlanDependencies;
-  readonly #signs: Liveness;
+  readonly #liveness: Liveness;
   readonly #probes = new Map<WorkerId, Promise<boolean>>();
   #sessions = 0;
   /** When the main thread has worked off its queue. */
@@ -309,15 +309,15 @@ export class FleetWorker {
       members: this.members,
       holders: { find: async () => [], areSilent: async () => false },
       outside,
-      outsidePace: new SourcePace(),
+      outsideThroughput: new SourceThroughput(),
       cutOff: { hasMaster: () => true, receivedMs: () => 0, cutOffMs: originLimits.cutOffMs, nameOf: () => "/model" },
       hasNoUnderStore: () => false,
       silenceMs: async () => 0,
       signal: this.closing.signal,
     };
-    this.#signs = new Liveness({
+    this.#liveness = new Liveness({
       clock: options.clock,
-      limits: signsOfLifeLimits,
+      limits: livenessLimits,
       probe: async (worker) => {
         if (this.members.address(worker) === undefined) return "refuses";
         return (await this.#isAlive(worker)) ? "answers" : this.#network.connect(this, worker);
@@ -328,7 +328,7 @@ export class FleetWorker {
       members: this.members,
       limits: options.network.limits.service,
       incarnation: `${options.id}.${options.life}`,
-      signs: this.#signs,
+      liveness: this.#liveness,
     });
   }
 
@@ -454,7 +454,7 @@ export class FleetWorker {
             return session.relay.serve(request, left);
           },
         ),
-      signs: this.#signs,
+      liveness: this.#liveness,
       holders: () => network.holders(this, file.index),
     });
   }

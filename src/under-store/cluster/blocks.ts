@@ -273,7 +273,7 @@ export class HeadpondBlocks {
         headers: { [descriptorHeader]: Buffer.from(JSON.stringify(file)).toString("base64url") },
         connectTimeoutMs,
         idleTimeoutMs: quietMs,
-        goesOn: () => this.#isAlive(worker),
+        keepWaiting: () => this.#isAlive(worker),
       },
     };
   }

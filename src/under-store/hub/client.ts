@@ -20,7 +20,7 @@ import { hubError } from "./errors.ts";
 
 export type HubGates = {
   /** API requests with the mount's token. */
-  readonly questions: RequestGate;
+  readonly apiRequests: RequestGate;
   /** API requests without a token. */
   readonly anonymous: RequestGate;
   /** Lookups of download locations. */
@@ -98,8 +98,8 @@ export class HubClient {
 
   /** Like `getJson`, without parsing the body. */
   async getText(path: string, call: HubCall): Promise<HubText> {
-    const { questions, anonymous } = this.#deps.gates;
-    if (call.token === undefined) return questions.run("question", call.signal, () => this.#getOnce(path, call));
+    const { apiRequests, anonymous } = this.#deps.gates;
+    if (call.token === undefined) return apiRequests.run("question", call.signal, () => this.#getOnce(path, call));
     if (call.token === null) return anonymous.run("question", call.signal, () => this.#getOnce(path, call));
     try {
       return await this.#getOnce(path, call);

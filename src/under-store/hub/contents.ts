@@ -108,7 +108,7 @@ export class HubContents {
     else await this.#readRange(file, options);
   }
 
-  /** Serializes the download location and its lifetime for other nodes; see `#fromSignpost`. */
+  /** Serializes the download location and its lifetime for other nodes; see `#fromRedirect`. */
   async signpost(file: HubFile, etag: string, signal: AbortSignal | undefined): Promise<string> {
     const { url, sizeBytes, untilMs } = await this.#checkedPlace(file, etag, signal);
     const keptMs = Math.max(0, Math.floor(untilMs - this.#deps.clock.monotonicMs()));
@@ -212,7 +212,7 @@ export class HubContents {
     const place = await this.#places.get(cacheKey(file), signal, async (until) => {
       // Only one node reads a small file, so it resolves the location itself.
       const shared =
-        signpost === undefined || etag.length !== 64 ? undefined : await this.#fromSignpost(etag, signpost(until));
+        signpost === undefined || etag.length !== 64 ? undefined : await this.#fromRedirect(etag, signpost(until));
       return shared ?? this.#resolve(file, until);
     });
     const found = place.etag ?? (await this.#deps.etagOf(file, signal));
@@ -221,7 +221,7 @@ export class HubContents {
   }
 
   /** Parses a `signpost`. Undefined if none is available and this node must ask the Hub. */
-  async #fromSignpost(etag: string, asked: Promise<string | undefined>): Promise<Answer<Place> | undefined> {
+  async #fromRedirect(etag: string, asked: Promise<string | undefined>): Promise<Answer<Place> | undefined> {
     const { client, clock } = this.#deps;
     let text: string | undefined;
     try {

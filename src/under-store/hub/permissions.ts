@@ -19,7 +19,7 @@ import { tokenRemedy } from "./errors.ts";
 import { type Answer, HubResponses } from "./responses.ts";
 
 /** The public metadata, or the error that anonymous callers get. */
-type Publicity = { readonly facts: RepositoryFacts } | { readonly refusal: HeadpondError };
+type PublicAccess = { readonly facts: RepositoryFacts } | { readonly refusal: HeadpondError };
 type Verdict = { readonly refusal: HeadpondError | undefined };
 
 const minuteMs = 60_000;
@@ -33,14 +33,14 @@ const rememberedMax = 10_000;
 export class HubPermissions {
   readonly #api: HubApi;
   readonly #client: Pick<HubClient, "hasToken" | "callerTokens">;
-  readonly #publicity: HubResponses<Publicity>;
+  readonly #publicAccess: HubResponses<PublicAccess>;
   /** Keyed by repository and a hash of the token; `mount` stands for the mount's own. */
   readonly #verdicts: HubResponses<Verdict>;
 
   constructor(api: HubApi, client: Pick<HubClient, "hasToken" | "callerTokens">, clock: Clock) {
     this.#api = api;
     this.#client = client;
-    this.#publicity = new HubResponses(clock, rememberedMax);
+    this.#publicAccess = new HubResponses(clock, rememberedMax);
     this.#verdicts = new HubResponses(clock, rememberedMax);
   }
 
@@ -50,13 +50,13 @@ export class HubPermissions {
     { token, to, orMount = false }: AccessRequest,
     signal: AbortSignal | undefined,
   ): Promise<AccessNotes> {
-    const publicity = await this.#publicityOf(repository, signal);
-    const facts = "facts" in publicity ? publicity.facts : undefined;
+    const publicAccess = await this.#publicAccessOf(repository, signal);
+    const facts = "facts" in publicAccess ? publicAccess.facts : undefined;
     if (facts !== undefined && !facts.private && (facts.gated === false || to === "names")) return notesOf(facts);
     const notes = facts === undefined ? { private: "true" } : notesOf(facts);
     if (orMount && (await this.#mayMountRead(repository, signal))) return notes;
     if (token === undefined) {
-      throw "refusal" in publicity ? publicity.refusal : gatedError(repository);
+      throw "refusal" in publicAccess ? publicAccess.refusal : gatedError(repository);
     }
     const { refusal } = await this.#verdict(repository, token, signal);
     if (refusal !== undefined) throw refusal;
@@ -75,19 +75,19 @@ export class HubPermissions {
     return this.#verdicts.get(key, signal, (until) => this.#judge(repository, token, until));
   }
 
-  async #publicityOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<Publicity> {
+  async #publicAccessOf(repository: HubRepository, signal: AbortSignal | undefined): Promise<PublicAccess> {
     const key = `${repository.kind} ${repository.name}`;
     try {
-      return await this.#publicity.get(key, signal, (until) => this.#askPublicity(repository, until));
+      return await this.#publicAccess.get(key, signal, (until) => this.#fetchPublicAccess(repository, until));
     } catch (error) {
-      const last = this.#publicity.last(key);
+      const last = this.#publicAccess.last(key);
       const isUnavailable = isHeadpondError(error, "under-store", "timeout", "overloaded");
       if (isUnavailable && last !== undefined && last.ageMs < staleMsMax) return last.value;
       throw error;
     }
   }
 
-  async #askPublicity(repository: HubRepository, signal: AbortSignal): Promise<Answer<Publicity>> {
+  async #fetchPublicAccess(repository: HubRepository, signal: AbortSignal): Promise<Answer<PublicAccess>> {
     try {
       const call = { signal, token: null };
       const facts = await (isPublisher(repository)

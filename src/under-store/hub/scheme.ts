@@ -41,7 +41,7 @@ async function openHub(opening: Opening): Promise<UnderStore> {
         .match(/[^\s,*.][^\s,]*/g) ?? [],
     renewToken: () => options.secret("token"),
     gates: {
-      questions: gate(`questions ${account}`),
+      apiRequests: gate(`questions ${account}`),
       anonymous: gate("questions "),
       places: gate(`places ${account}`),
       files: gate(`files ${account}`),

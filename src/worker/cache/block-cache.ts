@@ -26,7 +26,7 @@ import type { IndexFilePosition } from "./index-file.ts";
 import { wholePages } from "./pack-format.ts";
 import { repack } from "./packed-files.ts";
 import type { PackPlace } from "./packs.ts";
-import { type PassingLimits, passingLimits } from "./passing-blocks.ts";
+import { type PassThroughLimits, passThroughLimits } from "./pass-through-blocks.ts";
 import { recoverDirectory } from "./recovery.ts";
 import type { Reservation } from "./reservation.ts";
 import { SharedSpace } from "./shared-space.ts";
@@ -35,7 +35,7 @@ import { Staging, type StagingLimits } from "./staging.ts";
 import { UploadCacheSpace } from "./upload-space.ts";
 
 export type BlockCacheLimits = CachedFileLimits &
-  PassingLimits &
+  PassThroughLimits &
   StagingLimits & {
     /** Largest accepted block size; fill buffers have this size. */
     readonly blockSizeBytesMax: number;
@@ -50,7 +50,7 @@ export const blockCacheLimits: BlockCacheLimits = {
   verifiedForMs: 24 * 3_600_000,
   blockSizeBytesMax: 4 * 1024 * 1024,
   idleOpenFilesMax: 256,
-  ...passingLimits,
+  ...passThroughLimits,
   writtenAtOnceMax: 8,
   copiedAtOnceMax: 8,
   keptAtOnceMax: 8,
@@ -255,8 +255,8 @@ export class BlockCache {
   }
 
   /** The pass-through file of this version, if there is one. */
-  passing(id: FileVersionId): CachedFile | undefined {
-    return this.reads.passing(id);
+  passThrough(id: FileVersionId): CachedFile | undefined {
+    return this.reads.passThrough(id);
   }
 
   list(): IterableIterator<CachedFile> {
@@ -307,7 +307,7 @@ export class BlockCache {
         wanted.filter((file) => !file.isOpen),
         "free",
       ));
-    const going: CachedFile[] = [];
+    const evicted: CachedFile[] = [];
     let bytes = 0;
     for (const file of wanted) {
       if (file.isPinned || file.isProtected || this.#files.get(file.id) !== file) continue;
@@ -316,9 +316,9 @@ export class BlockCache {
         continue;
       }
       bytes += file.heldBytes;
-      going.push(file);
+      evicted.push(file);
     }
-    await this.#remove(going);
+    await this.#remove(evicted);
     return bytes;
   }
 

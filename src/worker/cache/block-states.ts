@@ -29,7 +29,7 @@ export class BlockStates {
     return (this.isComplete || !this.wasComplete) && this.verified.has(block, sinceMs);
   }
 
-  isWhollyVerified(sinceMs?: number): boolean {
+  isFullyVerified(sinceMs?: number): boolean {
     return this.isComplete && this.verified.hasAll(sinceMs);
   }
 
@@ -56,7 +56,7 @@ export class BlockStates {
   /** A read that began in `epoch` has found the block intact. Returns whether that ends the suspicion of the file. */
   noteVerified(block: BlockIndex, epoch: number): boolean {
     this.verified.add(block, epoch);
-    if (!this.isSuspect || !this.isWhollyVerified()) return false;
+    if (!this.isSuspect || !this.isFullyVerified()) return false;
     this.isSuspect = false;
     return true;
   }

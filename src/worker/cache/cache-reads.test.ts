@@ -149,7 +149,7 @@ test("the owner of a block evicts no model for a peer", async () => {
     await cluster.until("both know each other", () => worker.members.version === cluster.master.list.version);
     const { file, bytes } = addModel(cluster, "other", 10);
     assert.ok((await cluster.getBytes(peer, file.id)).equals(bytes));
-    assert.ok(worker.cache.reads.passThrough.reads > 0, "it owns some blocks");
+    assert.ok(worker.cache.reads.passThroughStats.reads > 0, "it owns some blocks");
     assert.ok(isKept());
     assert.equal(cluster.origin.originBytes(file.key), bytes.length);
   });

@@ -1,6 +1,6 @@
 /**
  * Finds space for reads. A read reserves only its own blocks. It may evict a model only if its file is read in bulk
- * (read-demand.ts) and will fit as a whole. A read that gets no space passes through memory (passing-blocks.ts).
+ * (read-demand.ts) and will fit as a whole. A read that gets no space passes through memory (pass-through-blocks.ts).
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
@@ -11,8 +11,8 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Admission, SpaceRequest } from "./admission.ts";
 import type { CachedFile } from "./cached-file.ts";
-import { PassingBlocks, type PassingLimits } from "./passing-blocks.ts";
-import { PassingFile, type PassingFileDependencies } from "./passing-file.ts";
+import { PassThroughBlocks, type PassThroughLimits } from "./pass-through-blocks.ts";
+import { PassThroughFile, type PassThroughFileDependencies } from "./pass-through-file.ts";
 import { type ByteRange, ReadDemand } from "./read-demand.ts";
 import type { CacheSpace } from "./space.ts";
 
@@ -26,9 +26,9 @@ export type CacheRead = {
   end(): void;
 };
 
-type Dependencies = Pick<PassingFileDependencies, "directory" | "logger"> & {
+type Dependencies = Pick<PassThroughFileDependencies, "directory" | "logger"> & {
   readonly clock: Clock;
-  readonly limits: PassingLimits & PassingFileDependencies["limits"];
+  readonly limits: PassThroughLimits & PassThroughFileDependencies["limits"];
   readonly admission: Admission;
   readonly space: CacheSpace;
   readonly cached: (id: FileVersionId) => CachedFile | undefined;
@@ -41,8 +41,8 @@ type Dependencies = Pick<PassingFileDependencies, "directory" | "logger"> & {
 export class CacheReads {
   readonly #deps: Dependencies;
   readonly #demand: ReadDemand;
-  readonly #blocks: PassingBlocks<CachedFile>;
-  readonly #passing = new Map<FileVersionId, PassingFile>();
+  readonly #blocks: PassThroughBlocks<CachedFile>;
+  readonly #passThrough = new Map<FileVersionId, PassThroughFile>();
   /** The cached copies of pass-through files that turned out to be read in bulk. */
   readonly #copies = new WeakMap<CachedFile, CachedFile>();
   #passedCount = 0;
@@ -50,17 +50,17 @@ export class CacheReads {
   constructor(dependencies: Dependencies) {
     this.#deps = dependencies;
     this.#demand = new ReadDemand(dependencies.clock);
-    this.#blocks = new PassingBlocks(dependencies.clock, dependencies.limits, (file) => this.#retire(file));
+    this.#blocks = new PassThroughBlocks(dependencies.clock, dependencies.limits, (file) => this.#retire(file));
   }
 
   /** Pass-through reads so far, their blocks in memory, and the readers that wait for memory. */
-  get passThrough(): { readonly reads: number; readonly blocks: number; readonly waiting: number } {
+  get passThroughStats(): { readonly reads: number; readonly blocks: number; readonly waiting: number } {
     return { reads: this.#passedCount, blocks: this.#blocks.takenCount, waiting: this.#blocks.waiterCount };
   }
 
   /** The pass-through file of this version, while it has readers or blocks in memory. */
-  passing(id: FileVersionId): CachedFile | undefined {
-    return this.#passing.get(id);
+  passThrough(id: FileVersionId): CachedFile | undefined {
+    return this.#passThrough.get(id);
   }
 
   /** Whether a read of this range, as a bulk read, would evict a model. */
@@ -83,14 +83,14 @@ export class CacheReads {
     const couldFit = this.#deps.space.couldFit(cached ?? descriptor.sizeBytes);
     // A digest is computed from the cached blocks or from those that pass through, so such a file is never split.
     const isUnsplit = descriptor.digest !== undefined && descriptor.sizeBytes > 0;
-    if (!couldFit && isUnsplit && (this.#passing.has(descriptor.id) || !hasRange(cached, range))) {
+    if (!couldFit && isUnsplit && (this.#passThrough.has(descriptor.id) || !hasRange(cached, range))) {
       return this.#pass(descriptor, range);
     }
     if (bulk === undefined) return this.#begin(descriptor, range, [range], "files");
     // Evicting for a file that cannot fit would only flush the cache.
     if (!couldFit) return this.#begin(descriptor, range, [range], "nothing");
     // Earlier ranges that passed through are stored as well.
-    return this.#begin(descriptor, range, this.#passing.has(descriptor.id) ? bulk : [range], "models");
+    return this.#begin(descriptor, range, this.#passThrough.has(descriptor.id) ? bulk : [range], "models");
   }
 
   /** For a peer. The owner of a block gets only its share of the file, so it evicts no model. */
@@ -114,21 +114,21 @@ export class CacheReads {
   }
 
   /** Like `begin`, but never uses the cached copy. */
-  beginPassing(descriptor: FileDescriptor, range: ByteRange): CacheRead {
+  beginPassThrough(descriptor: FileDescriptor, range: ByteRange): CacheRead {
     return this.#pass(descriptor, range);
   }
 
   /** Forgets what was read of a version that has left the cache, or is to be freed. */
   forget(id: FileVersionId): void {
     this.#demand.forget(id);
-    const file = this.#passing.get(id);
+    const file = this.#passThrough.get(id);
     if (file?.isOpen === false) this.#blocks.discard(file);
   }
 
   /** Drops all pass-through files, because their ids may name other content now. */
   clear(): void {
-    for (const file of this.#passing.values()) this.#blocks.discard(file);
-    this.#passing.clear();
+    for (const file of this.#passThrough.values()) this.#blocks.discard(file);
+    this.#passThrough.clear();
   }
 
   close(): void {
@@ -141,20 +141,20 @@ export class CacheReads {
     reserved: readonly ByteRange[],
     evicts: SpaceRequest["evicts"],
   ): Promise<CacheRead> {
-    const passing = this.#passing.get(descriptor.id);
+    const passThrough = this.#passThrough.get(descriptor.id);
     const blocks = blocksOf(descriptor, reserved);
-    const isInMemory = passing !== undefined && [...blocks].every((block) => this.#blocks.has(passing, block));
+    const isInMemory = passThrough !== undefined && [...blocks].every((block) => this.#blocks.has(passThrough, block));
     const cached = this.#deps.known(descriptor);
     if (cached !== undefined && hasRange(cached, range)) return readOf(cached);
-    if (isInMemory && evicts !== "models" && !this.#copies.has(passing)) return this.#pass(descriptor, range);
+    if (isInMemory && evicts !== "models" && !this.#copies.has(passThrough)) return this.#pass(descriptor, range);
     // The file system is full although the cache is not.
     if (cached?.directory.state === "full") return this.#pass(descriptor, range);
     const file = await this.#tryReserve(descriptor, { blocks, evicts });
     if (file === undefined) return this.#pass(descriptor, range);
     const read = readOf(file);
-    if (passing !== undefined && evicts === "models") {
-      this.#copies.set(passing, file);
-      for (const block of this.#blocks.blocksOf(passing)) this.#store(passing, block);
+    if (passThrough !== undefined && evicts === "models") {
+      this.#copies.set(passThrough, file);
+      for (const block of this.#blocks.blocksOf(passThrough)) this.#store(passThrough, block);
     }
     return read;
   }
@@ -168,15 +168,15 @@ export class CacheReads {
     }
   }
 
-  #store(passing: CachedFile, block: BlockIndex): void {
-    const copy = this.#copies.get(passing);
+  #store(passThrough: CachedFile, block: BlockIndex): void {
+    const copy = this.#copies.get(passThrough);
     if (copy === undefined || copy.isGone || copy.has(block)) return;
     if (this.#deps.space.bytesLacking(copy, [block]) === 0) this.#deps.onStorable(copy, block);
   }
 
   #pass(descriptor: FileDescriptor, { position, length }: ByteRange): CacheRead {
     const { blockSizeBytes, sizeBytes } = descriptor;
-    const file = this.#passingFile(descriptor);
+    const file = this.#passThroughFile(descriptor);
     const end = position + length;
     const cursor = this.#blocks.begin({
       file,
@@ -200,24 +200,24 @@ export class CacheReads {
     };
   }
 
-  #passingFile(descriptor: FileDescriptor): PassingFile {
-    const known = this.#passing.get(descriptor.id);
+  #passThroughFile(descriptor: FileDescriptor): PassThroughFile {
+    const known = this.#passThrough.get(descriptor.id);
     if (known !== undefined && isSameVersion(known.descriptor, descriptor)) return known;
     const { directory, clock, logger, limits } = this.#deps;
-    const file: PassingFile = new PassingFile(descriptor, {
+    const file: PassThroughFile = new PassThroughFile(descriptor, {
       ...{ directory, clock, logger, limits },
       retain: (block, free) => {
         queueMicrotask(() => this.#store(file, block));
         return this.#blocks.retain(file, block, free);
       },
     });
-    this.#passing.set(descriptor.id, file);
+    this.#passThrough.set(descriptor.id, file);
     logger.info("no cache space for a file: serving it without caching", { id: descriptor.id, path: descriptor.path });
     return file;
   }
 
   #retire(file: CachedFile): void {
-    if (this.#passing.get(file.id) === file) this.#passing.delete(file.id);
+    if (this.#passThrough.get(file.id) === file) this.#passThrough.delete(file.id);
   }
 }
 

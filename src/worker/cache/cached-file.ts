@@ -172,8 +172,8 @@ export class CachedFile {
     return this.#protectCount > 0;
   }
 
-  /** A pass-through file, which is not cached (passing-file.ts). */
-  get isPassing(): boolean {
+  /** A pass-through file, which is not cached (pass-through-file.ts). */
+  get isPassThrough(): boolean {
     return false;
   }
 
@@ -205,8 +205,8 @@ export class CachedFile {
   }
 
   /** Whether the file is complete and `isVerified` holds for every block. */
-  isWhollyVerified(sinceMs?: number): boolean {
-    return this.#blocks.isWhollyVerified(sinceMs);
+  isFullyVerified(sinceMs?: number): boolean {
+    return this.#blocks.isFullyVerified(sinceMs);
   }
 
   /** Whether a block's verification dates from the monotonic time `atMs` or earlier, and has not expired. */

@@ -95,7 +95,7 @@ export async function reconcile(
   await withdraw(unknown);
   for (const file of unknown) {
     const { directory, descriptor, isPinned, isComplete, hasDataFile } = file;
-    if (mayBeNowhereElse(isPinned, isComplete, descriptor)) {
+    if (mayBeLastCopy(isPinned, isComplete, descriptor)) {
       const aside = { directory, descriptor, ...(hasDataFile ? {} : { bytes: () => bytesOf(file) }) };
       await setAside(aside, logger).catch((error: unknown) => {
         throw errnoOf(error) === undefined ? error : directory.writeFailed(error);
@@ -106,16 +106,16 @@ export async function reconcile(
 }
 
 /** True only if the descriptors prove that the bytes are identical. */
-export function hasSameContent(held: FileDescriptor, told: FileDescriptor): boolean {
-  if (held.sizeBytes !== told.sizeBytes || held.blockSizeBytes !== told.blockSizeBytes) return false;
-  const [one, other] = [held.digest, told.digest];
+export function hasSameContent(held: FileDescriptor, reported: FileDescriptor): boolean {
+  if (held.sizeBytes !== reported.sizeBytes || held.blockSizeBytes !== reported.blockSizeBytes) return false;
+  const [one, other] = [held.digest, reported.digest];
   if (one !== undefined && one.algorithm === other?.algorithm) return one.value === other.value;
   // An etag is only meaningful for one object.
-  return held.mountId === told.mountId && held.key === told.key && held.etag === told.etag;
+  return held.mountId === reported.mountId && held.key === reported.key && held.etag === reported.etag;
 }
 
 /** A `workers://` file has its digest as etag and is pinned until a master releases it. This may be its last copy. */
-function mayBeNowhereElse(isPinned: boolean, isWhole: boolean, { etag, digest }: FileDescriptor): boolean {
+function mayBeLastCopy(isPinned: boolean, isWhole: boolean, { etag, digest }: FileDescriptor): boolean {
   return isPinned && isWhole && etag === digest?.value;
 }
 
@@ -136,7 +136,7 @@ export async function dropSuperseded(
     const buffer = new Uint8Array(descriptor.sizeBytes);
     return buffer.subarray(0, (await place?.read(buffer, 0)) ?? 0);
   };
-  if (mayBeNowhereElse(pinned, durable.isFull, descriptor)) {
+  if (mayBeLastCopy(pinned, durable.isFull, descriptor)) {
     await setAside({ directory, descriptor, ...(place === undefined ? {} : { bytes }) }, logger);
   }
   if (place !== undefined) return place.free();

@@ -280,9 +280,9 @@ export class CacheSpace {
       const exports = this.#deps.exports();
       const kept = exports && (await exports.release(victims, "evict"));
       // A reader may have opened one meanwhile.
-      const going = victims.filter((file) => !this.#isInUse(file) && kept?.has(file.id) !== true);
-      await this.#deps.evict(going, hasModel);
-      if (going.length === victims.length) return true;
+      const evicted = victims.filter((file) => !this.#isInUse(file) && kept?.has(file.id) !== true);
+      await this.#deps.evict(evicted, hasModel);
+      if (evicted.length === victims.length) return true;
       for (const file of victims) this.#order.noteChange(file);
       this.noteExports();
     }

@@ -10,7 +10,7 @@ import type { ClaimSession } from "./session.ts";
 
 export type ForeignLoadsLimits = {
   /** How long the response "not being loaded" is cached. */
-  readonly believedMs: number;
+  readonly negativeCacheMs: number;
   /** How long the coordinator's first answer is waited for. */
   readonly answerMs: number;
   /** A load is no longer observed after this long without a request for its file. */
@@ -20,7 +20,7 @@ export type ForeignLoadsLimits = {
 };
 
 export const foreignLoadsLimits: ForeignLoadsLimits = {
-  believedMs: 1000,
+  negativeCacheMs: 1000,
   answerMs: 200,
   idleMs: 5000,
   filesMax: 1000,
@@ -54,9 +54,9 @@ export class ForeignLoads {
 
   /** The load's session; undefined if the file is not being loaded or that is unknown. Never rejects. */
   async find(file: CachedFile): Promise<ClaimSession | undefined> {
-    const { believedMs, filesMax } = this.#limits;
+    const { negativeCacheMs, filesMax } = this.#limits;
     let watch = this.#watches.get(file);
-    if (watch?.session.isClosed && this.#clock.monotonicMs() - watch.begunMs > believedMs) {
+    if (watch?.session.isClosed && this.#clock.monotonicMs() - watch.begunMs > negativeCacheMs) {
       this.#end(file);
       watch = undefined;
     }

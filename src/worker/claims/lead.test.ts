@@ -13,7 +13,7 @@ test("blocks are begun while the workers keep up, however many are on their way 
   for (let ms = 0; ms <= 2000; ms += 50) {
     // Thirty blocks behind, which is 300 ms.
     for (const worker of all) noteProgress(worker, Math.max(0, ms / 10 - 30), ms);
-    lead.look(all, ms / 10, ms);
+    lead.sample(all, ms / 10, ms);
     assert.equal(lead.isFar(ms / 10 + 9, 9), false, `at ${ms} ms`);
   }
 });
@@ -24,7 +24,7 @@ test("no block is claimed while the median worker is far behind, and one slow wo
   const run = (rates: readonly number[], fromMs: number): void => {
     for (let ms = fromMs; ms <= fromMs + 2000; ms += 50) {
       for (const [i, rate] of rates.entries()) noteProgress(all[i] as Participant, (rate * ms) / 100, ms);
-      lead.look(all, ms / 100, ms);
+      lead.sample(all, ms / 100, ms);
     }
   };
   run([1, 1, 0.1], 0);
@@ -42,7 +42,7 @@ test("in long rows the worker in the middle is behind without being slow", () =>
     const all = workers(count);
     for (let ms = 0; ms <= 5000; ms += 50) {
       for (const worker of all) noteProgress(worker, Math.max(0, (ms - 1500) / 100), ms);
-      lead.look(all, ms / 100, ms);
+      lead.sample(all, ms / 100, ms);
     }
     assert.equal(lead.isFar(50, 8), isFar, `${count} workers`);
   }

@@ -20,7 +20,7 @@ export class ClaimLead {
   #farMs = farMs;
 
   /** `feeding`: unfinished workers that keep up. `fetchedBlocks`: blocks that any participant has. */
-  look(feeding: readonly Participant[], fetchedBlocks: number, nowMs: number): void {
+  sample(feeding: readonly Participant[], fetchedBlocks: number, nowMs: number): void {
     noteProgress(this.#fetched, fetchedBlocks, nowMs);
     const middle = feeding.toSorted((a, b) => a.progress - b.progress)[feeding.length >> 1];
     this.#middle = middle?.progress ?? Number.POSITIVE_INFINITY;

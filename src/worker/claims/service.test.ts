@@ -32,7 +32,7 @@ function openService() {
   } as unknown as Members;
   const clock = new ManualClock();
   const limits = { ...claimServiceLimits, table: claimLimits };
-  const service = new ClaimService({ clock, members, limits, incarnation: "1", signs: {} as Liveness });
+  const service = new ClaimService({ clock, members, limits, incarnation: "1", liveness: {} as Liveness });
   const { signal } = new AbortController();
   const ask = (asked: ClaimRequest): Promise<ClaimReply> => service.report(file, asked, signal);
   return { clock, service, ask };

@@ -52,7 +52,7 @@ type Entry = {
   readonly table: ClaimTable;
   /** Long polls that wait for an update. */
   readonly waiters: Map<() => void, WorkerId>;
-  spokenMs: number;
+  lastRequestMs: number;
 };
 
 export class ClaimService {
@@ -60,9 +60,9 @@ export class ClaimService {
   readonly #members: Members;
   readonly #limits: ClaimServiceLimits;
   readonly #incarnation: string;
-  readonly #signs: Liveness;
-  readonly #looks = new Set<Promise<void>>();
-  readonly #looking = new Set<WorkerId>();
+  readonly #liveness: Liveness;
+  readonly #probes = new Set<Promise<void>>();
+  readonly #probing = new Set<WorkerId>();
   readonly #tables = new Map<FileVersionId, Entry>();
   #made = 0;
   #timer: Timer | undefined;
@@ -73,13 +73,13 @@ export class ClaimService {
     readonly members: Members;
     readonly limits: ClaimServiceLimits;
     readonly incarnation: string;
-    readonly signs: Liveness;
+    readonly liveness: Liveness;
   }) {
     this.#clock = options.clock;
     this.#members = options.members;
     this.#limits = options.limits;
     this.#incarnation = options.incarnation;
-    this.#signs = options.signs;
+    this.#liveness = options.liveness;
   }
 
   get tableCount(): number {
@@ -101,10 +101,10 @@ export class ClaimService {
     if (entry === undefined || (asked.asks === true && entry.table.participantCount === 0))
       throw new HeadpondError("not-found", `${file.id} is not being loaded`);
     const nowMs = this.#clock.monotonicMs();
-    if (asked.asks !== true) entry.spokenMs = nowMs;
+    if (asked.asks !== true) entry.lastRequestMs = nowMs;
     const before = entry.table.version;
     entry.table.report(reportOf(asked, entry.name, entry.table.blockCount), nowMs);
-    for (const [, claimant] of asked.lost) this.#look(claimant);
+    for (const [, claimant] of asked.lost) this.#probe(claimant);
     // A worker that is answered at once gets the update that way, so its other request keeps waiting.
     if (entry.table.version !== before) wakeAll(entry, asked.waitMs === 0 ? asked.by : undefined);
     const knows = asked.table === entry.name ? asked.version : -1;
@@ -124,11 +124,11 @@ export class ClaimService {
   }
 
   /** Probes a silent or unreachable worker, and drops it at once if it is dead. */
-  #look(worker: WorkerId): void {
-    if (worker === this.#members.self || this.#looking.has(worker)) return;
-    this.#looking.add(worker);
-    const looked = this.#signs
-      .look(worker)
+  #probe(worker: WorkerId): void {
+    if (worker === this.#members.self || this.#probing.has(worker)) return;
+    this.#probing.add(worker);
+    const probed = this.#liveness
+      .probe(worker)
       .then((sign) => {
         if (this.#closed || sign === "lives") return;
         for (const entry of this.#tables.values()) {
@@ -140,10 +140,10 @@ export class ClaimService {
         }
       })
       .finally(() => {
-        this.#looking.delete(worker);
-        this.#looks.delete(looked);
+        this.#probing.delete(worker);
+        this.#probes.delete(probed);
       });
-    this.#looks.add(looked);
+    this.#probes.add(probed);
   }
 
   async close(): Promise<void> {
@@ -151,7 +151,7 @@ export class ClaimService {
     this.#timer?.clear();
     for (const entry of this.#tables.values()) for (const wake of [...entry.waiters.keys()]) wake();
     this.#tables.clear();
-    await Promise.all(this.#looks);
+    await Promise.all(this.#probes);
   }
 
   async #checkPlace(id: FileVersionId, { workers, skipped }: ClaimRequest): Promise<void> {
@@ -164,7 +164,7 @@ export class ClaimService {
     // Two coordinators would claim each block twice, so a skipped worker must be dead, not only slow.
     for (const worker of order) {
       if (worker === members.self) return;
-      if ((await this.#signs.look(worker)) === "gone") continue;
+      if ((await this.#liveness.probe(worker)) === "gone") continue;
       throw new HeadpondError("unavailable", `worker ${worker} may live, and coordinates the load of ${id}`, {
         details: { coordinator: worker },
       });
@@ -207,7 +207,7 @@ export class ClaimService {
         rankOf: (worker) => this.#rankOf(worker),
       }),
       waiters: new Map(),
-      spokenMs: nowMs,
+      lastRequestMs: nowMs,
     };
     this.#tables.set(file.id, entry);
     this.#timer ??= this.#clock.timer(this.#limits.tickMs, () => this.#tick());
@@ -231,12 +231,12 @@ export class ClaimService {
         if (done && this.#members.address(worker) === undefined) table.drop(worker);
       }
       table.tick(now);
-      for (const worker of table.doubtful()) {
+      for (const worker of table.workersToProbe()) {
         if (this.#members.address(worker) === undefined) table.drop(worker);
-        else this.#look(worker);
+        else this.#probe(worker);
       }
       if (table.version !== before) wakeAll(entry);
-      if (now - entry.spokenMs > this.#limits.idleMs) this.#tables.delete(id);
+      if (now - entry.lastRequestMs > this.#limits.idleMs) this.#tables.delete(id);
     }
     if (this.#tables.size > 0) this.#timer = this.#clock.timer(this.#limits.tickMs, () => this.#tick());
   }

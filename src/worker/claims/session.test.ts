@@ -5,7 +5,7 @@ import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { Liveness, signsOfLifeLimits } from "../peers/liveness.ts";
+import { Liveness, livenessLimits } from "../peers/liveness.ts";
 import { Members } from "../peers/members.ts";
 import { ClaimSession, claimSessionLimits } from "./session.ts";
 
@@ -35,7 +35,7 @@ test("a claimant does not ask a participant for its claim, wherever that one sta
       ...{ ring: [id("self"), id("in-row")], rings: 2, feeders: [id("feeder")], outside: [id("slow")], gapMs: 1000 },
     }),
     askNeighbour: () => assert.fail(),
-    signs: new Liveness({ clock, limits: signsOfLifeLimits, probe: async () => "answers" }),
+    liveness: new Liveness({ clock, limits: livenessLimits, probe: async () => "answers" }),
     holders: async () => new Map(others.map((worker) => [worker, BlockBitmap.full(4)])),
   });
   context.after(() => session.close());

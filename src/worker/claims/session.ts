@@ -29,7 +29,7 @@ export type ClaimSessionLimits = {
   /** How long the holdings of non-participants are cached. */
   readonly outsideMs: number;
   /** How long the coordinator is told that the load is over. */
-  readonly farewellMs: number;
+  readonly finalReportMs: number;
   /** After this long without a usable response from a live coordinator, the file is loaded without claims. */
   readonly giveUpMs: number;
 };
@@ -40,7 +40,7 @@ export const claimSessionLimits: ClaimSessionLimits = {
   lostWaitMs: 300,
   placeWaitMs: 1000,
   outsideMs: 10_000,
-  farewellMs: 500,
+  finalReportMs: 500,
   // Longer than it takes to replace a coordinator that is starved or stopped.
   giveUpMs: 45_000,
 };
@@ -70,7 +70,7 @@ export type ClaimSessionDependencies = Partial<SessionUser> & {
   readonly ask: (worker: WorkerId, request: ClaimRequest, signal: AbortSignal) => Promise<ClaimReply>;
   /** Asks the upstream neighbour in a row for the claims that it knows. */
   readonly askNeighbour: ClaimRelayDependencies["ask"];
-  readonly signs: Liveness;
+  readonly liveness: Liveness;
   /** A query-only session, which ends as soon as the file is not being loaded. */
   readonly asks?: boolean;
   /** Workers that hold some of the file, and what. */
@@ -97,8 +97,8 @@ export class ClaimSession {
   #gapMs = 0;
   #answeredMs: number;
   #change = Promise.withResolvers<void>();
-  #hurrying = false;
-  #hurryAgain = false;
+  #isReportingNow = false;
+  #reportAgain = false;
   #outside: { readonly atMs: number; readonly holders: Promise<ReadonlyMap<WorkerId, BlockBitmap>> } | undefined;
   readonly #running: Promise<unknown>;
   readonly #extra = new Set<Promise<void>>();
@@ -115,7 +115,7 @@ export class ClaimSession {
       ask: dependencies.askNeighbour,
       changed: (signal) => this.changed(signal),
       onClaims: (isNamed) => {
-        if (isNamed) this.hurry();
+        if (isNamed) this.reportNow();
         this.#noteUpdate();
       },
     });
@@ -158,7 +158,7 @@ export class ClaimSession {
     wanted.add(block);
     try {
       // Once: every report says what is wanted.
-      this.hurry();
+      this.reportNow();
       for (;;) {
         await this.changed(signal);
         const claimant = this.view.claimant(block);
@@ -172,7 +172,7 @@ export class ClaimSession {
   /** No peer on the route delivered the block. Resolves when something has changed, or after a while. */
   async lost(block: BlockIndex, claimant: WorkerId, signal: AbortSignal): Promise<void> {
     this.#lost.set(block, claimant);
-    this.hurry();
+    this.reportNow();
     const wait = new AbortController();
     const timer = this.#deps.clock.timer(this.#deps.limits.lostWaitMs, () => wait.abort(new Error("long enough")));
     try {
@@ -212,24 +212,24 @@ export class ClaimSession {
 
   /** One of this worker's claims has arrived. In the middle of a run, the next regular report suffices. */
   fetched(block: BlockIndex): void {
-    if (!this.view.goesOn(block)) this.hurry();
+    if (!this.view.goesOn(block)) this.reportNow();
   }
 
   /** Reports at once: the coordinator has something to decide. */
-  hurry(): void {
-    if (this.#hurrying) {
-      this.#hurryAgain = true;
+  reportNow(): void {
+    if (this.#isReportingNow) {
+      this.#reportAgain = true;
       return;
     }
-    this.#hurrying = true;
+    this.#isReportingNow = true;
     const work = this.#report(0)
       .catch(() => {})
       .finally(() => {
         this.#extra.delete(work);
-        this.#hurrying = false;
-        if (!this.#hurryAgain || this.#closing.signal.aborted) return;
-        this.#hurryAgain = false;
-        this.hurry();
+        this.#isReportingNow = false;
+        if (!this.#reportAgain || this.#closing.signal.aborted) return;
+        this.#reportAgain = false;
+        this.reportNow();
       });
     this.#extra.add(work);
   }
@@ -240,7 +240,7 @@ export class ClaimSession {
     if (this.#deps.asks === true) this.#closing.abort(new HeadpondError("cancelled", "nobody asks any more"));
     this.#leaving = true;
     const over = (): void => this.#closing.abort(new HeadpondError("cancelled", "the load is over"));
-    const timer = clock.timer(limits.farewellMs, over);
+    const timer = clock.timer(limits.finalReportMs, over);
     await this.#report(0).catch(() => {});
     timer.clear();
     over();
@@ -318,7 +318,7 @@ export class ClaimSession {
   }
 
   async #afterFailure(asked: WorkerId, error: HeadpondError): Promise<void> {
-    const { members, file, signs, logger, clock, limits } = this.#deps;
+    const { members, file, liveness, logger, clock, limits } = this.#deps;
     if (this.#deps.asks === true && error.code === "not-found") return this.#closing.abort(error);
     const answer = { id: file.id, worker: asked, error: error.message };
     if (clock.monotonicMs() - this.#answeredMs > limits.giveUpMs) {
@@ -331,7 +331,7 @@ export class ClaimSession {
     const living = error.details?.["coordinator"];
     if (typeof living === "string") members.trust(living as WorkerId);
     else if ((error.code === "unavailable" || error.code === "timeout") && asked !== members.self) {
-      if ((await signs.look(asked)) === "gone") members.suspect(asked);
+      if ((await liveness.probe(asked)) === "gone") members.suspect(asked);
     }
   }
 

@@ -167,7 +167,7 @@ test("a silent worker leaves the ring and keeps its claims; after a long while i
   pass(claims, 100, claimLimits.quietMs + 200, talk);
   assert.deepEqual(claims.plan.ring, [b, c]);
   assert.deepEqual(claimsOf(claims, a), mine);
-  assert.deepEqual(claims.doubtful(), [a]);
+  assert.deepEqual(claims.workersToProbe(), [a]);
   pass(claims, claimLimits.quietMs + 300, claimLimits.silentMs + 200, talk);
   assert.equal(isThere(claims, a), false);
   assert.ok(claims.plan.ring.includes(b), "who has everything reports no more, and stays");
@@ -193,7 +193,7 @@ test("a coordinator that was starved of CPU blames no worker for the silence", (
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   claims.tick(claimLimits.silentMs * 3);
   assert.deepEqual(claims.plan.ring, [a, b, c]);
-  assert.deepEqual(claims.doubtful(), []);
+  assert.deepEqual(claims.workersToProbe(), []);
 });
 
 test("where reports are late as a rule, one more that is late means nothing", () => {
@@ -219,9 +219,9 @@ test("complaints about a living owner count when they last, and the next claiman
     claims.report(report(a, [], { reading: [0, 3], knows: claimsVersion }), nowMs);
     claims.report(report(b, [], { lost: [[0, a]] }), nowMs);
   };
-  pass(claims, 100, claimLimits.complaintMs - 100, talk);
+  pass(claims, 100, claimLimits.unreachableClaimantMs - 100, talk);
   assert.equal(claims.claimant(0), a);
-  pass(claims, claimLimits.complaintMs, claimLimits.complaintMs + 200, talk);
+  pass(claims, claimLimits.unreachableClaimantMs, claimLimits.unreachableClaimantMs + 200, talk);
   assert.equal(claims.claimant(0), b);
   assert.deepEqual(claims.update(0).waits, [0]);
   claims.report(report(a, [], { reading: [0, 3], knows: claims.update(0).claimsVersion }), 4000);
@@ -254,7 +254,7 @@ test("a successor table waits until all earlier participants have reported what 
   claims.report(report(a, [], { succeeds: true, peers, reading: [7] }), 0);
   claims.report(report(b, [], { succeeds: true, peers, reading: [8] }), 10);
   assert.deepEqual([claims.claimant(7), claims.claimant(8), claims.claimedCount], [a, b, 2]);
-  assert.deepEqual(claims.doubtful(), [c]);
+  assert.deepEqual(claims.workersToProbe(), [c]);
   const talk = (nowMs: number): void => {
     claims.report(report(a, [], { succeeds: true, peers, reading: [7] }), nowMs);
     claims.report(report(b, [], { succeeds: true, peers, reading: [8] }), nowMs);

@@ -42,7 +42,7 @@ export type ClaimLimits = LagLimits &
     /** The same after a coordinator failover: all earlier participants must report what they have and are reading. */
     readonly succeedMs: number;
     /** If a worker cannot get a block from its live claimant for this long, the block is reassigned. */
-    readonly complaintMs: number;
+    readonly unreachableClaimantMs: number;
   };
 
 export const claimLimits: ClaimLimits = {
@@ -61,7 +61,7 @@ export const claimLimits: ClaimLimits = {
   settleMs: 250,
   unsettledMs: 1500,
   succeedMs: 6000,
-  complaintMs: 3000,
+  unreachableClaimantMs: 3000,
   lagMs: 300,
   lagBlocks: 2,
   apartMs: 1500,
@@ -114,7 +114,7 @@ export class ClaimTable {
   readonly #urgent = new Set<number>();
   readonly #waits = new ClaimWaits();
   /** Blocks that a worker could not get from their claimant, and since when. */
-  readonly #complaints = new Map<number, number>();
+  readonly #unreachableClaims = new Map<number, number>();
   #claimed = 0;
   /** Blocks that have a claimant. */
   #begun = 0;
@@ -200,7 +200,7 @@ export class ClaimTable {
   }
 
   /** Workers to probe: the silent ones, and those that still owe a new table their report. */
-  doubtful(): WorkerId[] {
+  workersToProbe(): WorkerId[] {
     const silent = [...this.#participants.values()].filter(({ quiet, done }) => quiet && !done);
     return [...silent.map(({ worker }) => worker), ...(this.#awaited ?? [])];
   }
@@ -314,7 +314,8 @@ export class ClaimTable {
     this.#queue = { before: Number.POSITIVE_INFINITY, after: 0 };
     for (const participant of all) this.#noteQueue(participant);
     const feeding = all.filter(({ done, apart, quiet }) => !done && !apart && !quiet);
-    if (feeding.length > 0) this.#lead.look(feeding, this.#begun - this.#claimed - this.#queue.before, this.#scannedMs);
+    if (feeding.length > 0)
+      this.#lead.sample(feeding, this.#begun - this.#claimed - this.#queue.before, this.#scannedMs);
   }
 
   #noteQueue({ queue, done, quiet }: Participant): void {
@@ -456,9 +457,9 @@ export class ClaimTable {
     if (claimant === undefined) return;
     if (claimant === requester) return this.#giveBack(block, claimant);
     // Silent workers are handled elsewhere, so this claimant is alive. A short failure may be transient.
-    const sinceMs = this.#complaints.get(block) ?? nowMs;
-    this.#complaints.set(block, sinceMs);
-    if (claimant.quiet || nowMs - sinceMs < this.#limits.complaintMs + 2 * this.#lateness.at(nowMs)) return;
+    const sinceMs = this.#unreachableClaims.get(block) ?? nowMs;
+    this.#unreachableClaims.set(block, sinceMs);
+    if (claimant.quiet || nowMs - sinceMs < this.#limits.unreachableClaimantMs + 2 * this.#lateness.at(nowMs)) return;
     const isClaimed = claimant.claims.has(block);
     claimant.have.delete(block as BlockIndex);
     const holder = this.#holder(block);
@@ -495,7 +496,7 @@ export class ClaimTable {
     this.#again.delete(block);
     this.#wanted.delete(block);
     this.#urgent.delete(block);
-    this.#complaints.delete(block);
+    this.#unreachableClaims.delete(block);
     this.#waits.delete(block);
     this.#log.push(block);
     this.#version++;

@@ -85,7 +85,7 @@ export class ClaimWindow {
     const fullRuns = Math.max(least, Math.floor((this.#steadyRate * runMs) / runBlocksMax));
     if (isOriginAhead && this.#concurrency.atOnce > fullRuns) this.#concurrency.set(fullRuns, this.#received.progress);
     const worthTrying = isOriginAhead ? 0 : missing;
-    this.#concurrency.look(this.#received.progress, worthTrying, this.#received.progressMs);
+    this.#concurrency.sample(this.#received.progress, worthTrying, this.#received.progressMs);
   }
 
   /** On the other workers: copies the pacer's number of claims. */

@@ -197,9 +197,9 @@ export class EgressMeter {
     this.#deps.allowances.moved(file, { from, to: this.#deps.self, way }, bytes, read);
     const open = read === undefined ? undefined : this.#reads.get(read);
     if (open !== undefined) {
-      const cameBytes = Math.min(bytes, open.leftBytes);
-      open.leftBytes -= cameBytes;
-      open.row.openBytes -= cameBytes;
+      const receivedBytes = Math.min(bytes, open.leftBytes);
+      open.leftBytes -= receivedBytes;
+      open.row.openBytes -= receivedBytes;
     }
     void this.#add(this.#row(file, from, way), bytes);
   }
@@ -360,13 +360,13 @@ export class EgressMeter {
     const known = this.#rows.get(keyOf(about));
     if (known !== undefined) return known;
     const subject = this.#rows.size < this.#limits.rowsMax ? about : { ...about, directory: otherSubjects };
-    const row = this.#rows.get(keyOf(subject)) ?? this.#alike(about) ?? emptyRow(subject);
+    const row = this.#rows.get(keyOf(subject)) ?? this.#similarRow(about) ?? emptyRow(subject);
     this.#rows.set(keyOf(row), row);
     return row;
   }
 
   /** No report was accepted for a long time and rows have run out: use another row with the same locations. */
-  #alike({ from, to, way, dollarsPerGb }: Subject): Row | undefined {
+  #similarRow({ from, to, way, dollarsPerGb }: Subject): Row | undefined {
     if (this.#rows.size < 2 * this.#limits.rowsMax) return undefined;
     return [...this.#rows.values()].find(
       (row) => row.from === from && row.to === to && row.way === way && row.dollarsPerGb === dollarsPerGb,

@@ -86,7 +86,7 @@ export class BaseMatcher {
           return undefined;
         });
       };
-      const hasBases = !file.isPassing && ids.some((id) => id !== undefined);
+      const hasBases = !file.isPassThrough && ids.some((id) => id !== undefined);
       const tensors = (hasBases && (await attempt(file.id, () => this.#tensorsOf(file, options)))) || [];
       if (tensors.length === 0) return { matches: [], bases: [], release: () => {} };
       const opened = await Promise.all(ids.map(async (id) => id && (await attempt(id, () => this.#open(id)))));

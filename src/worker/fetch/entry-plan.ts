@@ -18,7 +18,7 @@ import { absentBlock, type CutOffDependencies, watchCutOff } from "../origin/cut
 import { upstreamOf } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import type { Members } from "../peers/members.ts";
-import type { SourcePace } from "../peers/source-pace.ts";
+import type { SourceThroughput } from "../peers/source-throughput.ts";
 import { type AttemptWatch, watchAttempt } from "../progress-watchdog.ts";
 import { readerPriority } from "../slots.ts";
 import type { CrossRegionSources, OutsideSource } from "./cross-region-sources.ts";
@@ -64,7 +64,7 @@ export type EntryPlanDependencies = {
   readonly members: Members;
   readonly holders: Pick<Holders, "find" | "areSilent">;
   readonly outside: Pick<CrossRegionSources, "of" | "together">;
-  readonly outsidePace: SourcePace;
+  readonly outsideThroughput: SourceThroughput;
   readonly cutOff: CutOffDependencies;
   /** Whether only other workers can supply the file. */
   hasNoUnderStore(file: PlannedFill["file"]): boolean;
@@ -77,7 +77,7 @@ type Entry = EntryPlanDependencies & { readonly run: PendingRun; readonly fill: 
 
 /** Throws the reason of `abort`, or the under store's error with whatever else is unreachable. */
 export async function* entryPlan(run: PendingRun, deps: EntryPlanDependencies, abort = deps.signal): Plan {
-  const { outside, outsidePace, members, clock } = deps;
+  const { outside, outsideThroughput, members, clock } = deps;
   const { fill } = run.current;
   const hasReader = (): boolean => run.fills.some(({ priority }) => priority === readerPriority);
   const cutOff = watchCutOff(() => run.filledBytes, hasReader, clock, deps.cutOff);
@@ -94,7 +94,7 @@ export async function* entryPlan(run: PendingRun, deps: EntryPlanDependencies, a
     if (failure !== undefined) throw failure;
   } catch (error) {
     if (deps.signal.aborted || abort.aborted || run.isComplete) throw error;
-    const away = outsidePace.passedOver(clock.monotonicMs()).filter((source) => source !== "origin");
+    const away = outsideThroughput.passedOver(clock.monotonicMs()).filter((source) => source !== "origin");
     throw absentBlock(run.current.fill, error, { domain: members.domain, away }, deps.cutOff);
   } finally {
     cutOff.stop();
@@ -115,7 +115,7 @@ async function* fromBusyHolders({ run, fill, clock, holders, signal }: Entry): P
 }
 
 async function* inRounds(entry: Entry, sources: readonly OutsideSource[]): Plan {
-  const { run, fill, clock, outsidePace, signal } = entry;
+  const { run, fill, clock, outsideThroughput, signal } = entry;
   const { loadTimeoutMs, roundMs } = outsideFetchLimits;
   for (let lastProgressMs = clock.monotonicMs(); ; ) {
     const { filledBytes } = fill;
@@ -124,7 +124,7 @@ async function* inRounds(entry: Entry, sources: readonly OutsideSource[]): Plan 
     const nowMs = clock.monotonicMs();
     if (fill.filledBytes > filledBytes) lastProgressMs = nowMs;
     // This region may be the one that is cut off. A reader gets the error; a load keeps waiting.
-    const isRegionAway = sources.some(({ from }) => from !== "origin" && outsidePace.isPassedOver(from, nowMs));
+    const isRegionAway = sources.some(({ from }) => from !== "origin" && outsideThroughput.isPassedOver(from, nowMs));
     const mayPass = !isFinal(failure) && (isRegionAway || originFailuresOf(failure) === 0);
     if (fill.priority === readerPriority || !mayPass || nowMs - lastProgressMs >= loadTimeoutMs) throw failure;
     run.yieldResources();
@@ -134,7 +134,7 @@ async function* inRounds(entry: Entry, sources: readonly OutsideSource[]): Plan 
 
 /** Names each source once. If all fail, returns the under store's error: a miss in another region says nothing. */
 async function* fromEach(entry: Entry, sources: readonly OutsideSource[]): Plan<HeadpondError | undefined> {
-  const { fill, clock, outsidePace: pace, logger } = entry;
+  const { fill, clock, outsideThroughput: pace, logger } = entry;
   const { file, block } = fill;
   const { awayMs, slowMs } = outsideFetchLimits;
   const nowMs = clock.monotonicMs();
@@ -173,7 +173,7 @@ function isFinal(error: HeadpondError): boolean {
 
 /** Names the region's holders, or else its owners and the workers that they redirect to. Returns the failure. */
 async function* fromRegion(
-  { run, fill, members, clock, outside, outsidePace: pace, signal: budgetSignal }: Entry,
+  { run, fill, members, clock, outside, outsideThroughput: pace, signal: budgetSignal }: Entry,
   domain: PriceLocation,
   holders: readonly WorkerId[],
   signal: AbortSignal,
@@ -252,13 +252,14 @@ function watchSilence(fill: PlannedFill, clock: Clock): AttemptWatch {
 }
 
 /** Measures a source's throughput, and aborts the attempt if other sources are much faster. */
-function watchThroughput({ fill, clock, outsidePace }: Entry, from: string, sources: readonly OutsideSource[]) {
+function watchThroughput({ fill, clock, outsideThroughput }: Entry, from: string, sources: readonly OutsideSource[]) {
   const { checkMs, measureMs, blockMs } = outsideFetchLimits;
   const others = sources.map((other) => other.from).filter((other) => other !== from);
   let first = { bytes: fill.filledBytes, atMs: clock.monotonicMs() };
   const bytesPerMs = (): number =>
     (fill.filledBytes - first.bytes) / Math.max(checkMs, clock.monotonicMs() - first.atMs);
-  const isSlow = (): boolean => fill.length / bytesPerMs() > blockMs && outsidePace.isSlow(from, bytesPerMs(), others);
+  const isSlow = (): boolean =>
+    fill.length / bytesPerMs() > blockMs && outsideThroughput.isSlow(from, bytesPerMs(), others);
   const watch = watchAttempt({
     clock,
     intervalMs: checkMs,

@@ -18,7 +18,7 @@ import { OriginReader, type OriginReaderDependencies } from "../origin/reader.ts
 import { changedContent } from "../origin/source.ts";
 import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
-import { SourcePace } from "../peers/source-pace.ts";
+import { SourceThroughput } from "../peers/source-throughput.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
@@ -132,7 +132,7 @@ export class Fetcher {
     this.#planner = new Planner({
       ...dependencies,
       chains: this.chains,
-      outsidePace: new SourcePace(),
+      outsideThroughput: new SourceThroughput(),
       cutOff: { hasMaster, nameOf, cutOffMs: limits.cutOffMs, receivedMs: () => origin.receivedMs },
       silenceMs: (mountId) => origin.silenceMs(mountId),
       isOriginOnly,
@@ -141,7 +141,7 @@ export class Fetcher {
     const readers = { origin, peer: new PeerReader(dependencies, this.#capacity) };
     this.#loop = { plan: (run) => this.#planner.plan(run), readers, signal };
     this.#local = new LocalCopies((file, block) => {
-      const key = { id: file.id, isPassing: true };
+      const key = { id: file.id, isPassThrough: true };
       if (isOriginOnly(file)) return undefined;
       return this.#fills.get(warmKey(key, block)) ?? dependencies.buffers.warm(key, block);
     });
@@ -374,7 +374,7 @@ export class Fetcher {
   #follows(previous: Fill, fill: Fill): boolean {
     const { file, block } = fill;
     // A run streams into the data file, so it needs a working disk.
-    if (previous.block !== block - 1 || file.isPassing || file.directory.state !== "healthy") return false;
+    if (previous.block !== block - 1 || file.isPassThrough || file.directory.state !== "healthy") return false;
     return !this.#local.has(previous) && !this.#local.has(fill) && this.#planner.continuesRun(file, block);
   }
 

@@ -45,7 +45,7 @@ export class LocalCopies {
   }
 
   #passThrough({ file, block }: Fill): Fill | undefined {
-    const passed = file.isPassing ? undefined : this.#passThroughOf(file, block);
+    const passed = file.isPassThrough ? undefined : this.#passThroughOf(file, block);
     // One that waits for a peer is not awaited: the peer may be waiting for this fill.
     if (passed === undefined || !(passed.isReadable || passed.readsOrigin)) return undefined;
     // A block that is needed a second time may have failed its file's digest.

@@ -77,7 +77,7 @@ function makeBuffers({ cache, clock, limits, threads }: WorkerContext): FillBuff
     // At least half of the buffers stay available for fills.
     lentMax: Math.min(limits.lentBlocksMax, countMax >> 1),
     surge: { countMax: limits.surgeBlocksMax + limits.fetcher.reservedBuffers, clock },
-    retainedMax: cache.limits.passingBlocksMax,
+    retainedMax: cache.limits.passThroughBlocksMax,
     isShared: threads.countMax > 0,
   });
 }

@@ -6,8 +6,8 @@ import type { WorkerContext } from "../options.ts";
 import { peerBandwidth } from "../peers/bandwidth.ts";
 import { Holders } from "../peers/holders.ts";
 import { Members } from "../peers/members.ts";
-import { Pace } from "../peers/pace.ts";
 import { PlainBlocks } from "../peers/plain-blocks.ts";
+import { Pace } from "../peers/throughput-monitor.ts";
 import { PeerClient } from "./peer-client.ts";
 
 export type PeeringParts = ReturnType<typeof makePeering>;

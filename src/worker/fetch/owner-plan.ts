@@ -13,8 +13,8 @@ import type { Fill } from "../fill/fill.ts";
 import { isStoreSilent } from "../origin/source.ts";
 import { type BlockChains, upstreamOf } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
-import type { Pace } from "../peers/pace.ts";
 import { chooseSource } from "../peers/source-choice.ts";
+import type { Pace } from "../peers/throughput-monitor.ts";
 import { watchAttempt } from "../progress-watchdog.ts";
 import { type EntryPlanDependencies, entryPlan } from "./entry-plan.ts";
 import type { PendingRun, PlannedFill, RunBlock } from "./pending-run.ts";
@@ -43,7 +43,7 @@ export type OwnerPlanDependencies = EntryPlanDependencies & {
 
 /** An owner without space lets the next worker fetch a block for its own readers: that one may be able to keep it. */
 export function defersToNext({ file, block, isForPeer }: OwnedFill, members: Members): boolean {
-  return file.isPassing && !isForPeer && members.order(file.id, block)[0] === members.self;
+  return file.isPassThrough && !isForPeer && members.order(file.id, block)[0] === members.self;
 }
 
 /** `signal` ends the wait for an owner; this worker's own origin read continues. */
@@ -108,7 +108,7 @@ async function* fromOwner(run: OwnedRun, deps: OwnerPlanDependencies, owner: Pee
   const { members } = deps;
   const { fill } = run.current;
   // A pass-through file cannot be forwarded.
-  for (let redirects = 0; redirects < redirectsMax && !fill.file.isPassing; redirects++) {
+  for (let redirects = 0; redirects < redirectsMax && !fill.file.isPassThrough; redirects++) {
     const { filledBytes } = fill;
     const failure = yield { ...owner, passesOn: true };
     if (failure === undefined) return;

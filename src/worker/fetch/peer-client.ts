@@ -45,8 +45,8 @@ import {
 } from "../claims/wire.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Life } from "../peers/liveness.ts";
-import type { OwnPace } from "../peers/pace.ts";
 import type { PlainBlocks } from "../peers/plain-blocks.ts";
+import type { OwnThroughput } from "../peers/throughput-monitor.ts";
 import type { PeerSource } from "./source.ts";
 
 export type PeerLimits = {
@@ -75,13 +75,13 @@ const unwatched = { noteBytes: (): void => {}, end: (): void => {} };
 const busyMs = 30;
 const probesMax = 4;
 /** Failed probes after which a worker of another region counts as dead; within the region one suffices. */
-const signsMissedMax = 3;
+const probesMissedMax = 3;
 /** A connection to another region may take so many times as long as one inside. */
 const crossRegionTimeoutFactor = 2;
 /** Silence after which a coordinator is probed. */
 const claimAnswerMs = 1000;
 
-export const paceHeader = "x-headpond-pace";
+export const throughputHeader = "x-headpond-pace";
 
 export type PeerBlockRequest = Omit<PeerSource, "kind"> & {
   readonly address: string;
@@ -331,11 +331,11 @@ export class PeerClient {
   }
 
   /** How fast blocks come in there; undefined: no answer, or nothing was waited for. */
-  async pace(address: string): Promise<OwnPace | undefined> {
+  async pace(address: string): Promise<OwnThroughput | undefined> {
     try {
       const response = await this.#control.request(this.#alive(address));
       await response.bytes(4096);
-      const [, rate, file] = /^(\d{1,15}) (\S{1,128})$/.exec(response.headers[paceHeader] ?? "") ?? [];
+      const [, rate, file] = /^(\d{1,15}) (\S{1,128})$/.exec(response.headers[throughputHeader] ?? "") ?? [];
       return rate === undefined ? undefined : { bytesPerSecond: Number(rate), file: file as FileVersionId };
     } catch {
       return undefined;
@@ -355,8 +355,8 @@ export class PeerClient {
     let ended = false;
     let receivedMs = clock.monotonicMs();
     // What has to come from another region in its place costs money.
-    const signsMissedFirst = request.waiting === undefined ? signsMissedMax : 1;
-    let signsMissed = signsMissedFirst;
+    const probesMissedFirst = request.waiting === undefined ? probesMissedMax : 1;
+    let probesMissed = probesMissedFirst;
     // Chunks arrive thousands of times a second, so the timer checks the last arrival instead of being reset.
     const check = (): void => {
       if (awaitsResources()) receivedMs = clock.monotonicMs();
@@ -369,7 +369,7 @@ export class PeerClient {
         if (ended) return;
         const isStuck =
           (request.heldOnly || request.isUpstream) && clock.monotonicMs() - receivedMs >= this.#limits.heldQuietMs;
-        const mayWait = !alive && signsMissed++ < signsMissedMax;
+        const mayWait = !alive && probesMissed++ < probesMissedMax;
         if ((alive || mayWait) && !isStuck) timer = clock.timer(quietMs, check);
         else attempt.abort(new HeadpondError("timeout", `worker ${request.worker} is silent`));
       });
@@ -378,7 +378,7 @@ export class PeerClient {
     return {
       noteBytes: () => {
         receivedMs = clock.monotonicMs();
-        signsMissed = signsMissedFirst;
+        probesMissed = probesMissedFirst;
       },
       end: () => {
         ended = true;

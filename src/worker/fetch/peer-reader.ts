@@ -15,7 +15,7 @@ import { type OnBlock, Run } from "../fill/run.ts";
 import { beginEgress, type EgressDependencies, enterBudget } from "../origin/reader.ts";
 import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Members } from "../peers/members.ts";
-import type { Pace } from "../peers/pace.ts";
+import type { Pace } from "../peers/throughput-monitor.ts";
 import type { BlockResponse, PeerClient } from "./peer-client.ts";
 import type { PeerSource } from "./source.ts";
 

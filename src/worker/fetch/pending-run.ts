@@ -20,7 +20,7 @@ export type PlannedFill = Pick<
 export type RunBlock<F extends PlannedFill = PlannedFill> = {
   readonly fill: F;
   /** Other fills wait for a slot that this one holds. */
-  readonly isCrowding: boolean;
+  readonly isBlockingOthers: boolean;
   giveUp(): void;
 };
 
@@ -90,7 +90,7 @@ export class PendingRun<B extends RunBlock = RunBlock> {
    */
   yieldResources(): void {
     const { current } = this;
-    if (current.isCrowding || current.fill.filledBytes === 0) current.giveUp();
+    if (current.isBlockingOthers || current.fill.filledBytes === 0) current.giveUp();
   }
 
   /** The current block is verified. */

@@ -16,7 +16,7 @@ import { ClaimView } from "../claims/view.ts";
 import { Fill } from "../fill/fill.ts";
 import { sentOn } from "../peers/block-chains.ts";
 import { Members } from "../peers/members.ts";
-import { SourcePace } from "../peers/source-pace.ts";
+import { SourceThroughput } from "../peers/source-throughput.ts";
 import { loadPriority } from "../slots.ts";
 import { type OutsideSource, origin } from "./cross-region-sources.ts";
 import { fetchRun } from "./fetch-loop.ts";
@@ -78,9 +78,17 @@ async function fetched(given: Case) {
   const deferred: number[] = [];
   const returned: number[] = [];
   const session = given.claimants && sessionOf(given, returned);
-  const outsidePace = new SourcePace();
+  const outsideThroughput = new SourceThroughput();
   const planner = new Planner({
-    ...{ clock, members, outsidePace, signal, logger: silentLogger, limits: fetcherLimits, pace: { isSlow: false } },
+    ...{
+      clock,
+      members,
+      outsideThroughput,
+      signal,
+      logger: silentLogger,
+      limits: fetcherLimits,
+      pace: { isSlow: false },
+    },
     claims: { of: () => session, elsewhere: async () => undefined },
     holders: { find: async () => ids(...(given.holders ?? [])), areSilent: async () => false },
     outside: { of: async () => given.outside ?? [origin], together: () => [] },
@@ -101,7 +109,7 @@ async function fetched(given: Case) {
   };
   const blocks = Array.from({ length: given.blocks ?? 1 }, (_, block): Block => {
     const fill = new Fill({ file, block: block as BlockIndex, priority: loadPriority(5) });
-    return { fill, isCrowding: false, giveUp: () => {} };
+    return { fill, isBlockingOthers: false, giveUp: () => {} };
   });
   const run = new PendingRun(blocks, {
     onBlock: () => {},
@@ -114,7 +122,7 @@ async function fetched(given: Case) {
   });
   const ended = fetching.catch((error: unknown) => error);
   await clock.advance(3000);
-  const isEastAway = outsidePace.isPassedOver(east, clock.monotonicMs());
+  const isEastAway = outsideThroughput.isPassedOver(east, clock.monotonicMs());
   return { attempts, deferred, returned, isEastAway, error: await ended };
 }
 

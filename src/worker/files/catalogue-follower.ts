@@ -177,7 +177,7 @@ export class CatalogueFollower {
       else led.set(name, tree);
     }
     await this.#work.run(async () => {
-      for (const name of [...this.#exports.aliases]) if (!led.has(name)) await this.#exports.unpoint(name);
+      for (const name of [...this.#exports.aliases]) if (!led.has(name)) await this.#exports.removeLink(name);
       for (const [name, tree] of led) {
         this.#exports.aliases.add(name);
         await this.#exports.point(tree, name);

@@ -239,6 +239,6 @@ export class ExportChecks {
 /** Takes the tree's names off the disk, unless a program may be using them. Throws disk errors. */
 export async function hideNames({ trees, record, names, use }: Tree): Promise<void> {
   if (use === "open") return;
-  for (const name of names) await trees.unpoint(name);
+  for (const name of names) await trees.removeLink(name);
   await trees.unlinkSnapshot(record);
 }

@@ -133,18 +133,18 @@ export class ExportedTrees {
     if (before === tree || !this.all.has(keyOf(tree.record))) return;
     try {
       if (tree.state === "offered") await tree.trees.point(name, tree.record);
-      else await tree.trees.unpoint(name);
+      else await tree.trees.removeLink(name);
       this.#lead(name, tree);
-      if (before !== undefined && before.trees !== tree.trees) await before.trees.unpoint(name);
+      if (before !== undefined && before.trees !== tree.trees) await before.trees.removeLink(name);
     } catch (error) {
       this.fail(tree.record.root, error);
     }
     this.#onChange();
   }
 
-  async unpoint(name: string): Promise<void> {
+  async removeLink(name: string): Promise<void> {
     const tree = this.names.get(name);
-    await tree?.trees.unpoint(name);
+    await tree?.trees.removeLink(name);
     tree?.names.delete(name);
     this.names.delete(name);
     this.aliases.delete(name);
@@ -166,7 +166,7 @@ export class ExportedTrees {
     if (this.#leases.hasDirectory(trees.pathOf(record))) return false;
     const names = [...tree.names];
     try {
-      for (const name of names) await trees.unpoint(name);
+      for (const name of names) await trees.removeLink(name);
       await this.use.check(tree);
       if (tree.use !== undefined) {
         if (tree.state === "offered" || tree.use === "open") for (const name of names) await trees.point(name, record);

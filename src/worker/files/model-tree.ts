@@ -236,7 +236,7 @@ export class ModelTrees {
     return (await this.#links.look(this.#recordPath(record))) !== undefined && this.#isRight(record, files);
   }
 
-  async unpoint(name: string): Promise<void> {
+  async removeLink(name: string): Promise<void> {
     await this.#unlink(`${this.path}/${name}`);
     const refs = refPath(this.#hubDirectory(name));
     const ref = `${refs}/${refOfLink(name).ref}`;

@@ -11,7 +11,7 @@ import type { Clock } from "../../io/clock.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { smallBytes } from "../cache/index-file.ts";
-import { PassingFile } from "../cache/passing-file.ts";
+import { PassThroughFile } from "../cache/pass-through-file.ts";
 import { readerPriority } from "../slots.ts";
 import type { Fill } from "./fill.ts";
 
@@ -24,7 +24,7 @@ export const smallCountMax = 256;
 /** Blocks of loads stay warm only for peers that are slightly late, so a load leaves most buffers untouched. */
 const warmOfLoadsMax = 2;
 
-type FileKey = Pick<CachedFile, "id" | "isPassing">;
+type FileKey = Pick<CachedFile, "id" | "isPassThrough">;
 type Warm = Map<string, { readonly fill: Fill; readonly buffer: Buffer }>;
 
 export class FillBuffers {
@@ -126,7 +126,7 @@ export class FillBuffers {
     this.#retire(key);
     const pool = this.#poolOf(buffer);
     const free = (): void => void (this.#retained.get(key)?.fill === fill && this.#retire(key));
-    if (fill.file instanceof PassingFile && fill.file.retain(fill.block, free)) {
+    if (fill.file instanceof PassThroughFile && fill.file.retain(fill.block, free)) {
       this.#retained.set(key, { fill, buffer });
       if (pool === this.#pool) this.#retainedCount++;
       return;
@@ -185,6 +185,6 @@ export class FillBuffers {
 }
 
 /** A version can be partly cached and pass through at the same time; the two have their own fills. */
-export function warmKey({ id, isPassing }: FileKey, block: number): string {
-  return `${id}${isPassing ? "~" : "/"}${block}`;
+export function warmKey({ id, isPassThrough }: FileKey, block: number): string {
+  return `${id}${isPassThrough ? "~" : "/"}${block}`;
 }

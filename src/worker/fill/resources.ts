@@ -146,7 +146,7 @@ export class FillResources {
   }
 
   /** Other fills wait for a slot that this one holds. */
-  get isCrowding(): boolean {
+  get isBlockingOthers(): boolean {
     for (const slots of this.#slots.keys()) if (slots.waiterCount > 0) return true;
     return false;
   }

@@ -112,8 +112,8 @@ export class Run {
     for (const { fill } of this.#blocks) fill.awaitsResources = awaits;
   }
 
-  get isCrowding(): boolean {
-    return this.#last.isCrowding;
+  get isBlockingOthers(): boolean {
+    return this.#last.isBlockingOthers;
   }
 
   /** Waits for a slot of this kind and for the ring, unless the run has them. */
@@ -167,7 +167,7 @@ export class Run {
     let space: Uint8Array = new Uint8Array(0);
     let isOpen = true;
     const nextSpace = async (): Promise<void> => {
-      const next = await writer.room();
+      const next = await writer.nextBuffer();
       if (next === undefined) throw this.#writeFailed(writer.failure as WriteFailure);
       space = next;
     };

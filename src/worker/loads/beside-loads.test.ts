@@ -55,7 +55,7 @@ test("a block requested from its owner for a reader, then claimed for the load, 
   await withCluster(async (cluster) => {
     // Only by a complaint would the claim go to somebody else.
     const { service } = testLimits.claims;
-    const table = { ...service.table, complaintMs: 600_000 };
+    const table = { ...service.table, unreachableClaimantMs: 600_000 };
     const limits = { claims: { ...testLimits.claims, service: { ...service, table } } };
     const workers = await cluster.addWorkers(3, { limits });
     cluster.origin.inject({ operation: "read", fault: { kind: "delay", durationMs: 100 } });

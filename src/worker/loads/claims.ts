@@ -30,7 +30,7 @@ import {
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { PeerClient } from "../fetch/peer-client.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
-import { Liveness, signsOfLifeLimits } from "../peers/liveness.ts";
+import { Liveness, livenessLimits } from "../peers/liveness.ts";
 import type { Members } from "../peers/members.ts";
 import { loadPriority } from "../slots.ts";
 
@@ -61,7 +61,7 @@ export type ClaimsDependencies = {
 export class Claims {
   readonly service: ClaimService;
   readonly #deps: ClaimsDependencies;
-  readonly #signs: Liveness;
+  readonly #liveness: Liveness;
   readonly #foreign: ForeignLoads;
   readonly #sessions = new Map<CachedFile, ClaimSession>();
   #begun = 0;
@@ -70,9 +70,9 @@ export class Claims {
   constructor(dependencies: ClaimsDependencies) {
     this.#deps = dependencies;
     const { clock, members, incarnation, limits } = dependencies;
-    this.#signs = new Liveness({
+    this.#liveness = new Liveness({
       clock,
-      limits: signsOfLifeLimits,
+      limits: livenessLimits,
       probe: async (worker) => {
         const address = members.address(worker);
         return address === undefined ? "refuses" : dependencies.peers.life(address);
@@ -88,7 +88,7 @@ export class Claims {
       members,
       incarnation,
       limits: limits.service,
-      signs: this.#signs,
+      liveness: this.#liveness,
     });
   }
 
@@ -170,7 +170,7 @@ export class Claims {
       ask: (worker, request, signal) => this.#ask(worker, file, request, signal),
       askNeighbour: async (worker, request, signal) =>
         peers.relayedClaims(this.#address(worker), file, request, signal),
-      signs: this.#signs,
+      liveness: this.#liveness,
       holders: () => holders(file),
       ...part,
     });

@@ -33,7 +33,7 @@ export class HeldTasks<T extends object> {
   }
 
   /** The file is complete. */
-  came(task: T): void {
+  onComplete(task: T): void {
     const budget = this.#waitedFor.get(task);
     const held = budget === undefined ? undefined : this.#byBudget.get(budget);
     if (budget === undefined || held === undefined) return;

@@ -41,11 +41,11 @@ export class LoadReports {
     if (this.#outcomes.length > outcomesMax) this.#outcomes.shift();
     if (this.#gathering !== undefined) return;
     const leftMs = this.#toldMs + gatherMs - this.#options.clock.monotonicMs();
-    if (leftMs <= 0) this.#tell();
-    else this.#gathering = this.#options.clock.timer(leftMs, () => this.#tell());
+    if (leftMs <= 0) this.#startSending();
+    else this.#gathering = this.#options.clock.timer(leftMs, () => this.#startSending());
   }
 
-  #tell(): void {
+  #startSending(): void {
     this.#gathering = undefined;
     this.#toldMs = this.#options.clock.monotonicMs();
     this.#options.onReport();

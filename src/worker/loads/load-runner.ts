@@ -102,7 +102,7 @@ class TaskEnd {
   #reason: Error | undefined;
   #controller: AbortController | undefined;
 
-  get hasCome(): boolean {
+  get hasArrived(): boolean {
     return this.#reason !== undefined;
   }
 
@@ -189,7 +189,7 @@ export class LoadRunner {
     for (const descriptor of order.files) {
       const key = keyOf({ jobId, descriptor });
       // A cancelled task that is still ending does not satisfy the new order.
-      if (this.#waiting.has(key) || this.#active.get(key)?.end.hasCome === false) continue;
+      if (this.#waiting.has(key) || this.#active.get(key)?.end.hasArrived === false) continue;
       const task = {
         jobId: order.jobId,
         descriptor,
@@ -330,7 +330,7 @@ export class LoadRunner {
     for (const [key, task] of tasks) {
       const file = files.get(key);
       const isHere = file !== undefined && guard.isReady(file);
-      if (isHere && !task.end.hasCome) onOutcome(task.jobId, { id: task.descriptor.id, ok: true });
+      if (isHere && !task.end.hasArrived) onOutcome(task.jobId, { id: task.descriptor.id, ok: true });
       if (isHere) this.#active.delete(key);
       else alone.push(this.#run(task).finally(() => this.#active.delete(key)));
     }
@@ -371,7 +371,7 @@ export class LoadRunner {
       try {
         await this.#fetchFile(task);
         onOutcome(jobId, { id: descriptor.id, ok: true });
-        this.#held.came(task);
+        this.#held.onComplete(task);
         return;
       } catch (thrown) {
         const error = toHeadpondError(thrown);
@@ -438,9 +438,9 @@ export class LoadRunner {
     for (const task of tasks) {
       const { jobId, descriptor, end } = task;
       if (this.#closed) return;
-      if (!end.hasCome && (this.#kept.get(jobId)?.size ?? 0) < limits.reservedFilesMax) {
+      if (!end.hasArrived && (this.#kept.get(jobId)?.size ?? 0) < limits.reservedFilesMax) {
         const file = await cache.open(descriptor).catch(() => undefined);
-        if (file !== undefined && !end.hasCome) this.#keep(jobId, file);
+        if (file !== undefined && !end.hasArrived) this.#keep(jobId, file);
         else if (file !== undefined) this.#dropEmpty([file]);
       }
       this.#makeReady(task);

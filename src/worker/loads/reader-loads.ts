@@ -78,7 +78,7 @@ export class ReaderLoads {
 
   /** Call when a read begins. */
   begin(file: CachedFile, { position, length }: ByteRange): BulkRead {
-    if (file.isFull || file.isPassing || this.#isClosed) return unscheduled;
+    if (file.isFull || file.isPassThrough || this.#isClosed) return unscheduled;
     const { clock, limits, claims } = this.#deps;
     const { sizeBytes, blockSizeBytes } = file.descriptor;
     const isLarge = sizeBytes - file.heldBytes >= limits.bulkBytes && this.#demands.size < limits.countedFilesMax;

@@ -200,14 +200,14 @@ class MountQueue<F extends ScheduledFile> {
     // The pacer may double the window at any moment.
     const near = 2 * claims * run + rate * limits.joinAheadMs;
     let unclaimed = 0;
-    let unbegun = 0;
+    let unstarted = 0;
     let runsBefore = 0;
     let before = 0;
     let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
     for (const entry of this.#entries) {
       // In a long ring, a file may be fully claimed before the worker knows any rate, so it always joins some ahead.
       // Workers learn of claims almost at once, and would all join at once: most go by what they have received.
-      const isNear = before <= near || (isLong && (unbegun <= limits.joinAheadFiles || unclaimed <= near / 2));
+      const isNear = before <= near || (isLong && (unstarted <= limits.joinAheadFiles || unclaimed <= near / 2));
       after -= entry.missing;
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
       if (entry.file.isFull && entry.running === 0) entry.ended.resolve();
@@ -218,7 +218,7 @@ class MountQueue<F extends ScheduledFile> {
       if (entry.idleMs >= limits.stallMs) continue;
       before += entry.missing;
       unclaimed += entry.file.blockCount - entry.planned.count;
-      if (entry.received === 0) unbegun++;
+      if (entry.received === 0) unstarted++;
       runsBefore += entry.running;
     }
   };
@@ -324,7 +324,7 @@ class MountQueue<F extends ScheduledFile> {
     this.#window.adjust(view.participants.length, missing, isOriginAhead);
     // Regular reports would be too late when there is room for another run.
     const { run } = this.#window.size;
-    for (const entry of open) if (this.#capacityOf(entry) >= entry.reportedCapacity + run) entry.session?.hurry();
+    for (const entry of open) if (this.#capacityOf(entry) >= entry.reportedCapacity + run) entry.session?.reportNow();
   }
 }
 

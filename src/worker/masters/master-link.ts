@@ -200,7 +200,7 @@ export class MasterLink {
   }
 
   /** Sends a heartbeat now. Resolves when it has been answered or has failed, or as soon as the link is not attached. */
-  beaten(): Promise<void> {
+  heartbeatNow(): Promise<void> {
     if (!this.#attached) return Promise.resolve();
     return new Promise((resolve) => {
       this.#awaitingBeat.push(resolve);
@@ -238,8 +238,11 @@ export class MasterLink {
         this.#noteDetached(error);
       }
       if (clock.monotonicMs() - startedMs > 5000) failures = 0;
-      const crowdMs = fleetSize() * backoffMsPerWorker;
-      const [minMs, maxMs] = [Math.max(limits.backoffMinMs, crowdMs / 8), Math.max(limits.backoffMaxMs, crowdMs)];
+      const fleetBackoffMs = fleetSize() * backoffMsPerWorker;
+      const [minMs, maxMs] = [
+        Math.max(limits.backoffMinMs, fleetBackoffMs / 8),
+        Math.max(limits.backoffMaxMs, fleetBackoffMs),
+      ];
       const waitMs = backoffMs(failures++, minMs, maxMs, random);
       const woken = AbortSignal.any([this.#closing.signal, this.#reattach.signal]);
       await clock.sleep(waitMs, woken).catch(() => {});

@@ -42,7 +42,10 @@ export type Order =
   | Exclude<WorkerOrder, { readonly kind: "workers" | "workers-changed" | "masters" | "report-all" }>
   | { readonly kind: "workers"; readonly list: ListedWorkers };
 /** The worker that is reported on, and its order handler. */
-type Client = { readonly worker: WorkerView; readonly obey: (order: Order, from: MasterConnection) => Promise<void> };
+type Client = {
+  readonly worker: WorkerView;
+  readonly handleOrder: (order: Order, from: MasterConnection) => Promise<void>;
+};
 
 /** A longer member list is ignored as implausible. */
 const linksMax = 16;
@@ -68,9 +71,9 @@ export class MasterLinks {
     this.#known = new KnownMasters(this.#given);
   }
 
-  /** Attaches to the masters, reports `worker` to them, and passes the leader's orders to `obey`. */
-  start(worker: WorkerView, obey: Client["obey"]): void {
-    this.#client = { worker, obey };
+  /** Attaches to the masters, reports `worker` to them, and passes the leader's orders to `handleOrder`. */
+  start(worker: WorkerView, handleOrder: Client["handleOrder"]): void {
+    this.#client = { worker, handleOrder };
     for (const master of this.#deps.masters) this.#open(master);
   }
 
@@ -114,11 +117,11 @@ export class MasterLinks {
   }
 
   /** Sends heartbeats now. Resolves when the leader, if there is one, has answered, or after a timeout. */
-  async beaten(): Promise<void> {
+  async heartbeatNow(): Promise<void> {
     this.beat();
     const answered = new AbortController();
     const timeout = this.#deps.clock.sleep(beatWaitMaxMs, answered.signal).catch(() => {});
-    await Promise.race([this.inCharge()?.beaten(), timeout]);
+    await Promise.race([this.inCharge()?.heartbeatNow(), timeout]);
     answered.abort();
   }
 
@@ -266,14 +269,14 @@ export class MasterLinks {
       });
       return;
     }
-    const { obey } = this.#served;
+    const { handleOrder } = this.#served;
     if (kind === "workers") {
-      await obey({ kind, list: this.#workers.replace(order.list) }, link.master);
+      await handleOrder({ kind, list: this.#workers.replace(order.list) }, link.master);
     } else if (kind === "workers-changed") {
       const list = await this.#follow(link, order);
-      if (list !== undefined) await obey({ kind: "workers", list }, link.master);
+      if (list !== undefined) await handleOrder({ kind: "workers", list }, link.master);
     } else {
-      await obey(order, link.master);
+      await handleOrder(order, link.master);
     }
   }
 

@@ -120,7 +120,7 @@ export class OriginReader {
     const { origin } = this.#deps;
     return {
       late: getOrCreate(this.#stragglers, run.file.descriptor.mountId, () => new StragglerReads()),
-      yieldsSlot: (silentMs) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isCrowding,
+      yieldsSlot: (silentMs) => this.#stalled.isSecond(run, silentMs, origin.limits.quietMs) && run.isBlockingOthers,
       onFirstBytes: (afterMs) => {
         this.#stalled.firstBytes(run, afterMs);
         origin.onFirstBytes?.(run, afterMs);

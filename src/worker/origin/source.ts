@@ -189,7 +189,7 @@ async function readOnce(
   const onReceived = (bytes: number): Promise<void> | undefined => {
     if (attempt.signal.aborted) return undefined;
     watch.noteBytes();
-    if (!watch.isLate) return watch.unhurried(pace(bytes));
+    if (!watch.isLate) return watch.withoutStallTimer(pace(bytes));
     attempt.abort(new ReadRestarted());
     return undefined;
   };
@@ -237,7 +237,7 @@ async function readOnce(
     { position, length, into, append }: RunPart,
     encoding: ReadEncoding | undefined,
   ): Promise<Uint8Array | undefined> => {
-    let told: RangeChecksum | undefined;
+    let reportedChecksum: RangeChecksum | undefined;
     const reading = store.read(descriptor.key, {
       position,
       length,
@@ -245,7 +245,7 @@ async function readOnce(
       signal: attempt.signal,
       ...(store.traits.streamsRanges === true ? { receive } : { into }),
       onChecksum: (checksum) => {
-        told = checksum;
+        reportedChecksum = checksum;
       },
       encoding,
       onChunk: (chunk) => {
@@ -261,14 +261,16 @@ async function readOnce(
       budget: {
         priority,
         throttled,
-        beforeRequest: (by) => watch.unhurried(beforeRequest(by)),
+        beforeRequest: (by) => watch.withoutStallTimer(beforeRequest(by)),
         backoffMs: limits.backoffMs,
       },
     });
     await untilAborted(reading, attempt.signal);
     // Another cluster sends the checksums of its blocks.
     const blockStart = position - (position % descriptor.blockSizeBytes);
-    return told?.position === blockStart && told.length === position + length - blockStart ? told.xxh64 : undefined;
+    return reportedChecksum?.position === blockStart && reportedChecksum.length === position + length - blockStart
+      ? reportedChecksum.xxh64
+      : undefined;
   };
   try {
     const outcome = await run.readFrom(store.traits.streamsRanges === true, read);
@@ -352,7 +354,7 @@ class ReadWatch {
   }
 
   /** Time spent in this worker's own rate limiter does not count as a stall. */
-  unhurried(wait: void | Promise<void>): Promise<void> | undefined {
+  withoutStallTimer(wait: void | Promise<void>): Promise<void> | undefined {
     if (wait === undefined) return undefined;
     const { clock } = this.#deps;
     const { late } = this.#stallPolicy;

@@ -10,9 +10,9 @@ import type { Clock } from "../../io/clock.ts";
 
 /** The result of one probe: a response, a connection without a response, a refused connection, or nothing. */
 export type Life = "answers" | "accepts" | "refuses" | "silent";
-export type Sign = "lives" | "starved" | "silent" | "gone";
+export type ProbeVerdict = "lives" | "starved" | "silent" | "gone";
 
-export type SignsOfLifeLimits = {
+export type LivenessLimits = {
   /** Consecutive silent probes before a peer counts as dead. */
   readonly silentMax: number;
   /** The same when connections are accepted. */
@@ -21,20 +21,20 @@ export type SignsOfLifeLimits = {
   readonly forgetMs: number;
 };
 
-export const signsOfLifeLimits: SignsOfLifeLimits = { silentMax: 4, acceptsMax: 10, forgetMs: 10_000 };
+export const livenessLimits: LivenessLimits = { silentMax: 4, acceptsMax: 10, forgetMs: 10_000 };
 
 type Silence = { probes: number; atMs: number };
 
 export class Liveness {
   readonly #clock: Clock;
-  readonly #limits: SignsOfLifeLimits;
+  readonly #limits: LivenessLimits;
   readonly #probe: (worker: WorkerId) => Promise<Life>;
   readonly #silences = new Map<WorkerId, Silence>();
-  readonly #probes = new SingleFlight<WorkerId, Sign>();
+  readonly #probes = new SingleFlight<WorkerId, ProbeVerdict>();
 
   constructor(options: {
     readonly clock: Clock;
-    readonly limits: SignsOfLifeLimits;
+    readonly limits: LivenessLimits;
     readonly probe: (worker: WorkerId) => Promise<Life>;
   }) {
     this.#clock = options.clock;
@@ -43,11 +43,11 @@ export class Liveness {
   }
 
   /** Concurrent callers share one probe. */
-  look(worker: WorkerId): Promise<Sign> {
-    return this.#probes.run(worker, () => this.#look(worker));
+  probe(worker: WorkerId): Promise<ProbeVerdict> {
+    return this.#probes.run(worker, () => this.#check(worker));
   }
 
-  async #look(worker: WorkerId): Promise<Sign> {
+  async #check(worker: WorkerId): Promise<ProbeVerdict> {
     const life = await this.#probe(worker);
     const { silentMax, acceptsMax, forgetMs } = this.#limits;
     if (life === "answers" || life === "refuses") {

@@ -5,7 +5,7 @@ import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 import { Holders } from "./holders.ts";
 
-/** `pace.test.ts` tells how a worker finds out that it is slow; here it is told. */
+/** `throughput-monitor.test.ts` tells how a worker finds out that it is slow; here it is told. */
 function makeSlow(worker: Worker): void {
   mock.getter(worker.pace, "isSlow", () => true);
 }

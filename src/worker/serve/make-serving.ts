@@ -133,7 +133,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
         id,
         admission,
         files: context.files,
-        report: () => links.beaten(),
+        report: () => links.heartbeatNow(),
         askLeader: (lease, others) => links.admitLease(lease, others),
       }),
     },

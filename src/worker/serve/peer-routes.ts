@@ -37,13 +37,13 @@ import type { Bases } from "../encoding/base-matcher.ts";
 import type { BlockEncoder } from "../encoding/block-encoder.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { defersToNext } from "../fetch/owner-plan.ts";
-import { groupBytesMax, groupFilesMax, paceHeader } from "../fetch/peer-client.ts";
+import { groupBytesMax, groupFilesMax, throughputHeader } from "../fetch/peer-client.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import { sentOn, type Turn } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
-import type { Pace } from "../peers/pace.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
+import type { Pace } from "../peers/throughput-monitor.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { Admission, Redact } from "./admission.ts";
@@ -157,7 +157,7 @@ export class PeerRoutes {
     const read = id && cache.get(id);
     const isAwaited = id !== undefined && (digests.isAwaited(id) || (read !== undefined && fetcher.isAwaited(read)));
     response.empty(204, {
-      ...(file === undefined ? {} : { [paceHeader]: `${bytesPerSecond.toFixed()} ${file}` }),
+      ...(file === undefined ? {} : { [throughputHeader]: `${bytesPerSecond.toFixed()} ${file}` }),
       ...(isAwaited ? { [awaitsHeader]: "1" } : {}),
     });
   }
@@ -269,7 +269,7 @@ export class PeerRoutes {
     try {
       release = this.#takeStream(file, asked);
       await read.reach(block, request.signal);
-      if (asked.run > 1 && !file.isPassing && (await this.#serveRun(request, response, file, asked))) return;
+      if (asked.run > 1 && !file.isPassThrough && (await this.#serveRun(request, response, file, asked))) return;
       if (asked.from >= file.blockLength(block)) {
         throw new HeadpondError("invalid", `block ${block} of ${id} has no bytes from ${asked.from} on`);
       }

@@ -109,7 +109,7 @@ export class Reader {
         ? { position: 0, length: descriptor.sizeBytes }
         : { position: at, length: position + length - at };
       const space = mustPass
-        ? cache.reads.beginPassing(descriptor, range)
+        ? cache.reads.beginPassThrough(descriptor, range)
         : await cache.reads.begin(descriptor, range, isTrial).catch(fail);
       const { file } = space;
       try {
@@ -164,7 +164,7 @@ export class Reader {
         const blockEnd = Math.min((block + 1) * blockSizeBytes, end);
         const waiting = space.reach(block, signal);
         if (waiting !== undefined) await waiting;
-        ahead.look(block - first, last - prefetched, clock.monotonicMs());
+        ahead.sample(block - first, last - prefetched, clock.monotonicMs());
         const window = bulk.isScheduled() ? 1 : ahead.atOnce;
         prefetched = this.#prefetch(space, Math.max(prefetched, block), block, end, window, missed);
         if (guard.mustWait(read, block) && (await guard.wait(read, signal)) === "no-space") {

@@ -209,8 +209,8 @@ test("a file in use is verified again in the background, and stays servable mean
     const fills = context.mock.method(worker.fetcher, "start");
     const sinceMs = cluster.clock.monotonicMs();
     await cluster.until("all blocks were checked again", () => {
-      assert.ok(held.isWhollyVerified());
-      return held.isWhollyVerified(sinceMs);
+      assert.ok(held.isFullyVerified());
+      return held.isFullyVerified(sinceMs);
     });
     assert.equal(fills.mock.callCount(), 0);
   });

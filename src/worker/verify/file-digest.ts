@@ -22,7 +22,7 @@ import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { loadPriority } from "../slots.ts";
 import { type BlockCrc, LocalDigest } from "./local-digest.ts";
-import { checksumText, PassingDigest } from "./passing-digest.ts";
+import { checksumText, PassThroughDigest } from "./pass-through-digest.ts";
 import type { PeerDigests } from "./peer-digests.ts";
 
 /** How long a version that failed twice is refused before it is tried again. */
@@ -32,7 +32,7 @@ const readFailuresMax = 3;
 /** Versions whose mismatches are remembered. */
 const mismatchedFilesMax = 10_000;
 /** Pass-through files whose digest and block checksums are remembered. */
-const passingFilesMax = 1024;
+const passThroughFilesMax = 1024;
 
 /** How a file was found to match: by computing its digest, or by comparing block checksums with a peer. */
 export type DigestMethod = "computed" | "peer";
@@ -68,9 +68,9 @@ export class FileDigests {
   readonly #mismatches = new BoundedMap<FileVersionId, { count: number; atMs: number }>({
     entriesMax: mismatchedFilesMax,
   });
-  readonly #passing = new BoundedMap<FileVersionId, PassingDigest>({ entriesMax: passingFilesMax });
+  readonly #passThrough = new BoundedMap<FileVersionId, PassThroughDigest>({ entriesMax: passThroughFilesMax });
   /** Files of one block pass by the thousand, and must not displace the digest of a long read. */
-  readonly #smallPassing = new BoundedMap<FileVersionId, PassingDigest>({ entriesMax: passingFilesMax });
+  readonly #smallPassThrough = new BoundedMap<FileVersionId, PassThroughDigest>({ entriesMax: passThroughFilesMax });
   /** Unlike `#mismatches`, this count is not reset when the file is repaired. */
   readonly #dropCounts = new WeakMap<CachedFile, number>();
   /** CRCs that were computed as the blocks arrived. */
@@ -87,7 +87,7 @@ export class FileDigests {
   isPending(file: CachedFile): boolean {
     const { digest } = file.descriptor;
     if (digest === undefined) return false;
-    return file.isPassing ? this.#passingFor(file).get(file.id)?.value !== digest.value : !file.digestVerified;
+    return file.isPassThrough ? this.#passThroughFor(file).get(file.id)?.value !== digest.value : !file.digestVerified;
   }
 
   /** Whether a caller of `verify` waits for this version. */
@@ -97,7 +97,7 @@ export class FileDigests {
 
   /** The checksum that the digest covers, or will cover. */
   checksumOf(file: CachedFile, block: BlockIndex): string | undefined {
-    if (file.isPassing) return this.#passingFor(file).get(file.id)?.checksums[block];
+    if (file.isPassThrough) return this.#passThroughFor(file).get(file.id)?.checksums[block];
     return file.has(block) ? checksumText(file.checksum(block)) : undefined;
   }
 
@@ -107,9 +107,9 @@ export class FileDigests {
    */
   watch(file: CachedFile): () => void {
     const dropCount = this.#dropCounts.get(file);
-    const passing = file.isPassing ? this.#passingFor(file).get(file.id) : undefined;
+    const passThrough = file.isPassThrough ? this.#passThroughFor(file).get(file.id) : undefined;
     return () => {
-      const isForgotten = passing !== undefined && this.#passingFor(file).get(file.id) !== passing;
+      const isForgotten = passThrough !== undefined && this.#passThroughFor(file).get(file.id) !== passThrough;
       if (isForgotten || this.#dropCounts.get(file) !== dropCount) throw digestMismatch(file, readAgain);
     };
   }
@@ -146,7 +146,7 @@ export class FileDigests {
   /** The CRC to compute for the file's blocks as they arrive, if this worker needs one. */
   crcFor(file: CachedFile): CrcAlgorithm | undefined {
     const algorithm = file.descriptor.digest?.algorithm;
-    if (algorithm === "sha256" || file.isPassing || !this.isPending(file)) return undefined;
+    if (algorithm === "sha256" || file.isPassThrough || !this.isPending(file)) return undefined;
     return this.#deps.peers.verifierOf(file) === undefined ? algorithm : undefined;
   }
 
@@ -186,7 +186,7 @@ export class FileDigests {
     const { id } = file;
     this.#waiters.set(id, (this.#waiters.get(id) ?? 0) + 1);
     try {
-      if (file.isPassing) return await this.#verifyPassing(file, signal);
+      if (file.isPassThrough) return await this.#verifyPassThrough(file, signal);
       const task = this.#tasks.get(file) ?? this.#start(file, true);
       task.demanded = true;
       task.wake();
@@ -211,8 +211,8 @@ export class FileDigests {
    * Call before bytes of a pass-through file are served, with their block's checksum. False if that block differs from
    * the one that the digest covers. It is then discarded, and must be fetched again.
    */
-  notePassing(file: CachedFile, block: BlockIndex, checksum: string): boolean {
-    const digest = this.#passingOf(file);
+  notePassThrough(file: CachedFile, block: BlockIndex, checksum: string): boolean {
+    const digest = this.#passThroughOf(file);
     const wasFinished = digest.value !== undefined;
     digest.advance(file, block);
     if ((digest.checksums[block] ?? checksum) !== checksum) {
@@ -221,7 +221,7 @@ export class FileDigests {
       else this.#refuse(file, undefined);
       return false;
     }
-    return wasFinished || digest.value === undefined || this.#concludePassing(file, digest);
+    return wasFinished || digest.value === undefined || this.#concludePassThrough(file, digest);
   }
 
   async close(): Promise<void> {
@@ -296,26 +296,26 @@ export class FileDigests {
     }
   }
 
-  #passingFor({ blockCount }: CachedFile): BoundedMap<FileVersionId, PassingDigest> {
-    return blockCount > 1 ? this.#passing : this.#smallPassing;
+  #passThroughFor({ blockCount }: CachedFile): BoundedMap<FileVersionId, PassThroughDigest> {
+    return blockCount > 1 ? this.#passThrough : this.#smallPassThrough;
   }
 
-  #passingOf(file: CachedFile): PassingDigest {
-    const digest = this.#passingFor(file).touch(file.id) ?? new PassingDigest(file, this.#deps.fetcher);
-    this.#passingFor(file).set(file.id, digest);
+  #passThroughOf(file: CachedFile): PassThroughDigest {
+    const digest = this.#passThroughFor(file).touch(file.id) ?? new PassThroughDigest(file, this.#deps.fetcher);
+    this.#passThroughFor(file).set(file.id, digest);
     return digest;
   }
 
-  async #verifyPassing(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
-    const digest = this.#passingOf(file);
+  async #verifyPassThrough(file: CachedFile, signal: AbortSignal | undefined): Promise<void> {
+    const digest = this.#passThroughOf(file);
     await digest.finish(file, signal);
-    if (!this.#concludePassing(file, digest)) throw this.#mismatch(file);
+    if (!this.#concludePassThrough(file, digest)) throw this.#mismatch(file);
   }
 
   /** Whether a finished digest has matched. Only its first caller acts on the result. */
-  #concludePassing(file: CachedFile, digest: PassingDigest): boolean {
+  #concludePassThrough(file: CachedFile, digest: PassThroughDigest): boolean {
     const isMatch = digest.value === file.descriptor.digest?.value;
-    if (this.#passingFor(file).get(file.id) !== digest || digest.isConcluded) return isMatch;
+    if (this.#passThroughFor(file).get(file.id) !== digest || digest.isConcluded) return isMatch;
     digest.isConcluded = true;
     if (isMatch) {
       this.#mismatches.delete(file.id);
@@ -330,7 +330,7 @@ export class FileDigests {
   }
 
   #refuse(file: CachedFile, value: string | undefined): void {
-    this.#passingFor(file).delete(file.id);
+    this.#passThroughFor(file).delete(file.id);
     const count = (this.#mismatches.get(file.id)?.count ?? 0) + 1;
     this.#mismatches.set(file.id, { count, atMs: this.#deps.clock.monotonicMs() });
     this.#dropCounts.set(file, (this.#dropCounts.get(file) ?? 0) + 1);

@@ -67,7 +67,7 @@ export type PeerDigestDependencies = {
 
 type Choice = {
   /** Outranks all others. */
-  readonly favourite: WorkerId | undefined;
+  readonly preferred: WorkerId | undefined;
   /** The best ranked worker seen so far, so the final verifier has taken itself for the verifier from the start. */
   verifier: WorkerId;
   reviewedMs: number;
@@ -92,7 +92,7 @@ export class PeerDigests {
     if (!choice.isFinal && (file.isFull || nowMs - choice.reviewedMs >= reviewMs)) {
       choice.reviewedMs = nowMs;
       const seed = hashText(file.id, 0);
-      const rank = (worker: WorkerId): number => (worker === choice.favourite ? 2 ** 32 : hashText(worker, seed));
+      const rank = (worker: WorkerId): number => (worker === choice.preferred ? 2 ** 32 : hashText(worker, seed));
       for (const worker of participants(file)) if (rank(worker) > rank(choice.verifier)) choice.verifier = worker;
     }
     return choice.verifier === members.self ? undefined : choice.verifier;
@@ -131,8 +131,8 @@ export class PeerDigests {
       const { members } = this.#deps;
       // The shards of a model have consecutive inode ids, so a load onto all workers spreads them evenly.
       const region = [members.self, ...members.peers()].sort();
-      const favourite = region[file.descriptor.inodeId % region.length];
-      return { favourite, verifier: members.self, reviewedMs: Number.NEGATIVE_INFINITY, isFinal: false };
+      const preferred = region[file.descriptor.inodeId % region.length];
+      return { preferred, verifier: members.self, reviewedMs: Number.NEGATIVE_INFINITY, isFinal: false };
     });
   }
 

@@ -28,7 +28,7 @@ import { loadPriority } from "../slots.ts";
 import { checkRange, rangeBlocksMax } from "./check-range.ts";
 import { digestMismatch, type FileDigests } from "./file-digest.ts";
 import { type MismatchNotice, readMismatchNotice } from "./mismatch-notices.ts";
-import { checksumText } from "./passing-digest.ts";
+import { checksumText } from "./pass-through-digest.ts";
 import { Receipt, ServedBytes } from "./served-bytes.ts";
 
 export const readGuardLimits = {
@@ -165,10 +165,10 @@ export class ReadGuard {
       const block = Math.floor(at / blockSizeBytes) as BlockIndex;
       const to = Math.min(end, (block + 1) * blockSizeBytes);
       if (this.mustWait(read, block)) return at - position;
-      if (!file.isPassing && !digests.isPending(file)) break;
+      if (!file.isPassThrough && !digests.isPending(file)) break;
       const checksum = this.#checksumOf(file, block);
       if (checksum === undefined) return at - position;
-      if (file.isPassing && !digests.notePassing(file, block, checksum)) return at - position;
+      if (file.isPassThrough && !digests.notePassThrough(file, block, checksum)) return at - position;
       if (digests.isPending(file)) this.#record(read, block, checksum, at, to);
       at = to;
     }
@@ -236,7 +236,7 @@ export class ReadGuard {
    * `sinceMs`, only block checks after that monotonic time count.
    */
   mayExpose(file: CachedFile, sinceMs?: number): boolean {
-    return this.isReady(file) && file.isWhollyVerified(sinceMs);
+    return this.isReady(file) && file.isFullyVerified(sinceMs);
   }
 
   /** Whether the kernel may serve a mount's reads from the data file, provided that `mayExpose` holds. */
@@ -266,7 +266,7 @@ export class ReadGuard {
   /** A read has reserved only its own blocks. A whole read cannot change to another copy, so it throws `no-space`. */
   async #reserveRest({ file, isWhole }: GuardedRead): Promise<boolean> {
     const { cache } = this.#deps;
-    if (file.isPassing || file.isFull || file.isGone) return true;
+    if (file.isPassThrough || file.isFull || file.isGone) return true;
     if (!isWhole) return cache.reads.reserveRest(file.descriptor);
     await cache.open(file.descriptor);
     return true;
@@ -276,7 +276,7 @@ export class ReadGuard {
     const { digests, fetchAll } = this.#deps;
     const { sizeBytes, blockSizeBytes } = file.descriptor;
     // The check by itself fetches one block at a time, and reports the failures.
-    const isFar = !file.isPassing && sizeBytes - file.heldBytes > 2 * blockSizeBytes;
+    const isFar = !file.isPassThrough && sizeBytes - file.heldBytes > 2 * blockSizeBytes;
     const done = new AbortController();
     if (isFar) fetchAll(file, done.signal).catch(() => {});
     await digests.verify(file, signal).finally(() => done.abort());

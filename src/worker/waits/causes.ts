@@ -42,7 +42,7 @@ export const readCauseLimits = {
 
 export type ReadCausesDependencies = {
   readonly clock: Clock;
-  readonly cache: Pick<BlockCache, "get" | "passing">;
+  readonly cache: Pick<BlockCache, "get" | "passThrough">;
   readonly fetcher: Pick<Fetcher, "current" | "isReady" | "underWay" | "waitsForDisk">;
   readonly digests: Pick<FileDigests, "isPending" | "isAwaited">;
   readonly origins: Pick<OriginShares, "of">;
@@ -121,7 +121,7 @@ export class ReadCauses {
   /** Without `block`: of the first block that is being fetched. */
   ofFile(id: FileVersionId, block?: BlockIndex): ReadCause | undefined {
     const { cache, fetcher, digests, failures } = this.#deps;
-    const file = cache.get(id) ?? cache.passing(id);
+    const file = cache.get(id) ?? cache.passThrough(id);
     if (file === undefined) return failures.get(id);
     const needed = block ?? firstUnderWay(fetcher, file);
     if (needed === undefined || needed >= file.blockCount || fetcher.isReady(file, needed)) {

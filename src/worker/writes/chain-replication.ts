@@ -186,7 +186,7 @@ export class ChainReplication {
       signal: this.#cancelled.signal,
       connectTimeoutMs,
       idleTimeoutMs: quietMs,
-      goesOn: () => peers.isAlive(address),
+      keepWaiting: () => peers.isAlive(address),
     });
     const text = await response.text(64 * 1024);
     if (response.status >= 300) throw errorFromDocument(parseJson(text));

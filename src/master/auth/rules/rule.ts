@@ -15,7 +15,7 @@ import type { WorkerOwners } from "../worker-owners.ts";
 
 export type Rule<Request, Answer> = {
   /** Throws `invalid` for a malformed path. */
-  readonly allows: (requester: Requester, request: Request, where: Whereabouts) => boolean;
+  readonly allows: (requester: Requester, request: Request, where: IdResolver) => boolean;
   /** Describes the action for a refusal, e.g. "write /a/b". */
   readonly names: (request: Request) => string;
   /** Refusals are always recorded. `change`: every call too. `read`: a sample of the calls. `quiet`: nothing else. */
@@ -63,7 +63,7 @@ export type WorkerScope = {
 };
 
 /** Resolves the ids in requests to paths and owners. */
-export type Whereabouts = {
+export type IdResolver = {
   /** Undefined if the inode was removed. */
   readonly inode: (id: InodeId) => Path | undefined;
   /** Throws `not-leader`, `not-found`. */

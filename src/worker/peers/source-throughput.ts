@@ -10,27 +10,29 @@ const slowShare = 0.1;
 /** Weight of the latest block in the moving average. */
 const lastShare = 0.3;
 
-type Pace = { bytesPerMs: number; blocks: number };
+type Throughput = { bytesPerMs: number; blocks: number };
 
-export class SourcePace {
-  readonly #paces = new Map<string, Pace>();
+export class SourceThroughput {
+  readonly #paces = new Map<string, Throughput>();
   readonly #passedUntilMs = new Map<string, number>();
 
   /** Records a block's throughput, measured from its first byte. */
   record(source: string, bytesPerMs: number): void {
-    const pace = this.#paces.get(source);
-    if (pace === undefined) this.#paces.set(source, { bytesPerMs, blocks: 1 });
+    const throughput = this.#paces.get(source);
+    if (throughput === undefined) this.#paces.set(source, { bytesPerMs, blocks: 1 });
     else {
-      pace.bytesPerMs += lastShare * (bytesPerMs - pace.bytesPerMs);
-      pace.blocks++;
+      throughput.bytesPerMs += lastShare * (bytesPerMs - throughput.bytesPerMs);
+      throughput.blocks++;
     }
   }
 
   /** Whether a block arriving at this rate should be fetched from one of the others instead. */
   isSlow(source: string, bytesPerMs: number, others: readonly string[]): boolean {
     return others.some((other) => {
-      const pace = other === source ? undefined : this.#paces.get(other);
-      return pace !== undefined && pace.blocks >= blocksMin && bytesPerMs < slowShare * pace.bytesPerMs;
+      const throughput = other === source ? undefined : this.#paces.get(other);
+      return (
+        throughput !== undefined && throughput.blocks >= blocksMin && bytesPerMs < slowShare * throughput.bytesPerMs
+      );
     });
   }
 

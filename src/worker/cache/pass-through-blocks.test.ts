@@ -2,15 +2,15 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { BlockIndex } from "../../base/ids.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
-import { PassingBlocks, passingLimits } from "./passing-blocks.ts";
+import { PassThroughBlocks, passThroughLimits } from "./pass-through-blocks.ts";
 
-const limits = { ...passingLimits, passingBlocksMax: 8 };
+const limits = { ...passThroughLimits, passThroughBlocksMax: 8 };
 
 /** Readers on a virtual clock. A block is fetched whenever its slot is new. */
 class Readers {
   readonly clock = new ManualClock();
   readonly unused: string[] = [];
-  readonly blocks = new PassingBlocks<string>(this.clock, limits, (file) => this.unused.push(file));
+  readonly blocks = new PassThroughBlocks<string>(this.clock, limits, (file) => this.unused.push(file));
   fetches = 0;
   readonly #inMemory = new Set<string>();
 
@@ -55,7 +55,7 @@ class Readers {
     if (this.#inMemory.has(key)) return;
     this.fetches++;
     if (this.blocks.retain(file, block, () => this.#inMemory.delete(key))) this.#inMemory.add(key);
-    assert.ok(this.#inMemory.size <= limits.passingBlocksMax);
+    assert.ok(this.#inMemory.size <= limits.passThroughBlocksMax);
   }
 }
 
@@ -88,20 +88,20 @@ test("a block that small ranges are reading survives a fast stream between their
 
 test("stalled readers lose their slots to a waiting one", async () => {
   const readers = new Readers();
-  for (let n = 0; n < limits.passingBlocksMax; n++) readers.stall(`stalled${n}`);
-  assert.ok((await readers.finish([readers.read("f", 0, 20, 5)])) < 2 * limits.passingStallMs);
+  for (let n = 0; n < limits.passThroughBlocksMax; n++) readers.stall(`stalled${n}`);
+  assert.ok((await readers.finish([readers.read("f", 0, 20, 5)])) < 2 * limits.passThroughStallMs);
 });
 
 test("readers that crawl cannot keep all slots for ever", async () => {
   const readers = new Readers();
-  for (let n = 0; n < limits.passingBlocksMax; n++) void readers.read(`slow${n}`, 0, 1, 1e6);
-  assert.ok((await readers.finish([readers.read("f", 0, 1, 5)])) < 2 * limits.passingWaitMsMax);
+  for (let n = 0; n < limits.passThroughBlocksMax; n++) void readers.read(`slow${n}`, 0, 1, 1e6);
+  assert.ok((await readers.finish([readers.read("f", 0, 1, 5)])) < 2 * limits.passThroughWaitMsMax);
 });
 
 test("blocks without readers expire, and leave no timer", async () => {
   const readers = new Readers();
   await readers.finish([readers.read("f", 0, 3, 5)]);
   assert.deepEqual([readers.blocks.takenCount, readers.unused], [3, []]);
-  await readers.clock.advance(2 * limits.passingKeptMs);
+  await readers.clock.advance(2 * limits.passThroughRetainMs);
   assert.deepEqual([readers.blocks.takenCount, readers.unused, readers.clock.pendingCount], [0, ["f"], 0]);
 });

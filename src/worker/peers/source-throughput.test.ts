@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { SourcePace } from "./source-pace.ts";
+import { SourceThroughput } from "./source-throughput.ts";
 
 test("a source is slow if another one gives blocks ten times as fast, and not because one block was", () => {
-  const pace = new SourcePace();
+  const pace = new SourceThroughput();
   pace.record("fast", 1000);
   assert.equal(pace.isSlow("slow", 50, ["fast"]), false);
   pace.record("fast", 1000);
@@ -13,7 +13,7 @@ test("a source is slow if another one gives blocks ten times as fast, and not be
 });
 
 test("a skipped source is tried and measured again after a while", () => {
-  const pace = new SourcePace();
+  const pace = new SourceThroughput();
   for (let i = 0; i < 3; i++) pace.record("b", 1000);
   pace.passOver("b", 500);
   assert.equal(pace.isPassedOver("b", 499), true);

@@ -6,8 +6,13 @@ import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../..
 import type { Worker } from "../worker.ts";
 
 /** A worker whose cache is full of a pinned file. */
-async function fullWorker(cluster: TestCluster, name: string, passingBlocksMax = 64, freeBlocks = 1): Promise<Worker> {
-  const limits = { cache: { ...testLimits.cache, passingBlocksMax } };
+async function fullWorker(
+  cluster: TestCluster,
+  name: string,
+  passThroughBlocksMax = 64,
+  freeBlocks = 1,
+): Promise<Worker> {
+  const limits = { cache: { ...testLimits.cache, passThroughBlocksMax } };
   const worker = await cluster.addWorker(name, { capacityBytes: (9 + freeBlocks) * testBlockBytes, limits });
   const { file } = cluster.addFile(9 * testBlockBytes, { pinned: true });
   await cluster.getBytes(worker, file.id);
@@ -69,7 +74,7 @@ test("more files than the memory has blocks are streamed at once, each byte fetc
       files.map(async ({ file, bytes }) => {
         assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
         assert.equal(cluster.origin.originBytes(file.key), bytes.length);
-        assert.ok(worker.cache.reads.passThrough.blocks <= 4);
+        assert.ok(worker.cache.reads.passThroughStats.blocks <= 4);
       }),
     );
   });

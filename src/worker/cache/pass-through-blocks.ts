@@ -8,32 +8,32 @@
 import type { BlockIndex } from "../../base/ids.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 
-export type PassingLimits = {
+export type PassThroughLimits = {
   /** Blocks of pass-through files in memory, for all readers together. */
-  readonly passingBlocksMax: number;
+  readonly passThroughBlocksMax: number;
   /** Blocks that a pass-through read fetches ahead, with the one that it is sending. */
-  readonly passingAheadBlocks: number;
+  readonly passThroughAheadBlocks: number;
   /** How long a reader that needs a slot waits for a slower reader of its block, or for the next range request. */
-  readonly passingLagMs: number;
+  readonly passThroughLagMs: number;
   /** A reader that takes no bytes for this long loses its slots to waiting ones. */
-  readonly passingStallMs: number;
+  readonly passThroughStallMs: number;
   /** After this wait a reader takes the slot that was used longest ago, whatever needs it. */
-  readonly passingWaitMsMax: number;
+  readonly passThroughWaitMsMax: number;
   /** How long a block stays in memory without a reader. */
-  readonly passingKeptMs: number;
+  readonly passThroughRetainMs: number;
 };
 
-export const passingLimits: PassingLimits = {
-  passingBlocksMax: 64,
-  passingAheadBlocks: 4,
-  passingLagMs: 500,
-  passingStallMs: 5000,
-  passingWaitMsMax: 20_000,
-  passingKeptMs: 30_000,
+export const passThroughLimits: PassThroughLimits = {
+  passThroughBlocksMax: 64,
+  passThroughAheadBlocks: 4,
+  passThroughLagMs: 500,
+  passThroughStallMs: 5000,
+  passThroughWaitMsMax: 20_000,
+  passThroughRetainMs: 30_000,
 };
 
 /** The position of one read in a file. */
-export type PassingCursor<File> = {
+export type PassThroughCursor<File> = {
   readonly file: File;
   /** The block after its last one. */
   readonly endBlock: number;
@@ -55,21 +55,25 @@ type Slot<File> = {
   free: (() => void) | undefined;
 };
 
-type Waiter<File> = { readonly cursor: PassingCursor<File>; readonly sinceMs: number; readonly resolve: () => void };
-type Stream<File> = { readonly slots: Map<BlockIndex, Slot<File>>; readonly cursors: Set<PassingCursor<File>> };
+type Waiter<File> = {
+  readonly cursor: PassThroughCursor<File>;
+  readonly sinceMs: number;
+  readonly resolve: () => void;
+};
+type Stream<File> = { readonly slots: Map<BlockIndex, Slot<File>>; readonly cursors: Set<PassThroughCursor<File>> };
 
-export class PassingBlocks<File> {
+export class PassThroughBlocks<File> {
   readonly #clock: Clock;
-  readonly #limits: PassingLimits;
+  readonly #limits: PassThroughLimits;
   readonly #onUnused: (file: File) => void;
   readonly #streams = new Map<File, Stream<File>>();
   /** Least recently used first. */
   readonly #slots = new Set<Slot<File>>();
-  readonly #waiters = new Map<PassingCursor<File>, Waiter<File>>();
+  readonly #waiters = new Map<PassThroughCursor<File>, Waiter<File>>();
   #timer: { readonly dueMs: number; readonly timer: Timer } | undefined;
 
   /** `onUnused`: the file has neither readers nor blocks any more. */
-  constructor(clock: Clock, limits: PassingLimits, onUnused: (file: File) => void) {
+  constructor(clock: Clock, limits: PassThroughLimits, onUnused: (file: File) => void) {
     this.#clock = clock;
     this.#limits = limits;
     this.#onUnused = onUnused;
@@ -91,7 +95,7 @@ export class PassingBlocks<File> {
     return this.#slotOf(file, block) !== undefined;
   }
 
-  begin(read: Pick<PassingCursor<File>, "file" | "block" | "endBlock" | "endsMidBlock">): PassingCursor<File> {
+  begin(read: Pick<PassThroughCursor<File>, "file" | "block" | "endBlock" | "endsMidBlock">): PassThroughCursor<File> {
     const { file, block, endBlock, endsMidBlock } = read;
     const cursor = { file, block, endBlock, endsMidBlock, movedMs: this.#clock.monotonicMs(), isLeftBehind: false };
     if (!this.#streams.has(file)) this.#streams.set(file, { slots: new Map(), cursors: new Set() });
@@ -100,7 +104,7 @@ export class PassingBlocks<File> {
   }
 
   /** Moves the cursor to the block. Returns a promise, which never rejects, if it must wait for a slot. */
-  reach(cursor: PassingCursor<File>, block: BlockIndex): Promise<void> | undefined {
+  reach(cursor: PassThroughCursor<File>, block: BlockIndex): Promise<void> | undefined {
     const hasMoved = block !== cursor.block;
     cursor.block = block;
     cursor.movedMs = this.#clock.monotonicMs();
@@ -117,13 +121,13 @@ export class PassingBlocks<File> {
   }
 
   /** Takes a slot for a block ahead of the cursor, if no other reader needs it. */
-  tryAhead(cursor: PassingCursor<File>, block: BlockIndex): boolean {
+  tryAhead(cursor: PassThroughCursor<File>, block: BlockIndex): boolean {
     if (this.has(cursor.file, block)) return true;
-    if (this.#waiters.size > 0 || block >= cursor.block + this.#limits.passingAheadBlocks) return false;
+    if (this.#waiters.size > 0 || block >= cursor.block + this.#limits.passThroughAheadBlocks) return false;
     return this.#take(cursor.file, block, 0);
   }
 
-  end(cursor: PassingCursor<File>): void {
+  end(cursor: PassThroughCursor<File>): void {
     const slot = this.#slotOf(cursor.file, cursor.block);
     if (slot !== undefined) {
       slot.isUnfinished = cursor.endsMidBlock && cursor.block === cursor.endBlock - 1;
@@ -171,7 +175,7 @@ export class PassingBlocks<File> {
   }
 
   #take(file: File, block: BlockIndex, waitedMs: number): boolean {
-    if (this.#slots.size >= this.#limits.passingBlocksMax) {
+    if (this.#slots.size >= this.#limits.passThroughBlocksMax) {
       const victim = this.#victim(waitedMs);
       if (victim === undefined) return false;
       for (const cursor of this.#readersOf(victim)) cursor.isLeftBehind = true;
@@ -185,29 +189,29 @@ export class PassingBlocks<File> {
 
   /** The least recently used slot among those that are least needed; undefined if it is too early to take any. */
   #victim(waitedMs: number): Slot<File> | undefined {
-    const { passingLagMs, passingStallMs, passingAheadBlocks, passingWaitMsMax } = this.#limits;
+    const { passThroughLagMs, passThroughStallMs, passThroughAheadBlocks, passThroughWaitMsMax } = this.#limits;
     const nowMs = this.#clock.monotonicMs();
     let [unfinished, stalled, trailing]: (Slot<File> | undefined)[] = [];
     for (const slot of this.#slots) {
       const readers = this.#readersOf(slot);
-      const active = readers.filter((cursor) => nowMs - cursor.movedMs < passingStallMs);
+      const active = readers.filter((cursor) => nowMs - cursor.movedMs < passThroughStallMs);
       const idleMs = nowMs - slot.usedMs;
       if (readers.length === 0) {
-        if (!slot.isUnfinished || idleMs >= passingStallMs) return slot;
-        if (idleMs >= passingLagMs) unfinished ??= slot;
+        if (!slot.isUnfinished || idleMs >= passThroughStallMs) return slot;
+        if (idleMs >= passThroughLagMs) unfinished ??= slot;
       } else if (active.length === 0) stalled ??= slot;
-      else if (active.every((cursor) => slot.block >= cursor.block + passingAheadBlocks)) trailing ??= slot;
+      else if (active.every((cursor) => slot.block >= cursor.block + passThroughAheadBlocks)) trailing ??= slot;
     }
-    if (waitedMs < passingLagMs) return unfinished;
+    if (waitedMs < passThroughLagMs) return unfinished;
     const [oldest] = this.#slots;
-    return unfinished ?? stalled ?? trailing ?? (waitedMs >= passingWaitMsMax ? oldest : undefined);
+    return unfinished ?? stalled ?? trailing ?? (waitedMs >= passThroughWaitMsMax ? oldest : undefined);
   }
 
   /** The reads that will need the block while it can still be in memory. */
-  #readersOf({ file, block }: Slot<File>): PassingCursor<File>[] {
-    const { passingAheadBlocks, passingBlocksMax } = this.#limits;
+  #readersOf({ file, block }: Slot<File>): PassThroughCursor<File>[] {
+    const { passThroughAheadBlocks, passThroughBlocksMax } = this.#limits;
     return [...(this.#streams.get(file)?.cursors ?? [])].filter((cursor) => {
-      const reach = cursor.isLeftBehind ? passingAheadBlocks : passingBlocksMax;
+      const reach = cursor.isLeftBehind ? passThroughAheadBlocks : passThroughBlocksMax;
       return block >= cursor.block && block < Math.min(cursor.endBlock, cursor.block + reach);
     });
   }
@@ -238,14 +242,14 @@ export class PassingBlocks<File> {
 
   /** Slots also become available, and expire, by time alone. */
   #scheduleCheck(): void {
-    const { passingLagMs, passingKeptMs } = this.#limits;
-    const delayMs = this.#waiters.size > 0 ? passingLagMs / 2 : passingKeptMs / 2;
+    const { passThroughLagMs, passThroughRetainMs } = this.#limits;
+    const delayMs = this.#waiters.size > 0 ? passThroughLagMs / 2 : passThroughRetainMs / 2;
     const dueMs = this.#clock.monotonicMs() + delayMs;
     if (this.#slots.size === 0 || dueMs >= (this.#timer?.dueMs ?? Infinity)) return;
     this.#timer?.timer.clear();
     const timer = this.#clock.timer(delayMs, () => {
       this.#timer = undefined;
-      const expiredMs = this.#clock.monotonicMs() - passingKeptMs;
+      const expiredMs = this.#clock.monotonicMs() - passThroughRetainMs;
       for (const slot of this.#slots)
         if (slot.usedMs <= expiredMs && this.#readersOf(slot).length === 0) this.#drop(slot);
       this.#serveWaiters();

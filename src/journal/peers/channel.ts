@@ -16,7 +16,7 @@ export type BackoffLimits = { readonly backoffMinMs: number; readonly backoffMax
 /** A connection that lasted this long resets the backoff. */
 const provenMs = 1_000;
 
-type PeerLaneOptions = {
+type PeerChannelOptions = {
   readonly dial: Omit<DialOptions, "onOpen">;
   readonly backoff: BackoffLimits;
   readonly random: Random;
@@ -28,8 +28,8 @@ type PeerLaneOptions = {
   readonly elsewhere: () => Address | undefined;
 };
 
-export class PeerLane {
-  readonly #options: PeerLaneOptions;
+export class PeerChannel {
+  readonly #options: PeerChannelOptions;
   readonly #closing = new AbortController();
   readonly #loop: Promise<void>;
   #address: Address;
@@ -37,7 +37,7 @@ export class PeerLane {
   /** Ends the present pause. */
   #wake: (() => void) | undefined;
 
-  constructor(options: PeerLaneOptions) {
+  constructor(options: PeerChannelOptions) {
     this.#options = options;
     this.#address = options.dial.address;
     this.#loop = this.#run();
@@ -54,7 +54,7 @@ export class PeerLane {
   }
 
   /** The peer has just sent a message: it is worth an attempt now. */
-  hurry(): void {
+  redialNow(): void {
     this.#wake?.();
   }
 

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
-import { Pace } from "./pace.ts";
+import { Pace } from "./throughput-monitor.ts";
 
 const MB = 1e6;
 const file = "2-1" as FileVersionId;

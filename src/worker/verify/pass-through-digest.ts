@@ -14,7 +14,7 @@ import { readerPriority } from "../slots.ts";
 /** Blocks that `finish` fetches at once. They must stay in memory until they are hashed. */
 const blocksAtOnce = 4;
 
-export class PassingDigest {
+export class PassThroughDigest {
   /** The digest, once all blocks are hashed. */
   value: string | undefined;
   /** Its owner has acted on the value. */

@@ -1,6 +1,6 @@
 /**
  * A pass-through file: a version that does not fit in the cache. Its blocks are fetched as usual, once for all
- * concurrent readers, but are served from memory (passing-blocks.ts) and never stored.
+ * concurrent readers, but are served from memory (pass-through-blocks.ts) and never stored.
  */
 
 import type { FileDescriptor } from "../../base/file.ts";
@@ -8,15 +8,15 @@ import type { BlockIndex } from "../../base/ids.ts";
 import { emptyIndexState } from "./block-index.ts";
 import { CachedFile, type CachedFileDependencies } from "./cached-file.ts";
 
-export type PassingFileDependencies = Pick<CachedFileDependencies, "directory" | "clock" | "logger" | "limits"> & {
-  readonly retain: PassingFile["retain"];
+export type PassThroughFileDependencies = Pick<CachedFileDependencies, "directory" | "clock" | "logger" | "limits"> & {
+  readonly retain: PassThroughFile["retain"];
 };
 
-export class PassingFile extends CachedFile {
+export class PassThroughFile extends CachedFile {
   /** A block has arrived. If this returns true, the caller keeps its buffer until `free` is called. */
   readonly retain: (block: BlockIndex, free: () => void) => boolean;
 
-  constructor(descriptor: FileDescriptor, { retain, ...dependencies }: PassingFileDependencies) {
+  constructor(descriptor: FileDescriptor, { retain, ...dependencies }: PassThroughFileDependencies) {
     super(
       {
         ...dependencies,
@@ -34,7 +34,7 @@ export class PassingFile extends CachedFile {
     this.retain = retain;
   }
 
-  override get isPassing(): boolean {
+  override get isPassThrough(): boolean {
     return true;
   }
 

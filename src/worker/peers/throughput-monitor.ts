@@ -26,25 +26,25 @@ const slowShare = 0.5;
 const fastShare = 0.75;
 
 /** The throughput that a worker reports to peers. */
-export type OwnPace = {
+export type OwnThroughput = {
   /** The best of the recent busy seconds; 0 if there was none. */
   readonly bytesPerSecond: number;
   /** The file whose block was awaited last. */
   readonly file: FileVersionId | undefined;
 };
 
-export type PaceDependencies = {
+export type ThroughputMonitorDependencies = {
   readonly clock: Clock;
   readonly random: Random;
   readonly members: Pick<Members, "peers" | "address">;
   /** Polls the worker at an address; undefined if it does not respond. */
-  readonly peers: { pace(address: string): Promise<OwnPace | undefined> };
+  readonly peers: { pace(address: string): Promise<OwnThroughput | undefined> };
   /** Total bytes received from all sources. */
   readonly receivedBytes: () => number;
 };
 
 export class Pace {
-  readonly #deps: PaceDependencies;
+  readonly #deps: ThroughputMonitorDependencies;
   readonly #rates: number[] = [];
   /** When each file was last awaited, oldest first. Throughput is only comparable per file, since sources differ. */
   readonly #filesMs = new Map<FileVersionId, number>();
@@ -60,7 +60,7 @@ export class Pace {
   /** The throughput of the faster peers: one slow worker may hold back most of the others. */
   #usual = 0;
 
-  constructor(dependencies: PaceDependencies) {
+  constructor(dependencies: ThroughputMonitorDependencies) {
     this.#deps = dependencies;
   }
 
@@ -74,7 +74,7 @@ export class Pace {
     return [`this worker receives blocks at ${own}, other workers at ${usual}: they no longer fetch through it`];
   }
 
-  get own(): OwnPace {
+  get own(): OwnThroughput {
     return { bytesPerSecond: Math.max(0, ...this.#rates), file: [...this.#filesMs.keys()].at(-1) };
   }
 
