@@ -132,7 +132,7 @@ test("the command line answers on the Node of the machine, or says which one it 
   assert.match(stdout, /headpond/);
 });
 
-test("a package with a known hole is a failure, a registry that answers no audits is named as skipped", () => {
+test("a package with a known vulnerability fails the audit, and a registry without audits is reported as skipped", () => {
   const answerTo = (text: string): GateResult => {
     const module = JSON.stringify(new URL("../scripts/audit.mjs", import.meta.url).href);
     const code = `import { resultOf } from ${module}; console.log("\\nRESULT " + JSON.stringify(resultOf(${JSON.stringify(text)})));`;

@@ -23,7 +23,7 @@ function read(path: string): string {
   return readFileSync(join(root, path), "utf8");
 }
 
-test("the sources keep the rules of the house", () => {
+test("the sources follow the layout rules", () => {
   const paths = ["src", "bench", "examples"].flatMap((directory) => filesUnder(directory, ".ts"));
   assert.ok(paths.length > 50, "the sources are found");
   const violations = tidy(paths.map((path) => ({ path, text: read(path) })));
@@ -113,7 +113,7 @@ test("Node modules and wrapped packages are imported only where they are allowed
   assert.match(verdict("src/worker/b.ts", `${header}import pino from "pino";\n`), /use the module that wraps it/);
 });
 
-test("circles are caught, through types, too, and named", () => {
+test("cycles are caught, through types, too, and named", () => {
   const b = { path: "src/io/b.ts", text: `${header}import type { C } from "./c.ts";\nexport type B = C;\n` };
   const c = `${header}import { b } from "./b.ts";\nexport type C = typeof b;\n`;
   assert.match(verdict("src/io/c.ts", c, [b]), /in a circle: src\/io\/b\.ts → src\/io\/c\.ts → src\/io\/b\.ts/);
@@ -140,7 +140,7 @@ test("folders inside a folder import only those below them, and the files beside
   assert.match(verdict("src/worker/new/b.ts", importing("../a.ts"), others), /worker\/new, which has no layer/);
 });
 
-test("barrels, prints, work put off, paths of a machine and files without a header are caught", () => {
+test("barrels, prints, deferred-work markers, machine paths and files without a header are caught", () => {
   const line = "export const x = 1;\n";
   assert.match(verdict("src/io/b.ts", line), /does not begin with a comment/);
   assert.match(verdict("src/io/index.ts", header + line), /named for no idea/);

@@ -19,22 +19,22 @@ function run(
   return { most, last: climb.atOnce };
 }
 
-test("as many at once as it takes to fill the line, and no more", () => {
+test("concurrency grows until the link is saturated, and no further", () => {
   // 100 ms each: 2 a millisecond need 200 at once.
   assert.deepEqual(run(new AdaptiveConcurrency(9, 1000), 100_000, 100, 2), { most: 576, last: 288 });
   assert.deepEqual(run(new AdaptiveConcurrency(9, 100), 100_000, 100, 2), { most: 100, last: 100 });
 });
 
-test("where few fill the line, more are tried rarely", () => {
+test("higher concurrency is rarely probed when a few requests saturate the link", () => {
   const climb = new AdaptiveConcurrency(9, 1000);
   assert.deepEqual(run(climb, 2000, 100, 0.09), { most: 18, last: 9 });
 });
 
-test("nothing is tried that has no time to pay", () => {
+test("higher concurrency is not probed when too little work remains to benefit", () => {
   assert.equal(run(new AdaptiveConcurrency(9, 1000), 50, 100, 2).most, 9);
 });
 
-test("bounds that change hold at once", () => {
+test("changed bounds apply immediately", () => {
   const climb = new AdaptiveConcurrency(9, 1000);
   run(climb, 100_000, 100, 2);
   climb.setBounds(8, 100);
@@ -44,7 +44,7 @@ test("bounds that change hold at once", () => {
   assert.equal(fresh.atOnce, 8);
 });
 
-test("a beginning that takes long does not count for those that were tried first", () => {
+test("a slow start does not count against the initial concurrency", () => {
   const climb = new AdaptiveConcurrency(8, 1000);
   let tried = 0;
   // Eight fill the line, but the first ones take two seconds; sixteen bring a fifth less.

@@ -14,7 +14,7 @@ test("addresses are read and written with IPv6 in brackets", () => {
   assert.deepEqual(parseAddress("[::1]:80"), { host: "::1", port: 80 });
 });
 
-test("what is no address is refused", () => {
+test("an invalid address is refused", () => {
   for (const text of malformed) {
     assert.throws(() => parseAddress(text), { code: "invalid" }, text);
     assert.throws(() => parseAddressSetting(text), { code: "invalid" }, text);
@@ -23,7 +23,7 @@ test("what is no address is refused", () => {
   assert.throws(() => parseAddressSetting(7), { code: "invalid" });
 });
 
-test("a port alone means all interfaces in a setting, and nothing elsewhere", () => {
+test("a bare port means all interfaces in a setting, and is invalid elsewhere", () => {
   assert.deepEqual(parseAddressSetting(":7070"), { host: "0.0.0.0", port: 7070 });
   assert.throws(() => parseAddress(":7070"), { code: "invalid" });
 });

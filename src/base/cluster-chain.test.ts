@@ -15,13 +15,13 @@ function failure(passed: readonly ClusterLink[], next: ClusterLink): HeadpondErr
   return assert.fail("no circle was found");
 }
 
-test("a circle is named from its first cluster on, and known again after a way over the wire", () => {
+test("a cycle is named from its first cluster, and is recognized after serialization", () => {
   const error = failure([link("a"), link("b")], link("a"));
   assert.match(error.message, /cluster a \(a\) → cluster b \(b\) → cluster a \(a\)/);
   assert.ok(isChainError(errorFromDocument(JSON.parse(JSON.stringify(error)))));
 });
 
-test("a chain ends at its named length", () => {
+test("a chain is limited to the maximum length", () => {
   let chain: readonly ClusterLink[] = [];
   for (let i = 0; i < chainMax; i++) chain = chainWith(chain, link(`c${i}`));
   assert.equal(chain.length, chainMax);

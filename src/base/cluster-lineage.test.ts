@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { restoredClusterId, shareLineage } from "./cluster-lineage.ts";
 import { parseClusterId } from "./ids.ts";
 
-test("a restored cluster is kin to all that were restored from the same one, and to no other", () => {
+test("clusters share a lineage only if they were restored from the same cluster", () => {
   for (const first of [randomUUID(), "eu-1", "x".repeat(63)].map(parseClusterId)) {
     const restored = parseClusterId(restoredClusterId(randomUUID(), first));
     const again = parseClusterId(restoredClusterId(randomUUID(), restored));

@@ -46,7 +46,7 @@ test("unknown keys and wrong units are errors that name the nearest right key", 
   assert.throws(() => loadConfig({ file: [] }), /not a map/);
 });
 
-test("what people leave empty, quote or abbreviate means what it means when it is clean", () => {
+test("empty, quoted and abbreviated values are normalized", () => {
   const empty = loadConfig({ file: { master: { id: "m2", dir: null }, worker: null, journal: { raft: null } } });
   assert.equal(empty.config["master.id"], "m2");
   assert.equal(empty.sources["master.dir"], "default");
@@ -106,7 +106,7 @@ test("S3 keys are known, and never shown", () => {
   }
 });
 
-test("an S3 gateway that a network reaches needs keys, or the word that it needs none", () => {
+test("an exposed S3 gateway needs keys or an explicit opt-out", () => {
   const load = (gateways: object): unknown => loadConfig({ file: { gateways } });
   assert.throws(() => load({ s3: "0.0.0.0:7082" }), /gateways\.s3: name who may use it/);
   load({ s3: "127.0.0.1:7082" });
@@ -114,7 +114,7 @@ test("an S3 gateway that a network reaches needs keys, or the word that it needs
   load({ s3: "0.0.0.0:7082", s3KeysFile: "/run/secrets/s3" });
 });
 
-test("the founders of a Raft cluster are a map in the file and a list in the environment", () => {
+test("the initial members of a Raft cluster are a map in the file and a list in the environment", () => {
   const file = {
     master: { id: "m1" },
     journal: {
@@ -136,7 +136,7 @@ test("the founders of a Raft cluster are a map in the file and a list in the env
   assert.deepEqual(loadConfig({}).config["journal.raft.members"], {});
 });
 
-test("ids and addresses of masters that cannot be right are refused", () => {
+test("invalid master ids and addresses are refused", () => {
   const load = (members: unknown) => (): unknown => loadConfig({ file: { journal: { raft: { members } } } });
   assert.throws(load({ "m 1": "h1:7072" }), /"m 1" is not a valid master id/);
   assert.throws(load({ m1: "h1" }), /"h1" is not host:port/);
@@ -153,7 +153,7 @@ test("a heartbeat that does not fit the election timeout is refused", () => {
   assert.doesNotThrow(load("100ms", "300ms"));
 });
 
-test("the ZooKeeper journal needs servers, a store, and a name where it has to prove who it is", () => {
+test("the ZooKeeper journal needs servers, a store, and a user name if it authenticates", () => {
   const load = (zookeeper: object) => (): unknown =>
     loadConfig({ file: { journal: { type: "zookeeper", zookeeper } } });
   const servers = ["zk1:2181", "zk2:2181"];
@@ -183,7 +183,7 @@ test("keys become variable names word by word", () => {
   assert.equal(environmentName("journal.checkpointEvery"), "HEADPOND_JOURNAL_CHECKPOINT_EVERY");
 });
 
-test("docs/configuration.md is what the settings say", () => {
+test("docs/configuration.md matches the settings", () => {
   const file = readFileSync(new URL("../../docs/configuration.md", import.meta.url), "utf8");
   assert.equal(file, configurationReference(), "run: node bin/headpond config docs > docs/configuration.md");
 });

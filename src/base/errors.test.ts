@@ -2,20 +2,20 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { errorFromDocument, errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "./errors.ts";
 
-test("an error survives the way over a wire", () => {
+test("an error survives serialization", () => {
   const error = new HeadpondError("overloaded", "try later", { details: { retryAfterMs: 500 } });
   const copy = errorFromDocument(JSON.parse(JSON.stringify(error)));
   assert.deepEqual(copy.toJSON(), error.toJSON());
   assert.equal(copy.retryable, true);
 });
 
-test("an unknown outcome stays unknown over a wire and by its code", () => {
+test("an unknown outcome is preserved by serialization and by the error code", () => {
   assert.equal(new HeadpondError("unknown-outcome", "who knows").outcome, "unknown");
   const error = new HeadpondError("unavailable", "gone", { outcome: "unknown" });
   assert.equal(errorFromDocument(error.toJSON()).outcome, "unknown");
 });
 
-test("what is not an error document becomes internal", () => {
+test("an invalid error document becomes an internal error", () => {
   for (const document of [undefined, null, {}, { code: "toString", message: 3 }, "text"]) {
     assert.equal(errorFromDocument(document).code, "internal");
   }
@@ -29,7 +29,7 @@ test("every throwable becomes an error with a code", () => {
   assert.equal(toHeadpondError(own), own);
 });
 
-test("each code has an exit code and a status that say failure", () => {
+test("each code has an exit code and a status that indicate failure", () => {
   for (const [code, traits] of Object.entries(errorTable)) {
     assert.ok(traits.exitCode >= 1 && traits.exitCode <= 7, code);
     assert.ok(traits.httpStatus >= 400 && traits.httpStatus < 600, code);

@@ -15,14 +15,14 @@ function workers(from: number, until: number): ListedWorker[] {
   return Array.from({ length: until - from }, (_, i) => workerOf(from + i));
 }
 
-test("the sum is that of the workers, whatever their order, their version and what else their addresses say", () => {
+test("the list checksum ignores the workers' order, version and other address fields", () => {
   const some = workers(0, 50);
   const more = some.map((worker) => ({ ...worker, http: "h:1", gateways: { hf: "h:2" } }));
   assert.equal(ListedWorkers.of(1, some).sum, ListedWorkers.of(2, more.toReversed()).sum);
   assert.deepEqual(ListedWorkers.of(1, more).workers[0], workerOf(0));
 });
 
-test("any difference changes the sum: one more, one less, another place, port or intention", () => {
+test("an added or removed worker, or a changed location, port or state, changes the checksum", () => {
   const lists = [
     workers(0, 50),
     workers(0, 51),
@@ -35,7 +35,7 @@ test("any difference changes the sum: one more, one less, another place, port or
   assert.equal(new Set(lists.map((list) => ListedWorkers.of(1, list).sum)).size, lists.length);
 });
 
-test("changes lead from any list to any other: by what has changed since, and by the parts that differ", () => {
+test("a delta turns any list into any other, by recent changes or by differing partitions", () => {
   const random = new Random(7);
   let before = ListedWorkers.none;
   for (let round = 0; round < 100; round++) {
@@ -68,6 +68,6 @@ test("the difference of two large lists is as small as the number of differing w
   assert.ok(changed.length < 100, `${changed.length} workers are named for 4 that differ`);
 });
 
-test("sums of another form are those of nobody", () => {
+test("checksums in an unknown format match no list", () => {
   assert.equal(ListedWorkers.of(1, workers(0, 3)).partsUnlike(new Uint8Array(7)), undefined);
 });

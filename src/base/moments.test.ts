@@ -4,7 +4,7 @@ import { parseMoment } from "./moments.ts";
 
 const nowMs = Date.UTC(2028, 1, 29, 13, 30);
 
-test("a time is read as people write it, in UTC", () => {
+test("common time formats are parsed as UTC", () => {
   const cases = [
     ["now", "2028-02-29T13:30", "2028-02-29T13:30"],
     ["7d", "2028-02-22T13:30", "2028-02-22T13:30"],
@@ -26,7 +26,7 @@ test("a time is read as people write it, in UTC", () => {
   }
 });
 
-test("what is no time is refused with what to write", () => {
+test("an invalid time is refused with the expected format", () => {
   for (const text of [
     "",
     "7",

@@ -8,7 +8,7 @@ import { PathPattern } from "./path-pattern.ts";
 const parse = (text: string): PathPattern => PathPattern.parse(text, hubRootDefault);
 const matches = (pattern: string, path: string): boolean => parse(pattern).matches(path as Path);
 
-test("a pattern means what people mean by it, however they write it", () => {
+test("common spellings of a pattern match the expected paths", () => {
   for (const text of [
     "acme/*",
     "/models/acme/*",
@@ -33,7 +33,7 @@ test("a pattern means what people mean by it, however they write it", () => {
   assert.equal(parse("acme/*").isEverything, false);
 });
 
-test("the pattern that says more about where comes first", () => {
+test("the more specific pattern comes first", () => {
   const texts = ["**", "/models", "acme/*", "acme/ch*", "acme/chat", "acme/chat/v1*"];
   assert.deepEqual(
     texts.toSorted((a, b) => parse(b).compare(parse(a))),
@@ -42,7 +42,7 @@ test("the pattern that says more about where comes first", () => {
   assert.equal(parse("acme/*").compare(parse("acme/*")), 0);
 });
 
-test("what is no pattern is refused with the reason", () => {
+test("an invalid pattern is refused with the reason", () => {
   const reasons = {
     "": /empty/,
     "hf://acme/chat": /address/,
@@ -59,6 +59,6 @@ test("what is no pattern is refused with the reason", () => {
   }
 });
 
-test("many stars cost no time", () => {
+test("many stars cause no exponential backtracking", () => {
   assert.equal(matches(`/${"*a".repeat(100)}b`, `/${"a".repeat(250)}`), false);
 });

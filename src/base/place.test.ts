@@ -4,7 +4,7 @@ import { egressDomain, matchesPlace, nearness, parsePlace, parsePlaceSelector } 
 
 const gpu = parsePlace("gcp/us-central1/a/gpu-17");
 
-test("a place has four parts; the first two are its egress domain", () => {
+test("a location has four parts; the first two are its egress domain", () => {
   assert.equal(egressDomain(gpu), "gcp/us-central1");
   for (const wrong of ["", "gcp", "a/b/c", "a/b/c/d/e", "a//c/d", "a/b/c/d e"]) {
     assert.throws(() => parsePlace(wrong), /cloud\/region\/zone\/host/);

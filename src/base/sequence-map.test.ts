@@ -11,7 +11,7 @@ const key = fc.oneof(
 );
 const step = fc.record({ key, value: fc.option(fc.nat()), clears: fc.nat(60).map((n) => n === 0) });
 
-test("it holds what a Map holds, whatever the keys", () => {
+test("it behaves like a Map for any keys", () => {
   fc.assert(
     fc.property(fc.array(step, { maxLength: 200 }), (steps) => {
       const map = new Map<number, number>();

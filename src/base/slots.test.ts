@@ -21,7 +21,7 @@ test("one store may use the whole limit, and any number of others still get thei
   for (let i = 0; i < 1000; i++) assert.equal(takeAll(slots, `other ${i}`).length, 2);
 });
 
-test("a store's waiters go on with its reserve while the other slots never come back", async () => {
+test("a store's waiters proceed on its reserve while the other slots are never returned", async () => {
   const slots = new Slots({ name: "tests", limit: 4, reserve: { perStore: 1 }, waitersMax: 10 });
   const never = (): Promise<never> => new Promise(() => {});
   for (let i = 0; i < 14; i++) void slots.run({ store: "hanging" }, never);

@@ -14,7 +14,7 @@ test("sizes are read in powers of two and of ten", () => {
   }
 });
 
-test("a setting of 3000 is no size: only a number that can be nothing but bytes goes without a unit", () => {
+test("a bare number is a size only where the unit can only be bytes", () => {
   assert.throws(() => parseSizeSetting(3000), /3000 has no unit: write e\.g\. 3000GiB/);
   assert.throws(() => parseSizeSetting("512"), /has no unit/);
   assert.equal(parseSizeSetting("512B"), 512);
@@ -33,7 +33,7 @@ test("a duration without a unit is refused, because its unit would be a guess", 
   assert.throws(() => parseDurationMs("5 minutes"), /is not a duration/);
 });
 
-test("bytes and durations read well", () => {
+test("bytes and durations are formatted readably", () => {
   assert.equal(formatBytes(0), "0 B");
   assert.equal(formatBytes(1536 * MiB), "1.5 GiB");
   assert.equal(formatBytes(1023), "1023 B");

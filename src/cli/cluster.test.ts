@@ -10,7 +10,7 @@ const shown = (title: string, row: Partial<MasterStatus>): string | undefined =>
     .find((column) => column.title === title)
     ?.value(row as MasterStatus);
 
-test("a digest that is not of the last applied entry says of which, so that a busy cluster does not look torn", () => {
+test("a digest of an earlier entry is shown with its index, so that a busy cluster does not look diverged", () => {
   const digest = (digestIndex: number | undefined): string | undefined =>
     shown("DIGEST", {
       appliedIndex: 199,
@@ -22,7 +22,7 @@ test("a digest that is not of the last applied entry says of which, so that a bu
   assert.equal(digest(197), "e0dc75857d796c09 at 197");
 });
 
-test("a master that does not take part is no standby, and the reason stands beside it", () => {
+test("a master that does not participate is shown with the reason, not as a standby", () => {
   const row: Partial<MasterStatus> = { role: "standby", voter: true, reachable: true };
   assert.equal(shown("ROLE", row), "standby");
   assert.equal(shown("ROLE", { ...row, notReady: "m2 has another disk" }), "not ready");

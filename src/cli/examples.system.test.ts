@@ -70,7 +70,7 @@ test("a secure cluster serves a reader its model on every gateway, and denies al
   assert.match(output, /\n27 of 27 refused\n$/);
 });
 
-test("three regions get a model for the price that the plan said, and the links between them agree with the ledger", {
+test("three regions load a model at the planned price, and the traffic on their links matches the ledger", {
   timeout: 180_000,
   skip: whyNoNamespaces(),
 }, async () => {

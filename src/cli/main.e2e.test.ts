@@ -294,7 +294,7 @@ test("a command that no master answers says what it waits for", { timeout: 60_00
   assert.match(stderr, new RegExp(`^waiting for the masters, for .* at most: .*ECONNREFUSED 127.0.0.1:${port}`));
 });
 
-test("an engine starts without what others have compiled when no master answers", { timeout: 60_000 }, async () => {
+test("an engine starts without saved compile caches when no master responds", { timeout: 60_000 }, async () => {
   const [port] = await freePorts(1);
   const flags = ["--engine", "vllm", "--gpu", "h100", "--masters", `127.0.0.1:${port}`, "--timeout", "1s"];
   const { code, stderr } = await runCli(

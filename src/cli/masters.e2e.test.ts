@@ -65,7 +65,7 @@ test("three masters form a cluster, survive the leader's kill -9, and say how th
       await masters.settled();
     });
 
-    await t.test("leadership goes to whom it is handed, or to anybody else", async () => {
+    await t.test("leadership is transferred to the named master, or to any other", async () => {
       const before = await masters.leader();
       const target = masters.nodes.find((node) => node !== before) as MasterNode;
       const named = await cluster.json<{ leader: string }>("cluster", "transfer", target.id);

@@ -49,7 +49,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
       await masters.settled();
     });
 
-    await t.test("a master that lives is not replaced, an id is not used twice", async () => {
+    await t.test("a live master is not replaced, and an id is not reused", async () => {
       const standby = (await masters.standbys())[0] as MasterNode;
       await assert.rejects(masters.join({ replace: standby.id }), /it is still running/);
       const other = await runCli(
@@ -69,7 +69,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
       assert.match(await cluster.ok("cluster", "promote", learner.id), /votes already/);
     });
 
-    await t.test("a master is added in steps of one's own: format, start, add", async () => {
+    await t.test("a master can be added manually: format, start, add", async () => {
       const node = await masters.addNode();
       const formatted = await runCli(
         ["format", "--join", "--dir", node.directory, "--cluster-id", masters.clusterId, ...raftId(node)],
@@ -99,7 +99,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
       assert.ok(!votersOf(await members()).includes(node.id));
     });
 
-    await t.test("a leader that is removed hands over, and what is removed is no member any more", async () => {
+    await t.test("a removed leader hands over, and a removed master is no longer a member", async () => {
       const leader = await masters.leader();
       await cluster.ok("cluster", "remove", leader.id);
       const successor = await masters.leader({ except: leader });
@@ -113,7 +113,7 @@ test("masters join, are replaced and removed, each by one command", { timeout: 2
   });
 });
 
-test("a join that is killed at any moment goes on when the same command is given again", {
+test("a join that is killed at any moment resumes when the command is repeated", {
   timeout: 240_000,
 }, async () => {
   const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
@@ -151,7 +151,7 @@ test("a join that is killed at any moment goes on when the same command is given
   });
 });
 
-test("a directory is opened only as what it is, and a wildcard address is not advertised", {
+test("a directory opens only with its own journal type, and a wildcard address is not advertised", {
   timeout: 120_000,
 }, async () => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-types-"));

@@ -9,7 +9,7 @@ function helpOf(command: Command): string[] {
   return [command.helpInformation(), ...command.commands.flatMap(helpOf)];
 }
 
-test("each command is the same, whether its file or all of them were loaded", async () => {
+test("each command is the same whether it is loaded alone or with all others", async () => {
   const whole = await buildProgram(signal);
   assert.ok(whole.commands.length > 15);
   for (const command of whole.commands) {
@@ -24,7 +24,7 @@ test("each command is the same, whether its file or all of them were loaded", as
   }
 });
 
-test("a word that is no command meets the whole tree, which knows what is like it", async () => {
+test("an unknown command loads the whole tree, to suggest a similar one", async () => {
   const whole = helpOf(await buildProgram(signal));
   for (const word of ["laod", "help", "--help"]) assert.deepEqual(helpOf(await buildProgram(signal, word)), whole);
 });

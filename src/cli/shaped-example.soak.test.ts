@@ -10,7 +10,7 @@ import { whyNoNamespaces } from "../testing/processes/network-namespaces.ts";
 
 const examples = fileURLToPath(new URL("../../examples", import.meta.url));
 
-test("a load on links of 10 MB/s is planned, watched, and whole everywhere; a drained worker loses nothing", {
+test("a load on links of 10 MB/s is planned, watched, and complete everywhere; a drained worker loses nothing", {
   timeout: 240_000,
   skip: whyNoNamespaces(),
 }, async () => {

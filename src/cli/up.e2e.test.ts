@@ -78,7 +78,7 @@ test("three masters in one process are found again after kill -9", { timeout: 12
   });
 });
 
-test("what one master began grows to three, and nothing is copied by hand", { timeout: 120_000 }, async () => {
+test("a cluster of one master grows to three without manual copying", { timeout: 120_000 }, async () => {
   await Up.use(async (up) => {
     assert.equal((await up.start()).length, 1);
     assert.equal((await up.run("fs", "mkdir", "/kept")).code, 0);

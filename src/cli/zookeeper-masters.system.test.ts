@@ -22,7 +22,7 @@ async function headpond(...args: readonly string[]): Promise<Answer> {
   return { code, text, json: JSON.parse(text === "" ? "{}" : text) as Record<string, unknown> };
 }
 
-test("masters over a shared directory are founded once, join by starting, and are seen, moved and taken out", {
+test("masters over a shared directory bootstrap once, join by starting, and can be listed, moved and removed", {
   skip,
   timeout: 280_000,
 }, async () => {

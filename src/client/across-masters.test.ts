@@ -44,7 +44,7 @@ async function namesOf(rows: AsyncIterable<{ readonly path: string }>): Promise<
   return names;
 }
 
-test("a listing goes on behind the last name that came, with the rest of its limit", async () => {
+test("a listing resumes after the last name received, with the remainder of its limit", async () => {
   const masters = new Script([[page("/d/a", "/d/b")], broken], [[page("/d/c")], broken], [[page("/d/d")]]);
   assert.deepEqual(await namesOf(listRows(masters, { path: "/d", limit: 10 }, {})), ["/d/a", "/d/b", "/d/c", "/d/d"]);
   assert.deepEqual(
@@ -57,7 +57,7 @@ test("a listing goes on behind the last name that came, with the rest of its lim
   );
 });
 
-test("a listing that had all it was asked for ends, although its master fails", async () => {
+test("a listing that has reached its limit ends although its master fails", async () => {
   const masters = new Script([[page("/d/a", "/d/b")], broken]);
   assert.deepEqual(await namesOf(listRows(masters, { path: "/d", limit: 2 }, {})), ["/d/a", "/d/b"]);
   const file = new Script([[page("/f")], broken]);
@@ -102,7 +102,7 @@ async function watched(
   return { indexes, end };
 }
 
-test("a watch goes on by index at the next master, and gives nothing twice", async () => {
+test("a watch resumes by index at the next master, without duplicates", async () => {
   const masters = new Script(
     [[changes(3, 4), changes(7)], broken],
     // This one is behind, and then gives again what the other had given.
@@ -125,7 +125,7 @@ test("a watch from now misses nothing after its first answer", async () => {
   );
 });
 
-test("a watch whose changes are not kept any more says so, and does not go on with a gap", async () => {
+test("a watch whose changes are no longer retained fails instead of continuing with a gap", async () => {
   const compacted = new HeadpondError("compacted", "changes before 90 are not kept");
   const { indexes, end } = await watched(new Script([[changes(5)], broken], [[], compacted]), 5);
   assert.deepEqual(indexes, [5]);

@@ -61,7 +61,7 @@ test("the SDK keeps its promises against a real cluster, through kills", { timeo
       await assert.rejects(other.create("/twice", { exclusive: true, requestId: "r-1" }), failsWith("invalid"));
     });
 
-    await t.test("what is written is in the store, and is read back whole", async () => {
+    await t.test("written data reaches the store, and is read back complete", async () => {
       const bytes = random.bytes(5 * MiB + 3);
       await client.write("/models/acme/new/model.bin", bytes, { exclusive: true });
       await assert.rejects(
@@ -77,7 +77,7 @@ test("the SDK keeps its promises against a real cluster, through kills", { timeo
       );
     });
 
-    await t.test("a write that failed leaves what was there, and the path free", async () => {
+    await t.test("a failed write leaves the old content and does not lock the path", async () => {
       async function* broken(): AsyncGenerator<Uint8Array> {
         yield Buffer.from("abc");
         throw new HeadpondError("cancelled", "the source broke");
@@ -138,7 +138,7 @@ test("the SDK keeps its promises against a real cluster, through kills", { timeo
       assert.equal(results.size, next);
     });
 
-    await t.test("a stream goes on byte for byte when its worker is killed in the middle", async () => {
+    await t.test("a stream continues byte for byte when its worker is killed in the middle", async () => {
       const file = await client.open("/models/acme/falls/model.safetensors");
       const parts: Buffer[] = [];
       let received = 0;

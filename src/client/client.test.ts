@@ -50,7 +50,7 @@ function rangesOf(id: string): readonly string[] {
   return cluster.workers.flatMap(({ wire }) => wire.ranges.filter((range) => range.startsWith(`${id} `)));
 }
 
-test("a change that meets another one waits for its end, and is answered with what is so then", async () => {
+test("a change that conflicts with a running one waits for it, and sees the resulting state", async () => {
   await withWorld({}, async (world) => {
     await world.client.mkdir("/models/gone", { recursive: true });
     const store = world.cluster.store("/models");
@@ -82,7 +82,7 @@ test("an empty file has no bytes and asks no worker for them", async () => {
   assert.deepEqual(rangesOf(file.descriptor.id), []);
 });
 
-test("a stream that one worker cuts goes on at another at the exact offset", async () => {
+test("a stream that one worker cuts resumes on another at the exact offset", async () => {
   const bytes = randomBytes(8 * MiB);
   cluster.put("/models/cut", bytes);
   const file = await client.open("/models/cut");
@@ -118,7 +118,7 @@ test("an opened file keeps its content when the path gets another one", async ()
   assert.deepEqual(await collect(file.stream()), old);
 });
 
-test("a content that no worker can get any more is reported as gone, soon", async () => {
+test("a content that no worker can fetch any more is promptly reported as gone", async () => {
   cluster.put("/models/gone", "abc");
   const file = await client.open("/models/gone");
   cluster.put("/models/gone", "def");
@@ -127,7 +127,7 @@ test("a content that no worker can get any more is reported as gone, soon", asyn
   assert.equal(String(await collect((await client.open("/models/gone")).stream())), "def");
 });
 
-test("a busy worker is passed over, and a busy cluster says so with a time to come back", async () => {
+test("a busy worker is skipped, and a busy cluster returns a retry time", async () => {
   const workers = [
     { place: "c/r/z/mine", limits: { readerStreamsMax: 0 } },
     { place: "c/r/z/other", limits: { readerStreamsMax: 1 } },
@@ -188,7 +188,7 @@ test("sequential small reads are served from windows that were read ahead", asyn
   await file.close();
 });
 
-test("what is written can be read, and a second exclusive write is refused", async () => {
+test("a written file can be read, and a second exclusive write is refused", async () => {
   const bytes = randomBytes(3 * MiB);
   async function* pieces(): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < bytes.length; at += 100_000) yield bytes.subarray(at, at + 100_000);
@@ -211,7 +211,7 @@ test("a body that can be sent again is written by another worker when the first 
   });
 });
 
-test("listings, statuses and revisions come back as the masters tell them", async () => {
+test("listings, statuses and revisions are returned as the masters sent them", async () => {
   for (let number = 0; number < 250; number++) cluster.put(`/models/m/f${number}`, String(number));
   const names: string[] = [];
   for await (const status of client.list("/models/m")) names.push(status.path);
@@ -223,7 +223,7 @@ test("listings, statuses and revisions come back as the masters tell them", asyn
   assert.deepEqual(await client.revision("/models/m", revision.commit), revision);
 });
 
-test("without a master the last answers serve, if the client wants that, and bytes still flow", async () => {
+test("without a master, a client that opts in uses cached responses and still reads data", async () => {
   await withWorld({ connect: { staleOnUnavailable: true } }, async (world) => {
     world.cluster.put("/models/x", "abc");
     assert.equal(String(await collect((await world.client.open("/models/x")).stream())), "abc");
@@ -236,7 +236,7 @@ test("without a master the last answers serve, if the client wants that, and byt
   });
 });
 
-test("options that are not served are refused", () => {
+test("unsupported options are refused", () => {
   assert.throws(() => connect({ masters: [] }), failsWith("invalid"));
   assert.throws(() => connect({ masters: ["http://m1:7070"] }), failsWith("invalid"));
   const nowhere = { ca: "none.pem", certificate: "none.pem", key: "none.key" };

@@ -96,7 +96,7 @@ test("a local worker's bytes come without a socket, whole and in ranges, and no 
   assert.deepEqual(takeRanges(), []);
 });
 
-test("a reader that leaves a local stream lets the worker go", async () => {
+test("a reader that abandons a local stream releases the worker's resources", async () => {
   const stopped = Promise.withResolvers<"read to the end" | "let go">();
   await using client = connectWith({
     read: (...args) => {
@@ -117,7 +117,7 @@ test("a reader that leaves a local stream lets the worker go", async () => {
   assert.equal(await stopped.promise, "let go");
 });
 
-test("when the local worker fails midway another one goes on", async () => {
+test("when the local worker fails midway another one continues", async () => {
   await using client = connectWith({
     read: async (file, request, sink) => {
       await ownReader().read(file, { ...request, length: 1000 }, sink);

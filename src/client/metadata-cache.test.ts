@@ -10,12 +10,12 @@ function newCache(limits: ConstructorParameters<typeof MetadataCache>[0]["limits
   return new MetadataCache({ clock: new NodeClock(), limits: { retryAfterMs: 0, ...limits } });
 }
 
-test("as long as a master answers, it is asked", async () => {
+test("a master is always asked while one responds", async () => {
   const cache = newCache();
   for (let answer = 0; answer < 3; answer++) assert.equal(await cache.answer("k", async () => answer), answer);
 });
 
-test("when none answers the last answer serves, and what was never asked fails", async () => {
+test("without a master the last response is used, and an uncached request fails", async () => {
   const cache = newCache();
   await cache.answer("k", async () => 1);
   assert.equal(await cache.answer("k", down), 1);
@@ -37,7 +37,7 @@ test("while the masters are down, two calls in a row do not both wait for them",
   assert.equal(asked, 0);
 });
 
-test("while masters are down, what was never asked fails at once with the last reason", async () => {
+test("while masters are down, an uncached request fails at once with the last reason", async () => {
   const cache = newCache({ retryAfterMs: 60_000 });
   await assert.rejects(cache.answer("k", down));
   let asked = 0;
@@ -65,7 +65,7 @@ test("a master that is back answers the next request itself", async () => {
   assert.equal(await cache.answer("k", async () => 2), 2);
 });
 
-test("what a master says is gone is forgotten, and other errors are the caller's", async () => {
+test("not-found removes the cached entry, and other errors reach the caller", async () => {
   const cache = newCache();
   await cache.answer("k", async () => 1);
   const gone = (): Promise<never> => Promise.reject(new HeadpondError("not-found", "gone"));
@@ -73,7 +73,7 @@ test("what a master says is gone is forgotten, and other errors are the caller's
   await assert.rejects(cache.answer("k", down), (error: unknown) => isHeadpondError(error, "unavailable"));
 });
 
-test("it keeps no more answers and no more weight than its limits", async () => {
+test("the cache stays within its limits on entries and weight", async () => {
   const cache = newCache({ entriesMax: 3, weightMax: 10 });
   for (const key of ["a", "b", "c", "d"]) await cache.answer(key, async () => key);
   assert.equal(cache.size, 3);

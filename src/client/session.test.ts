@@ -122,7 +122,7 @@ function setUp(): {
   return { clock, masters, session, mkdir };
 }
 
-test("every change gets a number of its own, in one session, and may be sent again", async () => {
+test("every change gets its own sequence number in one session, and can be resent", async () => {
   const { masters, mkdir } = setUp();
   const changes = ["/a", "/b", "/c"].map((path) => mkdir(path));
   await settled();
@@ -139,7 +139,7 @@ test("every change gets a number of its own, in one session, and may be sent aga
   await Promise.all(changes);
 });
 
-test("the mark moves only over answers without a gap", async () => {
+test("the watermark advances only over contiguous responses", async () => {
   const { masters, mkdir } = setUp();
   const changes = ["/a", "/b", "/c"].map((path) => mkdir(path));
   await settled();
@@ -208,7 +208,7 @@ test("after a long pause the session is checked before a change is risked on it"
   await second;
 });
 
-test("without a master a change fails as not done, and the next attempt opens the session", async () => {
+test("without a master a change fails as not applied, and the next attempt opens the session", async () => {
   const { masters, mkdir } = setUp();
   masters.reachable = false;
   await assert.rejects(
@@ -251,7 +251,7 @@ test("a cancelled wait for a session is over at once", async () => {
   await assert.rejects(change, (error: unknown) => isHeadpondError(error, "cancelled") && error.outcome === "none");
 });
 
-test("the mark is always the longest settled stretch, whatever the order of answers", async () => {
+test("the watermark is always the longest settled prefix, whatever the order of responses", async () => {
   const seed = Date.now() % 2 ** 31;
   const random = new Random(seed);
   console.log(`seed ${seed}`);

@@ -34,13 +34,13 @@ const region = worker("region", "c/r/z2/other");
 const far = worker("far", "d/r/z/other");
 const all = [far, region, near, mine];
 
-test("the own host comes first, then holders by nearness, then the others by nearness", () => {
+test("workers are ordered: the local host, then holders by distance, then the others by distance", () => {
   assert.deepEqual(order({ workers: all }), ["mine", "near", "region", "far"]);
   assert.deepEqual(order({ workers: all, holders: ["far"] }), ["mine", "far", "near", "region"]);
   assert.deepEqual(order({ workers: all, holders: ["far", "region"] }), ["mine", "region", "far", "near"]);
 });
 
-test("a preferred worker comes before all, one that just failed after all", () => {
+test("a preferred worker comes first, and one that just failed comes last", () => {
   assert.deepEqual(order({ workers: all, preferred: "far" })[0], "far");
   assert.deepEqual(order({ workers: all, avoided: ["mine"] }), ["near", "region", "far", "mine"]);
 });

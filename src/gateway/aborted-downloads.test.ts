@@ -11,7 +11,7 @@ const refusal = (cause: unknown): HeadpondError =>
   new HeadpondError("unavailable", "the last block was not released", { cause, details: { heldBack: true } });
 const died = refusal(new HeadpondError("unavailable", "cut"));
 
-test("who comes back for the rest of a refused content is given the whole, for an hour; others get their ranges", async () => {
+test("a client that resumes a refused download gets the whole file for an hour, and other clients get their ranges", async () => {
   const clock = new ManualClock();
   const refused = new AbortedDownloads(clock);
   const rest = { range: "bytes=10485760-", host: "x" };

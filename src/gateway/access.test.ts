@@ -56,7 +56,7 @@ const bearer = (token: string): Record<string, string> => ({ authorization: `Bea
 const get = (url: string, token?: string, headers: Record<string, string> = {}): Promise<Response> =>
   fetch(url, { headers: { ...(token === undefined ? {} : bearer(token)), ...headers } });
 
-test("files: who may read reads, who shows nothing is asked for a token, and to others nothing is there", async () => {
+test("files: permitted callers read, anonymous ones are asked for a token, and others get not-found", async () => {
   const open = `${world.files}/models/acme/open/config.json`;
   assert.equal(await (await get(open, reader)).text(), "acme/open");
   assert.equal(await (await get(`${world.files}/models/public/demo/config.json`)).text(), "public/demo");
@@ -89,7 +89,7 @@ test("files: a path that is spelt otherwise is the same path", async () => {
   }
 });
 
-test("files: listings name what the caller may see, and the way to it", async () => {
+test("files: listings show only visible entries and their ancestors", async () => {
   const names = async (path: string, token?: string): Promise<readonly string[]> => {
     const answer = await get(`${world.files}${path}?format=json`, token);
     assert.equal(answer.status, 200, path);
@@ -182,7 +182,7 @@ test("both Hub and cluster permissions apply on every gateway", async () => {
   for (const { headers } of hub.requestsOf({})) assert.doesNotMatch(headers.authorization ?? "", /hp_/);
 });
 
-test("an alias of a model of the Hub opens nothing that the Hub keeps from a caller", async () => {
+test("an alias of a Hub model gives no access that the Hub denies", async () => {
   const both = `${reader}+${hub.tokens.good}`;
   // The first request mounts the Hub.
   await get(`${world.hub}/acme/free/resolve/main/config.json`, reader);
@@ -210,7 +210,7 @@ test("an alias of a model of the Hub opens nothing that the Hub keeps from a cal
   await world.client.aliases.remove(disguised);
 });
 
-test("S3: keys of the cluster are good for what their owners may, and the built-in one for nothing", async () => {
+test("S3: access keys have their owners' permissions, and the built-in key has none", async () => {
   const send = (accessKeyId: string, method: string, target: string, body?: string): Promise<S3Answer> =>
     sendSigned(world.s3, method, target, { accessKeyId, ...(body === undefined ? {} : { body }) });
   assert.equal(String((await send("READER", "GET", "/models/acme/open/config.json")).body), "acme/open");

@@ -139,7 +139,7 @@ test("the Hub mirror shows aliases as branches, and knows a version by its commi
   assert.equal(await text(`${hub}/acme/chat/resolve/v2/config.json`), "v2");
 });
 
-test("nothing is changed through an alias, and none is made that leads nowhere or hides something", async () => {
+test("an alias is read-only, and cannot be created if it would dangle or hide a path", async () => {
   const { client } = world;
   const refusals: readonly (readonly [() => Promise<unknown>, string, RegExp])[] = [
     [() => client.remove(alias, { recursive: true }), "invalid", /is an alias and leads to/],

@@ -97,7 +97,7 @@ test("a range past the end gets 416 with the size", async () => {
   assert.equal((await send("GET", "/models/a/empty")).headers["content-length"], "0");
 });
 
-test("conditions are judged by etag first and date second", async () => {
+test("conditions are evaluated by etag first and date second", async () => {
   const path = "/models/a/config.json";
   const date = new Date(1_700_000_001_000).toUTCString();
   const earlier = new Date(1_600_000_000_000).toUTCString();
@@ -149,7 +149,7 @@ test("a name with spaces, emoji and markup is served, listed and escaped", async
   assert.ok(!page.includes("<b>.txt"));
 });
 
-test("a directory is listed as JSON or HTML, by what the client takes", async () => {
+test("a directory is listed as JSON or HTML, according to Accept", async () => {
   for (let number = 0; number < 1201; number++) world.cluster.put(`/models/many/f${number}`, "x");
   const answer = await send("GET", "/models/many");
   assert.equal(answer.headers["content-type"], "application/json");
@@ -165,7 +165,7 @@ test("a directory is listed as JSON or HTML, by what the client takes", async ()
   assert.equal((await send("GET", "/models/many?format=xml")).status, 400);
 });
 
-test("a listing leads tools that mirror web servers to every file, also behind a proxy that takes a prefix away", async () => {
+test("a listing leads tools that mirror web servers to every file, also behind a proxy that strips a prefix", async () => {
   world.cluster.put("/models/deep/er/x:y.bin", "x");
   const prefix = "https://public.example/cache";
   const linksOf = async (target: string, headers: Record<string, string>): Promise<string[]> => {
@@ -191,7 +191,7 @@ test("a listing leads tools that mirror web servers to every file, also behind a
   assert.equal(json.headers["content-type"], "application/json");
 });
 
-test("what does not exist is 404 with an error document", async () => {
+test("a missing path is 404 with an error document", async () => {
   const { status, body } = await send("GET", "/models/nope");
   assert.equal(status, 404);
   const document = JSON.parse(String(body)) as { code: string; outcome: string; retryable: boolean };
@@ -220,7 +220,7 @@ test("a PUT with if-match replaces only the content that it names", async () => 
   assert.equal((await put("*", "fourth")).status, 201);
 });
 
-test("a PUT that cannot be done as asked is refused whole", async () => {
+test("an unsupported PUT is refused without any effect", async () => {
   assert.equal(
     (await send("PUT", "/models/put/y", { "if-unmodified-since": new Date().toUTCString() }, "a")).status,
     501,
@@ -238,14 +238,14 @@ test("other methods are refused and the allowed ones named", async () => {
   assert.equal(headers.allow, "GET, HEAD, PUT");
 });
 
-test("a body that breaks behind its status is cut, never ended as if it were whole", async () => {
+test("a body that fails after its status was sent is aborted, never ended as if complete", async () => {
   world.cluster.put("/models/a/breaks", randomBytes(5 * MiB), { sha256: true });
   const store = world.cluster.store("/models");
   store.inject({ operation: "read", key: "a/breaks", times: 1, fault: { kind: "flip", atByte: 7 } });
   await assert.rejects(send("GET", "/models/a/breaks"), /aborted|ECONNRESET/);
 });
 
-test("a content that its store has changed by the time it is read, again and again, is 410", async () => {
+test("a content that keeps changing in its store before it is read returns 410", async () => {
   world.cluster.put("/models/a/restless", "x");
   const store = world.cluster.store("/models");
   const heal = store.inject({ operation: "read", key: "a/restless", fault: { kind: "change", afterBytes: 0 } });

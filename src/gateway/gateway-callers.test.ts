@@ -43,7 +43,7 @@ test("a revoked permission or token takes effect in the stated time, even under 
   await assert.rejects(async () => callers.find(alice), { code: "unauthenticated" });
 });
 
-test("a wrong token is not asked for again and again, and counts a second after it was made", async () => {
+test("a wrong token is cached as invalid, and a new token is accepted within a second", async () => {
   const bob = { token: "hp_b_secret" };
   for (let i = 0; i < 100; i++) await assert.rejects(async () => callers.find(bob), { code: "unauthenticated" });
   assert.equal(policy.asked, 1);
@@ -77,7 +77,7 @@ test("while no master is reachable the last decision holds, and unknown callers 
   await assert.rejects(async () => callers.find({}), { code: "unavailable" });
 });
 
-test("while no master can be reached and access was off, who comes for the first time is let in, too", async () => {
+test("while no master is reachable and access control was off, new callers are admitted too", async () => {
   policy.isOn = false;
   await callers.find({});
   policy.trouble = new HeadpondError("unavailable", "no master can be reached");
@@ -100,7 +100,7 @@ test("an unreachable token issuer does not leave a gateway open once access cont
   await assert.rejects(async () => callers.find({ token: "eyJ.of.pod" }), { code: "unavailable" });
 });
 
-test("a token that was taken back is not good again when the masters go away", async () => {
+test("a revoked token stays invalid when the masters become unreachable", async () => {
   await callers.find(alice);
   policy.takeBack(alice.token);
   await clock.advance(knownMs);

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AddressGuard, isLinkLocalOrMetadata } from "./address-guard.ts";
 
-test("link-local addresses and metadata services are known in each way that they are written", () => {
+test("link-local addresses and metadata services are recognized in every spelling", () => {
   const hostOf = (host: string): string => new URL(`http://${host}/`).hostname.replace(/^\[|\]$/g, "");
   for (const host of [
     "169.254.169.254",

@@ -21,7 +21,7 @@ function logWith(limits: Partial<AuditLimits> = {}, disk = new MemoryDisk()) {
   return { disk, clock, log };
 }
 
-test("what was recorded is found by caller, target and refusal, also after a restart", async () => {
+test("recorded entries are found by caller, target and refusal, also after a restart", async () => {
   const { disk, log } = logWith();
   log.record(removal);
   log.record({ ...removal, caller: "bob", outcome: "denied", target: '/models/"b"\n{}' });
@@ -40,7 +40,7 @@ test("what was recorded is found by caller, target and refusal, also after a res
   await next.close();
 });
 
-test("the same read is recorded once in a while, changes each time", async () => {
+test("a repeated read is recorded periodically, and a change every time", async () => {
   const { clock, log } = logWith({ repeatMs: 1000 });
   const read = { ...removal, action: "open", isRead: true };
   for (let port = 1; port < 5; port++) log.record({ ...read, from: `10.0.0.1:${port}` });

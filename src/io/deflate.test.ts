@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { deflate, inflate } from "./deflate.ts";
 
-test("bytes come back as they were; damaged ones and too many are refused", () => {
+test("bytes survive a round trip, and damaged or oversized input is refused", () => {
   const bytes = Buffer.from("worker-1.fleet.internal:7080\n".repeat(1000));
   const small = deflate(bytes);
   assert.ok(small.length < bytes.length / 20);

@@ -23,7 +23,7 @@ test("a process reports how long it stalled since the last sample, and what it u
   assert.ok(valueOf("headpond_process_resident_memory_bytes") > 1e6);
 });
 
-test("what only grows is a counter by name and by type, also when it is counted elsewhere", async () => {
+test("a monotonic value is a counter by name and by type, also when it is counted elsewhere", async () => {
   const metrics = new Metrics();
   let hits = 2;
   metrics.total("headpond_test_hits_total", "Hits.", () => hits);

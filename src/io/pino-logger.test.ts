@@ -29,7 +29,7 @@ test("a line is one JSON object with time, level, message and the fields of all 
   });
 });
 
-test("fields that sound secret are replaced at any depth, in children, too", () => {
+test("fields with secret-like names are replaced at any depth, in children, too", () => {
   const { logger, lines } = capture();
   logger.child({ accessKey: "AAA" }).info("mounted", {
     options: { secretAccessKey: "BBB", nested: [{ apiToken: "CCC", Authorization: "DDD" }] },

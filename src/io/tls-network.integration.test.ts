@@ -41,7 +41,7 @@ function sign(authority: Authority | undefined, name: string, alternatives?: str
   return authority.sign(name, alternatives);
 }
 
-test("bytes go both ways between who has a certificate and who trusts it, by name and by address", {
+test("bytes flow both ways between a server and a client that trusts it, by name and by address", {
   skip,
 }, async () => {
   const listener = await echo(new TlsNetwork(sign(ours, "localhost")));
@@ -53,7 +53,7 @@ test("bytes go both ways between who has a certificate and who trusts it, by nam
   await listener.close();
 });
 
-test("a certificate of another authority, or for another name, is refused", { skip }, async () => {
+test("a certificate of another CA, or for another name, is refused", { skip }, async () => {
   const listener = await echo(new TlsNetwork(sign(ours, "localhost")));
   const { port } = listener.address;
   const distrusting = new TlsNetwork({ ca: others?.certificate });
@@ -68,7 +68,7 @@ test("a certificate of another authority, or for another name, is refused", { sk
   await elsewhere.close();
 });
 
-test("who is asked for a certificate needs one of the right authority", { skip }, async () => {
+test("a client certificate must come from the trusted CA", { skip }, async () => {
   const own = sign(ours, "localhost");
   const listener = await echo(new TlsNetwork({ ...own, ca: ours?.certificate, asksForCertificates: true }));
   const address = { host: "localhost", port: listener.address.port };

@@ -6,7 +6,7 @@ import { TestMaster } from "../testing/fixtures/master.ts";
 
 const methods = masterService.methods;
 
-test("a master whose state differs from the others' is not ready, says why, and answers nothing from it", async () => {
+test("a master whose state has diverged is not ready, says why, and serves nothing from it", async () => {
   const master = await TestMaster.start();
   try {
     await master.client.call(methods.mkdir, { path: "/a" });

@@ -6,7 +6,7 @@ import { FakeWorker, TestMaster } from "../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 
-test("a cluster that strangers reach says so in its status and on its page, until it knows its callers", async () => {
+test("an exposed cluster reports it in its status and on its page, until access control is on", async () => {
   const master = await TestMaster.start();
   try {
     const warnings = async () => (await master.client.call(methods.clusterStatus, {})).warnings;

@@ -32,7 +32,7 @@ describe("a master in one process", () => {
     assert.deepEqual(holders, []);
   });
 
-  it("loads a model onto all workers, and says succeeded when all of them hold all of it", async () => {
+  it("loads a model onto all workers, and succeeds when it is complete on all of them", async () => {
     const workers = [await FakeWorker.attach(test, { id: "w1" }), await FakeWorker.attach(test, { id: "w2" })];
     const plan = await test.client.call(methods.planLoad, { path: "/m/org", to: "all" });
     assert.deepEqual([plan.files, plan.bytes, plan.originBytes, plan.cachedBytes], [2, 110, 110, 0]);
@@ -56,7 +56,7 @@ describe("a master in one process", () => {
     });
   });
 
-  it("who has the list of workers is not sent it again, until it changes", async () => {
+  it("a caller that has the worker list is not sent it again until it changes", async () => {
     const path = "/m/org/model/config.json";
     const third = await FakeWorker.attach(test, { id: "w3" });
     const { workers, workersTag } = await test.client.call(methods.open, { path });

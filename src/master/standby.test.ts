@@ -162,7 +162,7 @@ class Standby implements AsyncDisposable {
 
 const shared = { mode: 0o644, owner: "root", group: "root", attributes: {}, timeMs: 1000 };
 
-test("a linearizable read at a standby waits for a barrier, and sees what came with it", async () => {
+test("a linearizable read at a standby waits for a barrier, and sees the entries before it", async () => {
   await using standby = await Standby.start();
   const { stat } = standby.master.handlers;
   standby.journal.onBarrier = async () => void standby.create("/a");
@@ -172,7 +172,7 @@ test("a linearizable read at a standby waits for a barrier, and sees what came w
   assert.equal(standby.journal.barriers, 1);
 });
 
-test("all reads of one turn share one barrier, which begins after the last of them", async () => {
+test("all reads of one event-loop tick share one barrier, which begins after the last of them", async () => {
   await using standby = await Standby.start();
   const { stat } = standby.master.handlers;
   standby.create("/a");
@@ -192,7 +192,7 @@ test("all reads of one turn share one barrier, which begins after the last of th
   assert.equal(standby.journal.barriers, 2, "a later read has its own");
 });
 
-test("a read whose barrier fails is refused, and not answered with what may be old", async () => {
+test("a read whose barrier fails is refused, not answered from stale state", async () => {
   await using standby = await Standby.start();
   standby.create("/a");
   standby.journal.onBarrier = () => Promise.reject(new HeadpondError("not-leader", "no leader is known"));
@@ -203,7 +203,7 @@ test("a read whose barrier fails is refused, and not answered with what may be o
   });
 });
 
-test("a stale read that no leader can make newer says how old it would be, and how to get it", async () => {
+test("a stale read that no leader can refresh reports the state's age, and how to accept it", async () => {
   await using standby = await Standby.start();
   standby.create("/a");
   standby.journal.onBarrier = () => Promise.reject(new HeadpondError("not-leader", "there is no leader"));
@@ -214,7 +214,7 @@ test("a stale read that no leader can make newer says how old it would be, and h
   await assert.rejects(ask, /may be 7000 ms old, and 10 are allowed: raise maxStaleMs, .*`local`/);
 });
 
-test("a stale read is answered at once within its bound, which it reports; beyond, behind a barrier", async () => {
+test("a stale read within its bound is answered at once and reports its age; otherwise it waits for a barrier", async () => {
   await using standby = await Standby.start();
   const { stat } = standby.master.handlers;
   const { journal } = standby;
@@ -240,7 +240,7 @@ test("a stale read is answered at once within its bound, which it reports; beyon
   assert.equal(journal.barriers, 2);
 });
 
-test("a local read is answered with whatever is there, and its index", async () => {
+test("a local read is answered from the current state, with its index", async () => {
   await using standby = await Standby.start();
   const { stat, open, mounts } = standby.master.handlers;
   standby.create("/a");
@@ -256,7 +256,7 @@ test("a local read is answered with whatever is there, and its index", async () 
   });
 });
 
-test("a listing says once what it is worth, before its rows", async () => {
+test("a listing reports its freshness once, before its rows", async () => {
   await using standby = await Standby.start();
   standby.create("/d/a");
   standby.create("/d/b");
@@ -272,7 +272,7 @@ test("a listing says once what it is worth, before its rows", async () => {
   );
 });
 
-test("below a mount a standby answers what is new enough, and sends the rest to the leader", async () => {
+test("below a mount a standby serves sufficiently fresh entries, and redirects the rest to the leader", async () => {
   await using standby = await Standby.start();
   const { stat, list } = standby.master.handlers;
   const { clock } = standby;
@@ -342,7 +342,7 @@ test("below a mount that is switched as a whole a standby answers while the root
   assert.equal(await ask(), "b");
 });
 
-test("changes, and what only a leader knows, are redirected to the leader, with its term", async () => {
+test("changes and leader-only reads are redirected to the leader, with its term", async () => {
   await using standby = await Standby.start();
   const { handlers } = standby.master;
   const toLeader = { code: "not-leader", outcome: "none", details: { leader: leaderRpc, term: 3 } };
@@ -367,7 +367,7 @@ test("changes, and what only a leader knows, are redirected to the leader, with 
   });
 });
 
-test("a master that was elected and does not lead yet asks for a moment, and denies nothing", async () => {
+test("an elected master that does not lead yet asks callers to retry, and denies nothing", async () => {
   await using standby = await Standby.start();
   standby.journal.leader = "m2";
   standby.journal.leaderAddress = "m2:7070";
@@ -482,7 +482,7 @@ async function attachWorker(standby: Standby): Promise<string[]> {
   return orders;
 }
 
-test("a master that stood by for a while gives the workers their list the moment it leads; before, it orders nothing", async () => {
+test("a long-running standby sends workers their list as soon as it leads, and no orders before", async () => {
   await using standby = await Standby.start();
   const orders = await attachWorker(standby);
   await standby.clock.advance(1000);
@@ -498,7 +498,7 @@ test("a master that stood by for a while gives the workers their list the moment
   assert.deepEqual(orders.splice(0).sort(), ["masters: m1 in 5", "welcome: stands by in 5"]);
 });
 
-test("a master that leads as soon as it has started waits until workers had time to come", async () => {
+test("a master that leads as soon as it has started waits until workers had time to register", async () => {
   await using standby = await Standby.start({ settleMs: 1000 });
   standby.journal.setLeader("m2", 4);
   const orders = await attachWorker(standby);
@@ -527,7 +527,7 @@ test("a standby whose wall clock is hours ahead takes over without it: no TTL en
   assert.ok(ranMs > 40_000 && ranMs < 100_000, `the cluster's time has run for ${ranMs} ms`);
 });
 
-test("a standby refuses by the newest permissions only, and knows what it knew when no leader answers", async () => {
+test("a standby denies only by current permissions, and uses its last ones when no leader responds", async () => {
   await using standby = await Standby.start();
   const { handlers } = standby.master;
   const hash = digestHex("sha256", "secret");

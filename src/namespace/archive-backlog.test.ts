@@ -110,7 +110,7 @@ test("only the first entry can be published, so a late leader cannot put an old 
   assert.deepEqual(Object.fromEntries(world.store), { a: 3, b: 2 });
 });
 
-test("a file that keeps changing has at most two entries, and its oldest version keeps its turn", async () => {
+test("a file that keeps changing has at most two entries, and its oldest version keeps its position", async () => {
   const world = await World.open();
   world.write("log", 1);
   world.write("log", 2);
@@ -166,7 +166,7 @@ test("a small file of another checkpoint is no pointer, and stays ahead of its m
   assert.deepEqual(world.backlog, ["b/config=2", "b/DONE=2", "b/config=3", "a/step/shard=1"]);
 });
 
-test("the next version of a dropped one takes over its age, so that a wait for the file goes on", async () => {
+test("the next version of a dropped one takes over its age, so that a wait for the file continues", async () => {
   const world = await World.open();
   world.write("step/shard", 1, shardBytes);
   for (const content of [1, 2, 3]) for (const name of ["latest", "best"]) world.write(name, content);

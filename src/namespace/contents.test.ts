@@ -101,7 +101,7 @@ class TestContents {
 }
 
 describe("files with the same bytes", () => {
-  it("of one mount are cached under the id of the first, and describe themselves with their own place", async () => {
+  it("of one mount are cached under the id of the first, and describe themselves with their own path", async () => {
     const test = await TestContents.open();
     test.list("/a", { one: "a", two: "b" });
     test.list("/a", { three: "a" });
@@ -138,7 +138,7 @@ describe("files with the same bytes", () => {
     await test.close();
   });
 
-  it("find what only a kept revision still names", async () => {
+  it("find a content that only a retained revision names", async () => {
     const test = await TestContents.open();
     test.directory("/a/model");
     test.list("/a/model", { weights: "a" });

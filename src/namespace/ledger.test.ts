@@ -87,7 +87,7 @@ test("old hours become days and old days months, and no sum changes", async () =
   await harness.close();
 });
 
-test("rows stay few whatever there is: what is beyond the limit is summed up as other", async () => {
+test("the number of rows is bounded, and the excess is summed up as other", async () => {
   const harness = await NamespaceHarness.open("memory");
   const count = 1500;
   const rows = Array.from({ length: count }, (_, i) =>
@@ -110,7 +110,7 @@ test("rows stay few whatever there is: what is beyond the limit is summed up as 
   await harness.close();
 });
 
-test("a report of the future is one of now, and nonsense is refused", async () => {
+test("a report from the future counts as current, and an invalid one is refused", async () => {
   const harness = await NamespaceHarness.open("memory");
   ok(harness.run("record-egress", { reports: [["m", 1]], rows: [row({ hourMs: startMs + dayMs })], timeMs: startMs }));
   assert.equal(sums(harness, startMs, startMs + hourMs)[0], 1000);
@@ -121,7 +121,7 @@ test("a report of the future is one of now, and nonsense is refused", async () =
   await harness.close();
 });
 
-test("what is set aside stands until it is replaced", async () => {
+test("a reservation stays until it is replaced", async () => {
   const harness = await NamespaceHarness.open("memory");
   const aside = { budget: "b", meter: "m", periodMs: startMs, amount: 7 };
   ok(harness.run("record-egress", { reports: [], rows: [], aside: [aside] }));

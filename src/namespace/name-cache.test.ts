@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { NameCache } from "./name-cache.ts";
 import { hashName } from "./name-filter.ts";
 
-test("names are guessed again, also after the cache has grown to hold them", () => {
+test("names are found, also after the cache has grown", () => {
   const cache = new NameCache(2 ** 16);
   const count = 10_000;
   for (let i = 1; i <= count; i++) cache.set(hashName(i % 100, `file-${i}`), i);
@@ -16,7 +16,7 @@ test("names are guessed again, also after the cache has grown to hold them", () 
   assert.ok(found > count * 0.9, `${found} of ${count}`);
 });
 
-test("of more names than there are slots for the newest ones are guessed, the oldest not at all", () => {
+test("with more names than slots, the newest are found and the oldest are not", () => {
   const cache = new NameCache(4);
   for (let i = 1; i <= 5; i++) cache.set(8 * i, i);
   assert.deepEqual(
@@ -35,7 +35,7 @@ test("a name that is set again is new again, and has one slot", () => {
   assert.equal(cache.get(24), 3);
 });
 
-test("a name that was never set is not guessed", () => {
+test("a name that was never set is not found", () => {
   assert.equal(new NameCache(4).get(hashName(1, "a")), 0);
 });
 

@@ -27,13 +27,13 @@ async function filled(recursive: boolean): Promise<{ readonly digest: string; re
   return { digest, answers };
 }
 
-test("a plain create gives the same state and answers as one that goes the long way", async () => {
+test("a plain create gives the same state and results as the general path", async () => {
   const [plain, long] = [await filled(false), await filled(true)];
   assert.deepEqual(plain.answers, long.answers);
   assert.equal(plain.digest, long.digest);
 });
 
-test("in a directory that is not remembered, or whose name was removed just now, too", async () => {
+test("a plain create also matches the general path in an uncached or just removed directory", async () => {
   const digests = [];
   for (const recursive of [false, true]) {
     const harness = await NamespaceHarness.open("memory");

@@ -34,7 +34,7 @@ test("a log of the first release gives the state that it gave there", async () =
   await harness.close();
 });
 
-test("a checkpoint of the first release opens, and goes on at the newest feature level", async () => {
+test("a checkpoint of the first release opens, and continues at the newest feature level", async () => {
   const harness = await NamespaceHarness.open("lmdb");
   const path = harness.path("checkpoint");
   await writeFile(path, await released("checkpoint-4815cb3"));

@@ -68,7 +68,7 @@ class TestRoots {
 }
 
 describe("a mount that shows another root of its store", () => {
-  it("shows it at once and empty, and unchanged files keep what is cached of them", async () => {
+  it("shows it at once and empty, and unchanged files keep their cached blocks", async () => {
     const test = await TestRoots.open();
     test.list({ config: "a", weights: "b" });
     const [config, weights] = [test.id("/m/config"), test.id("/m/weights")];
@@ -83,7 +83,7 @@ describe("a mount that shows another root of its store", () => {
     await test.close();
   });
 
-  it("leaves what readers know for a while, and then only what is used", async () => {
+  it("retains the old root for readers for a while, and then only what is in use", async () => {
     const test = await TestRoots.open();
     test.list({ config: "a", weights: "b", sub: "/" });
     test.list({ deep: "d" }, { directory: "/m/sub" });
@@ -104,7 +104,7 @@ describe("a mount that shows another root of its store", () => {
     await test.close();
   });
 
-  it("keeps what its own directory was given", async () => {
+  it("keeps the settings of its own directory", async () => {
     const test = await TestRoots.open();
     test.list({ config: "a" });
     const { createdMs } = test.namespace.stat("/m" as Path);
@@ -171,7 +171,7 @@ describe("a mount that shows another root of its store", () => {
     await test.close();
   });
 
-  it("takes in nothing that was listed below another root", async () => {
+  it("ignores listings from another root", async () => {
     const test = await TestRoots.open();
     const began = test.namespace.version;
     const { inodeId: directoryInodeId } = test.namespace.stat("/m" as Path);
@@ -187,7 +187,7 @@ describe("a mount that shows another root of its store", () => {
     await test.close();
   });
 
-  it("lists to the end what was there when a listing began", async () => {
+  it("completes a listing with the entries that existed when it began", async () => {
     const test = await TestRoots.open();
     const files = Object.fromEntries(Array.from({ length: 9 }, (_, i) => [`f${i}`, "a"]));
     test.list({ ...files, sub: "/" });
@@ -205,7 +205,7 @@ describe("a mount that shows another root of its store", () => {
     await test.close();
   });
 
-  it("is read-only, holds no other mounts, and stands still when the root is the same", async () => {
+  it("is read-only, holds no other mounts, and does not change when the root is the same", async () => {
     const test = await TestRoots.open();
     assert.equal(code(test.shell.create("/m/x")), "read-only");
     assert.equal(code(test.shell.mount("/m/inner")), "invalid");

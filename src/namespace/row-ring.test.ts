@@ -40,7 +40,7 @@ test("a row is found by its id until newer ones needed its space, and never anot
   assert.ok(found > 1000, `only ${found} were found`);
 });
 
-test("rows that must stay are not overwritten: there is no space then, and again once they may go", () => {
+test("rows that must stay are not overwritten, and their space is reused once they are released", () => {
   const ring = new RowRing(1024);
   const first = put(ring, 1, "kept");
   ring.keepFrom(first);

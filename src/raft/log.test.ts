@@ -49,7 +49,7 @@ test("a log is up to date by its last term, then by its length", () => {
   assert.equal(log.isUpToDate(99, 2), false);
 });
 
-test("a vote may be asked for while a snapshot replaces the storage: what was acknowledged counts until it is in", () => {
+test("a vote during a snapshot installation is judged by the acknowledged log until the snapshot is installed", () => {
   const { log, disk } = logOf(1, 1, 3);
   const point = { index: 9, term: 4, configuration: configurationOf(["1"]) };
   disk.install({ point, state: 0 });
@@ -61,7 +61,7 @@ test("a vote may be asked for while a snapshot replaces the storage: what was ac
   assert.deepEqual([log.lastIndex, log.lastTerm], [9, 4]);
 });
 
-test("what contradicts a committed entry ends the process", () => {
+test("an entry that contradicts a committed one ends the process", () => {
   const { log } = logOf(1, 1, 1);
   log.commitTo(2);
   assert.throws(() => log.merge([entry(2, 2)]), { name: "AssertionError", message: /up to 2 is committed/ });
@@ -94,7 +94,7 @@ test("entries are applied when they are committed and durable here, one batch af
 
 const seed = Math.floor(Math.random() * 2 ** 32);
 
-test(`hazard 4: what counts as stable is what is on the disk, whatever is written, cut and written again (seed ${seed})`, () => {
+test(`hazard 4: the stable log matches the disk under any writes and truncations (seed ${seed})`, () => {
   const random = new Random(seed);
   for (let round = 0; round < 300; round++) {
     const { log, disk } = logOf(1, 1);

@@ -63,7 +63,7 @@ test("a removed member keeps its description, and gets a new one when it returns
   assert.deepEqual(changed(without, [{ type: "add-learner", id: "c", member: moved }]).members["c"], moved);
 });
 
-test("impossible changes are refused with what is wrong", () => {
+test("impossible changes are refused with the reason", () => {
   const refused = (changes: MembershipChange[], message: RegExp): void => {
     assert.throws(() => changed(three, changes), { code: "invalid", message });
   };
@@ -126,7 +126,7 @@ test("hazard 19: truncation, a snapshot and forgetting leave the right configura
   assert.deepEqual([membership.current, membership.at(19)], [three, undefined]);
 });
 
-test("who is on its way out may stand until that is committed", () => {
+test("a member being removed may campaign until its removal is committed", () => {
   const membership = new Membership([{ index: 0, configuration: three }]);
   membership.append(5, changed(three, [{ type: "remove", id: "a" }]));
   membership.append(6, configurationOf(["b", "c"]));

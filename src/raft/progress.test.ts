@@ -40,7 +40,7 @@ test("hazard 22: a member that has everything is not left probing", () => {
   assert.equal(progress.state, "replicate");
 });
 
-test("hazard 25: rejections of what is known to be there, and doubled ones, change nothing", () => {
+test("hazard 25: stale and duplicate rejections change nothing", () => {
   const progress = new Progress(8, 0, limits);
   progress.acknowledged(7, 1);
   assert.equal(progress.rejected(7, 3), false);
@@ -52,7 +52,7 @@ test("hazard 25: rejections of what is known to be there, and doubled ones, chan
   assert.equal(progress.rejected(9, 8), false);
 });
 
-test("acknowledgements that come late take nothing back", () => {
+test("late acknowledgements do not lower the match index", () => {
   const progress = new Progress(8, 0, limits);
   assert.equal(progress.acknowledged(9, 1), true);
   assert.equal(progress.acknowledged(4, 1), false);

@@ -71,7 +71,7 @@ test("two members with the same inputs do the same", () => {
   assert.deepEqual(play(), play());
 });
 
-test("an answer to a read of an earlier life of a member answers none of this life", () => {
+test("a read response for an earlier incarnation of a member completes no read of the current one", () => {
   const heartbeat: Message = { type: "heartbeat", from: "2", to: "1", term: 1, round: 1, commit: 0, sentAtMs: 5 };
   const disk = new RaftDisk(two);
   const ask = (seed: number): { raft: Raft; read: Message } => {
@@ -170,7 +170,7 @@ test("entries that are being loaded are sent when they are there, and the others
 });
 
 for (const inflightMessages of [1, 2, 8, 64]) {
-  test(`hazard 28: with at most ${inflightMessages} appends under way no command waits for more than two flushes`, () => {
+  test(`hazard 28: with at most ${inflightMessages} appends in flight no command waits for more than two flushes`, () => {
     const disk = new RaftDisk(two);
     const leader = start("1", { disk, limits: { inflightMessages } });
     const flushMs = 10;

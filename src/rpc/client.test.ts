@@ -189,7 +189,7 @@ test("a call waiting for a connection ends at its deadline, with nothing sent", 
   await listener.close();
 });
 
-test("when the connection breaks, requests that were sent are unknown and those that were not are none", async () => {
+test("when the connection breaks, sent requests have an unknown outcome, and unsent ones had no effect", async () => {
   let sockets: Connection[] = [];
   await using server = await startServer(
     { wait: () => new Promise(() => {}) },

@@ -129,7 +129,7 @@ test("without a hint every master is asked in turn", async () => {
   assert.deepEqual(cluster.asked, [1, 1, 1]);
 });
 
-test("an election is waited out, until the deadline and no longer", async () => {
+test("an election is awaited, until the deadline and no longer", async () => {
   await using cluster = await TestCluster.start(undefined);
   await using client = clusterClient(cluster.addresses);
   await assert.rejects(client.call(add, { to: "a", amount: 1 }, { timeoutMs: 1000 }), {
@@ -172,7 +172,7 @@ test("a caller waiting for masters learns why, and for how long", async () => {
   assert.match(waits[0] ?? "", new RegExp(formatAddress(gone.address)));
 });
 
-test("masters that cannot be reached are passed over", async () => {
+test("masters that cannot be reached are skipped", async () => {
   await using cluster = await TestCluster.start(2);
   await cluster.stop(0);
   await using client = clusterClient(cluster.addresses);
@@ -261,7 +261,7 @@ test("an attempt at a master that hangs is given up, and a read goes to another"
   assert.deepEqual(await client.call(echo, { text: "" }, { readOnly: true }), { text: "m0" });
 });
 
-test("long work is given the time of the whole call, and asked for once", async () => {
+test("a long operation gets the whole call's timeout, and is sent once", async () => {
   let asked = 0;
   await using slow = await startServer({
     echo: async ({ text }) => {
@@ -275,7 +275,7 @@ test("long work is given the time of the whole call, and asked for once", async 
   assert.equal(asked, 1);
 });
 
-test("a leader is not looked for as long as long work may take", async () => {
+test("the search for a leader has a shorter timeout than a long operation", async () => {
   const gone = await startServer({});
   await gone[Symbol.asyncDispose]();
   await using client = clusterClient([gone.address], { limits: { timeoutMs: 100 } });
@@ -327,7 +327,7 @@ test("an answer that no retry would change is given at once", async () => {
   assert.equal(asked, 1);
 });
 
-test("a leader is not looked for as long as long work may take", async () => {
+test("the search for a leader has a shorter timeout than a long operation", async () => {
   const gone = await startServer({});
   await gone[Symbol.asyncDispose]();
   await using client = clusterClient([gone.address], { limits: { timeoutMs: 100 } });
@@ -391,7 +391,7 @@ test("masters that name each other as leader are asked with waits between, until
   assert(asked > 3 && asked < 30, `${asked} attempts`);
 });
 
-test("a stream is opened at the leader; what fails after its first item is the caller's", async () => {
+test("a stream is opened at the leader, and failures after its first item reach the caller", async () => {
   await using cluster = await TestCluster.start(1);
   await using client = clusterClient(cluster.addresses);
   const items: number[] = [];
@@ -407,7 +407,7 @@ test("a stream is opened at the leader; what fails after its first item is the c
   assert.deepEqual(items, [0, 1, 2, 0, 1, 2]);
 });
 
-test("a leader that vanished without a word is given up in time for another", async () => {
+test("a leader that vanished is abandoned in time to find another", async () => {
   const silentable = new SilentableNetwork();
   await using cluster = await TestCluster.start(0);
   await using client = clusterClient(cluster.addresses.slice(0, 1), {
@@ -423,7 +423,7 @@ test("a leader that vanished without a word is given up in time for another", as
   assert.deepEqual(await call, { text: "m0" });
 });
 
-test("a token that changes is asked for again when it is refused, and calls at the same time all go on", async () => {
+test("a refused token is fetched again, and all concurrent calls continue", async () => {
   let good = "first";
   let asked = 0;
   const { server, address } = await startServer({
@@ -454,7 +454,7 @@ test("a token that changes is asked for again when it is refused, and calls at t
   await server.close();
 });
 
-test("a change that may have taken effect is reported so, too, when no newer token can be had", async () => {
+test("a change with an unknown outcome is reported as such also when no newer token is available", async () => {
   let attempts = 0;
   const { server, address } = await startServer({
     add: () => {

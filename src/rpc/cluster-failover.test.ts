@@ -129,7 +129,7 @@ test("a change without a session at a hung leader is unknown as soon as another 
   await rejects;
 });
 
-test("one whose leader hands over is answered by the old leader; it is alive", async () => {
+test("a change without a session is answered by a live leader that hands over", async () => {
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   let answer = (): void => {};
@@ -144,7 +144,7 @@ test("one whose leader hands over is answered by the old leader; it is alive", a
   assert.deepEqual(client.target, { host: "m2", port: 7070 });
 });
 
-test("when a leader hands over no change fails, and those under way take effect once", async () => {
+test("when a leader hands over no change fails, and those in flight take effect once", async () => {
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   const keys: string[] = [];
@@ -175,7 +175,7 @@ test("an old leader that is cut off from the others is left, although it answers
   assert.equal(ledger.master(1).asked, asked, "nobody asks it any more");
 });
 
-test("a client that strayed from its leader to a standby that hangs comes back in a moment", async () => {
+test("a client that moved from its leader to a hung standby returns promptly", async () => {
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   ledger.master(2).hang();
@@ -217,7 +217,7 @@ test("masters that name each other are asked with waits between, until the deadl
   assert.ok(asked >= 6 && asked <= 100, `${asked} attempts`);
 });
 
-test("leaders that come and go lose and repeat nothing", async (t) => {
+test("leader changes lose and repeat nothing", async (t) => {
   const seed = Math.floor(Math.random() * 2 ** 31);
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
@@ -313,7 +313,7 @@ test("a master that joined is known, and followed when it leads; one that was re
   });
 });
 
-test("reads that any master may answer go to all in turn; one that hangs is passed over", async () => {
+test("reads that any master may answer rotate over all masters, and skip a hung one", async () => {
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   const count = async (reads: number): Promise<Record<string, number>> => {
@@ -343,14 +343,14 @@ test("a read of one master by its id is answered by that one, also when it does 
   }
 });
 
-test("what only a leader answers goes to it, also when any master would do", async () => {
+test("leader-only methods go to the leader, also when the caller accepts any master", async () => {
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   for (let n = 0; n < 6; n++) await settled(ledger, client.call(put, { key: "k", text: "k" }, { from: "any" }));
   assert.deepEqual(ledger.log, ["first", "k"]);
 });
 
-test("a client that does not follow asks its master only, listens to none, and takes its word", async () => {
+test("a client that does not follow redirects uses only its own master, and accepts its response", async () => {
   await using ledger = await Ledger.start(3);
   const client = ledger.client({ seeds: ["m2", "m1"], follow: false });
   await assert.rejects(settled(ledger, client.call(put, { text: "x" })), { code: "not-leader" });

@@ -133,7 +133,7 @@ test("damaged bytes throw invalid or decode to something, but never crash or rea
   }
 });
 
-test("a count that lies about the bytes that follow is refused before anything is allocated", () => {
+test("a count that exceeds the remaining bytes is refused before anything is allocated", () => {
   for (const head of [
     [0xdd, 0xff, 0xff, 0xff, 0xff],
     [0xdf, 0x7f, 0xff, 0xff, 0xff],

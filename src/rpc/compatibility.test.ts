@@ -43,7 +43,7 @@ for (const release of ["4815cb3", "354ec92", "942d1c7"]) {
   });
 }
 
-test("a field that another release has elsewhere is read as what it is", () => {
+test("a field that another release has at another position is read correctly", () => {
   const { stat, mounts } = masterService.methods;
   const status = ["/a", "directory", 1, 1, 0, 0o755, "", "", 1, 1, {}, 0, 0, true, false, null, null, null, null, null];
   assert.equal(decoded(stat, [[...status, 7]]).status.childCount, 7);

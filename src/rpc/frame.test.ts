@@ -91,7 +91,7 @@ test("a frame above the limit or too short for its head is refused by its length
   assert.throws(() => parser.push(Buffer.from([0, 0, 0])), { code: "invalid" });
 });
 
-test("frames of one turn leave in one write, and stay while the connection is full", async () => {
+test("frames of one tick leave in one write, and stay while the connection is full", async () => {
   const connection = new FakeConnection();
   const outbox = new Outbox(connection);
   connection.accepts = false;

@@ -29,7 +29,7 @@ test("the leader of the highest term is believed, from any sender and in any ord
   assert.equal(masters.term, 7);
 });
 
-test("who says that it does not lead is not believed to in that term any more, and is in a later one", () => {
+test("a master that denies leading is not considered leader in that term, but can be in a later one", () => {
   const masters = new KnownMasters([at("m1")]);
   masters.note(at("m1"), list("m1", "m1", 5));
   assert.equal(masters.deny(at("m1"), 5), true);

@@ -26,7 +26,7 @@ function writeFrames(outbox: Outbox, count: number): void {
   for (let i = 0; i < count; i++) outbox.emptyFrame(frameKinds.ping, i);
 }
 
-test("few frames of one turn are one write, at the end of the turn", async () => {
+test("a few frames of one tick are one write, at the end of the tick", async () => {
   const connection = new RecordingConnection();
   writeFrames(new Outbox(connection), 63);
   assert.deepEqual(connection.writes, []);
@@ -34,7 +34,7 @@ test("few frames of one turn are one write, at the end of the turn", async () =>
   assert.deepEqual(connection.writes, [63 * frameHeadBytes]);
 });
 
-test("many frames of one turn go out in pieces, so that the other side begins meanwhile", async () => {
+test("many frames of one tick go out in pieces, so that the other side begins meanwhile", async () => {
   const connection = new RecordingConnection();
   writeFrames(new Outbox(connection), 130);
   assert.deepEqual(connection.writes, [64 * frameHeadBytes, 64 * frameHeadBytes]);

@@ -119,7 +119,7 @@ test("a malformed message in a good frame is invalid, and the connection goes on
   client.connection.destroy();
 });
 
-test("what breaks the protocol costs the connection, is logged with its reason, and the server lives on", async () => {
+test("a protocol violation closes the connection and is logged with its reason, and the server continues", async () => {
   const { logger, lines } = recordingLogger();
   await using server = await startServer({}, { logger, limits: { requestFrameBytesMax: 1000 } });
   const breaks: [RegExp, (client: RawClient) => void][] = [
@@ -312,7 +312,7 @@ test("requests beyond the server's limit are overloaded, with the time to wait",
   await client.call(echo, { text: "" });
 });
 
-test("streams that stay open do not take the place of requests, and have a limit of their own", async () => {
+test("open streams do not use request slots, and have their own limit", async () => {
   const never = async function* (): AsyncGenerator<{ count: number }> {
     yield { count: 0 };
     await new Promise(() => {});
@@ -349,7 +349,7 @@ test("streams beyond a connection's limit are refused or wait in the client", as
   await second.return?.();
 });
 
-test("closing finishes what is under way, refuses what is new, and aborts what takes too long", async () => {
+test("closing finishes running requests, refuses new ones, and aborts those that take too long", async () => {
   const aborted: unknown[] = [];
   let finish: (() => void) | undefined;
   await using server = await startServer(
@@ -397,7 +397,7 @@ test("the loss of a connection reaches its handlers", async () => {
   await until(() => aborted === 3 && server.server.requestsUnderWay === 0, "all handlers heard of it");
 });
 
-test("a handler that throws what it should not is answered as internal, and logged", async () => {
+test("an unexpected exception in a handler is returned as internal, and logged", async () => {
   const { logger, lines } = recordingLogger();
   await using server = await startServer(
     {

@@ -31,7 +31,7 @@ async function isLevelWithin(timeMs: number, behindMs: number): Promise<boolean>
   }
 }
 
-test("a learner of a busy cluster is caught up when it keeps pace, though its report is a second old", async () => {
+test("a learner of a busy cluster is caught up when it keeps up, though its report is a second old", async () => {
   assert.equal(await isLevelWithin(10_000, 1000), true);
   assert.equal(await isLevelWithin(10_000, 4000), false);
 });

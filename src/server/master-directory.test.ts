@@ -64,7 +64,7 @@ test("a start removes the unfinished copies of moves, and nothing that an operat
   assert.deepEqual(left.sort(), ["journal", "journal-2026", "journal-old"]);
 });
 
-test("a format that a crash cut short is made again, and never takes what is there for a journal", async () => {
+test("a format that a crash interrupted is repeated, and its leftovers are never taken for a journal", async () => {
   const clock = new NodeClock();
   const segmentBytes = 64 * KiB;
   let isFinished = false;
@@ -83,7 +83,7 @@ test("a format that a crash cut short is made again, and never takes what is the
   }
 });
 
-test("all that a master keeps, its log, checkpoints, state and locks, can be read by its owner only", async () => {
+test("a master's log, checkpoints, state and locks are readable only by their owner", async () => {
   const root = await mkdtemp(join(tmpdir(), "headpond-master-"));
   const clock = new NodeClock();
   try {

@@ -17,7 +17,7 @@ function raft(members: object, more: { readonly id?: string; readonly cluster?: 
   }).config;
 }
 
-test("a local journal and the only founder of a Raft cluster get an id of their own, a new one each time", () => {
+test("a local journal and a single initial Raft member get a new random cluster id each time", () => {
   for (const config of [loadConfig({}).config, raft({ m1: "h1:7072" })]) {
     const [one, two] = [journalOfFirstStart(config), journalToFormat(config, undefined)];
     assert.match(one.clusterId, uuid);
@@ -47,7 +47,7 @@ test("several initial members need one cluster id: the error suggests one, and n
   assert.deepEqual(given, { type: "raft", id: "m1", founders: three, clusterId: suggested[0] });
 });
 
-test("with cluster.id an empty directory is never founded by a start: all disks of a cluster that was there may be gone", () => {
+test("with cluster.id a start never bootstraps an empty directory, because an existing cluster may have lost all disks", () => {
   const local = loadConfig({ file: { cluster: { id: "eu-1" } } }).config;
   for (const config of [raft(three, { cluster: "eu-1" }), raft({ m1: "h1:7072" }, { cluster: "eu-1" }), local]) {
     assert.throws(() => journalOfFirstStart(config), {

@@ -59,7 +59,7 @@ test("a file comes through the I/O threads of three workers whole, also if one o
   );
 });
 
-test("I/O threads that die, again and again, take some requests with them, and neither a load nor a worker", {
+test("repeated I/O thread crashes fail some requests, but neither a load nor a worker", {
   timeout: 120_000,
 }, async () => {
   // Runs in each thread before the thread's own code.

@@ -7,7 +7,7 @@ import { hubSettingsDefault } from "../base/models/hub-settings.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
 import { startMemoryGateways } from "./memory/gateways.ts";
 
-test("without a master, only what cannot change is served", async (t) => {
+test("without a master, only immutable content is served", async (t) => {
   const hub = await startFakeHub();
   const commit = hub.addCommit("acme/m", { "model.gguf": "hub" });
   const settings = { ...hubSettingsDefault, endpoint: hub.endpoint };

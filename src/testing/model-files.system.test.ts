@@ -75,7 +75,7 @@ test("a READY model is an ordinary directory, and load --path says which", async
   });
 });
 
-test("what is freed is free on the disk, and an open file is kept, reported, and freed when it is closed", {
+test("freed files release their disk space, and an open file is kept, reported, and freed when it is closed", {
   timeout: 120_000,
   skip: whyNoMounts(),
 }, async () => {

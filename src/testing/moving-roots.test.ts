@@ -101,7 +101,7 @@ test("while the root moves under readers, each sees files of one commit, and all
   });
 });
 
-test("what is the same in the new commit is not fetched again, and is READY without a load", async () => {
+test("unchanged files of the new commit are not fetched again, and are READY without a load", async () => {
   await withRepository({ sync: "never" }, async ({ cluster, client }) => {
     await (await client.load("/m", { to: "all" })).done();
     const { descriptor } = await client.open("/m/model.safetensors");

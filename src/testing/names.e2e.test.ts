@@ -90,7 +90,7 @@ test("names of every kind are kept as they are or refused by name, through every
       assert.match(loaded.stdout, /left out: 1 objects/);
     });
 
-    await t.test("what a name would do to a terminal is shown, not done", async () => {
+    await t.test("terminal control characters in names are escaped", async () => {
       await client.create("/ring\u0007\u001b[2Jbell");
       const listed = await cluster.run("fs", "ls", "/");
       assert.ok(listed.stdout.includes("ring\\x07\\x1b[2Jbell"), listed.stdout);
@@ -124,7 +124,7 @@ test("names of every kind are kept as they are or refused by name, through every
       }
     });
 
-    await t.test("traps in the encoding of request targets lead nowhere", async () => {
+    await t.test("encoding tricks in request targets reach no other path", async () => {
       const traps: readonly (readonly [target: string | Uint8Array, status: number])[] = [
         ["/models/../etc/passwd", 400],
         ["/models/%2e%2e/%2e%2e/etc/passwd", 400],
@@ -158,7 +158,7 @@ test("names of every kind are kept as they are or refused by name, through every
       assert.equal(doubled.body.toString(), "content of plain.bin");
     });
 
-    await t.test("names that mean something to JavaScript mean nothing here", async () => {
+    await t.test("names that are special in JavaScript are ordinary names", async () => {
       const made = await api(
         "create",
         '{"path":"/proto","attributes":{"__proto__":"a","constructor":"b","toString":"c"}}',

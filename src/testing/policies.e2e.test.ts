@@ -31,7 +31,7 @@ async function download(hub: string): Promise<Readonly<Record<string, string>>> 
   return files;
 }
 
-test("a version is published, READY, what prod is, and left again, without a person", {
+test("a version is published, becomes READY, becomes prod and is retired, all automatically", {
   timeout: 280_000,
 }, async () => {
   await withCluster(

@@ -124,7 +124,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
         await everybodyReads(await readFile(join(store, name)));
       });
 
-      await t.test("a worker that is killed right after the answer takes nothing with it", async () => {
+      await t.test("a worker that is killed right after the answer loses no data", async () => {
         const bytes = random.bytes(sizeBytes);
         await clients[2]?.write(`/models/${name}`, bytes);
         await cluster.workers[2]?.process.stop("SIGKILL");
@@ -133,7 +133,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
         await everybodyReads(bytes);
       });
 
-      await t.test("where copies are asked for they travel while the file is written", async () => {
+      await t.test("requested replicas are transferred while the file is written", async () => {
         await client.replicas("/models/acme/live", { min: 3, max: 3 });
         const copyBytes = 4 * sizeBytes;
         const someRead = (bytes: Uint8Array): Promise<void> =>
@@ -180,7 +180,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
         await someRead(first);
       });
 
-      await t.test("a writer that dies in the middle leaves what was there", async () => {
+      await t.test("a writer that dies in the middle leaves the previous content", async () => {
         const before = await readFile(join(store, name));
         const dying = async function* (): AsyncGenerator<Uint8Array> {
           yield random.bytes(5 * MiB);

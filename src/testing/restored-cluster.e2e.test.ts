@@ -24,7 +24,7 @@ async function read(client: HeadpondClient, path: string): Promise<Buffer> {
   return Buffer.concat(parts);
 }
 
-test("workers go on with their caches after a restore, and what the backup does not know is set aside", {
+test("workers keep their caches after a restore, and set aside files that the backup does not know", {
   timeout: 300_000,
 }, async () => {
   let originReads = 0;

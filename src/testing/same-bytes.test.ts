@@ -105,7 +105,7 @@ test("a store of many repositories is asked for each of them, but not for two re
   });
 });
 
-test("what one store has no more is read where the same bytes lie, to the end", async () => {
+test("a file that its store has lost is read to the end from another store with the same bytes", async () => {
   await withCluster({}, async (cluster, client) => {
     cluster.put("/a/m/model.safetensors", weights, { sha256: true });
     cluster.put("/b/m/model.safetensors", weights, { sha256: true });
@@ -145,7 +145,7 @@ test("a file that is removed leaves the blocks to others with the same bytes, an
   });
 });
 
-test("what a pinned path had before it was replaced is freed", async () => {
+test("the replaced content of a pinned path is freed", async () => {
   const limits = { deadVersions: { graceMs: 20 }, housekeeping: { intervalMs: 10 } };
   await withCluster({ limits }, async (cluster, client) => {
     await client.pin("/a");
@@ -160,7 +160,7 @@ test("what a pinned path had before it was replaced is freed", async () => {
   });
 });
 
-test("what another path has pinned is not freed", async () => {
+test("content that another path has pinned is not freed", async () => {
   await withCluster({}, async (cluster, client) => {
     for (const path of ["/a/one/w.safetensors", "/a/two/w.safetensors"]) cluster.put(path, weights, { sha256: true });
     await load(client, "/a/one");

@@ -16,7 +16,7 @@ type Example = {
   readonly lacks: readonly string[];
 };
 
-test("the examples of the page on semantics end as it says", { timeout: 300_000 }, async () => {
+test("the examples on the semantics page have the documented results", { timeout: 300_000 }, async () => {
   const examples = parseExamples(await readFile(page, "utf8"));
   assert.ok(examples.length > 40, `${examples.length} examples were found`);
   await withCluster(1, async ({ directory, run }) => {

@@ -46,7 +46,7 @@ async function ask(data: string, id: string, ticket?: string, init: RequestInit 
   return response.status;
 }
 
-test("who may read a file reads it from any worker, writes it, and loads move it between workers", async () => {
+test("a permitted caller reads a file from any worker and writes it, and loads move it between workers", async () => {
   for (const { worker } of cluster.workers) {
     await using client = connect({
       masters: cluster.masters,
@@ -69,7 +69,7 @@ test("who may read a file reads it from any worker, writes it, and loads move it
   assert.equal((await job.done()).state, "succeeded");
 });
 
-test("a ticket is good for one content, as it was given, until it expires", async () => {
+test("a ticket is valid only unaltered, for one content, until it expires", async () => {
   const { methods } = masterService;
   const reader = cluster.master.connect("hp_ann_ann");
   const [{ wire }] = cluster.workers as [(typeof cluster.workers)[0]];

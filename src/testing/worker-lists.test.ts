@@ -148,7 +148,7 @@ async function fleetOf(count: number): Promise<{ workers: FollowingWorker[]; lea
   return { workers, leader, standby };
 }
 
-test("what a new leader sends grows like the fleet, not like its square, even if it knows other workers than the old one", async () => {
+test("a new leader's traffic grows linearly with the fleet, even if it knows other workers than the old one", async () => {
   const bytesEach: number[] = [];
   for (const count of [60, 240]) {
     const { workers, leader, standby } = await fleetOf(count);
@@ -170,7 +170,7 @@ test("what a new leader sends grows like the fleet, not like its square, even if
   assert.ok(many < 1.5 * few, `${many} bytes for each of 240 workers, ${few} for each of 60`);
 });
 
-test("a worker that missed changes gets what it lacks, and one that knows nothing the whole list", async () => {
+test("a worker that missed changes gets a delta, and a new worker gets the whole list", async () => {
   const { workers, leader, standby } = await fleetOf(100);
   const away = new FollowingWorker("away");
   await away.follower.follow(
@@ -228,7 +228,7 @@ test("a fleet that registers over seconds gets few lists, each worker as soon as
   leader.close();
 });
 
-test("a new leader waits with its first list as long as workers that it misses come in", async () => {
+test("a new leader delays its first list while missing workers keep registering", async () => {
   const missing = new Set(idsOf(100) as WorkerId[]);
   const leader = new Leader(() => [...missing]);
   leader.lead(1, 1000);

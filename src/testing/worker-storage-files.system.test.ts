@@ -63,7 +63,7 @@ class Written {
   }
 }
 
-test("what is written to workers:// survives the loss of all but one of its copies", {
+test("a workers:// file survives the loss of all but one of its replicas", {
   timeout: 600_000,
 }, async (t) => {
   await withCluster(
@@ -86,7 +86,7 @@ test("what is written to workers:// survives the loss of all but one of its copi
         }
       });
 
-      await t.test("all workers that are to have it get it while it is written", async () => {
+      await t.test("all replicas receive the file while it is written", async () => {
         await client.mkdir("/runs/all");
         await client.replicas("/runs/all", { min: 4, max: 4 });
         const bytes = random.bytes(4 * sizeBytes);
@@ -108,7 +108,7 @@ test("what is written to workers:// survives the loss of all but one of its copi
         assert.ok(copied < 3.1 * bytes.length, `${copied} bytes moved for three copies of ${bytes.length}`);
       });
 
-      await t.test("who copies it is killed in the middle", async () => {
+      await t.test("a worker that copies the file is killed midway", async () => {
         const bytes = random.bytes(4 * sizeBytes);
         const receiving = (index: number): Promise<number> => receivedBytes(cluster, index);
         const before = await Promise.all([0, 1, 2, 3].map(receiving));
@@ -185,7 +185,7 @@ test("what is written to workers:// survives the loss of all but one of its copi
   );
 });
 
-test("a full cluster refuses what it has no space for, and loses nothing of what it has", {
+test("a full cluster refuses new files, and loses none", {
   timeout: 300_000,
 }, async () => {
   const dirs = (index: number, directory: string) => [{ path: `${directory}/worker-${index}`, capacity: "40MiB" }];

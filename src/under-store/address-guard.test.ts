@@ -75,7 +75,7 @@ async function head(uri: string, options: Readonly<Record<string, string>> = {})
   }
 }
 
-test("no kind of store is looked for at a closed address, whether it is named, stands behind a name, or is redirected to", async () => {
+test("no store connects to a blocked address, whether directly, through DNS or by a redirect", async () => {
   const at = (host: string): string => `${host}:${portOf(closed)}`;
   const open = `http://open.test:${portOf(front)}`;
   await head(`${open}/`);

@@ -22,11 +22,11 @@ const cases: readonly (readonly [uri: string, options: Readonly<Record<string, s
   ["file:///srv/models", { place: "aws/us-east-1" }, "aws/us-east-1"],
 ];
 
-test("a store is where its mount says, else where its address says, else on the internet", () => {
+test("a store's location comes from its mount, else from its address, else is the internet", () => {
   for (const [uri, options, spot] of cases) assert.equal(locationOfStore({ uri, options }), spot, uri);
 });
 
-test("a place that is none is refused with what to write", () => {
+test("an invalid location is refused with the correct form", () => {
   const options = { place: "aws/*" };
   assert.throws(() => locationOfStore({ uri: "s3://models", options }), { code: "invalid", message: /cloud\/region/ });
 });

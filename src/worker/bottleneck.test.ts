@@ -4,7 +4,7 @@ import { MachineMeter } from "../io/system/machine-load.ts";
 import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { Bottleneck } from "./bottleneck.ts";
 
-test("the part that is full is named while bytes move, and none of a worker with little to do", () => {
+test("the saturated resource is named while bytes move, and none for a mostly idle worker", () => {
   const clock = new ManualClock();
   const now = {
     thread: 0.1,

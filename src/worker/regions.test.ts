@@ -99,7 +99,7 @@ test("small files leave the origin once for all regions that load them together"
   });
 });
 
-test("what a region holds is read there by the others", async () => {
+test("other regions read a block from the region that caches it", async () => {
   await inRegions(2, async (cluster, [east = [], west = []]) => {
     const { file, bytes } = cluster.addFile(20 * testBlockBytes);
     await load(cluster, [file], east);
@@ -112,7 +112,7 @@ test("what a region holds is read there by the others", async () => {
   });
 });
 
-test("a region that is cut off serves what it holds, and says soon what does not answer", async () => {
+test("a region that is cut off serves cached files, and promptly reports the unreachable source", async () => {
   await inRegions(1, async (cluster, [[east = assert.fail()] = []]) => {
     const held = cluster.addFile(4 * testBlockBytes);
     const absent = cluster.addFile(4 * testBlockBytes);

@@ -17,7 +17,7 @@ test("16 readers on 4 workers read a cold file, and each byte leaves the origin 
   });
 });
 
-test("a range, a suffix and a HEAD are answered as HTTP wants it", async () => {
+test("a range, a suffix and a HEAD are answered as HTTP specifies", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const { file, bytes } = cluster.addFile(3 * testBlockBytes + 100);
@@ -41,7 +41,7 @@ test("a range, a suffix and a HEAD are answered as HTTP wants it", async () => {
   });
 });
 
-test("a worker that is started with the masters of another cluster stands aside, says so, and keeps its cache", async () => {
+test("a worker that is started with another cluster's masters does not join, reports it, and keeps its cache", async () => {
   await withCluster(async (cluster) => {
     const { file, bytes } = cluster.addFile(3 * testBlockBytes);
     const worker = await cluster.addWorker("w1");

@@ -187,7 +187,7 @@ test("two servers of five that hang cost no session, though both are tried", asy
   await ended(server, client);
 });
 
-test("who reaches no server for four thirds of the timeout knows that the session is over", async () => {
+test("a client that reaches no server for four thirds of the timeout considers its session expired", async () => {
   const server = await new ScriptedServer().start();
   const client = await connected(server);
   server.network.partition("client", "zk");
@@ -214,7 +214,7 @@ test("a session that the servers have forgotten is over for ever", async () => {
   assert.equal(server.handshakes.length, 2);
 });
 
-test("after a lost connection watches are set before what has waited is sent", async () => {
+test("after a lost connection, watches are restored before queued requests are sent", async () => {
   const server = await new ScriptedServer().start();
   const client = await connected(server);
   const watching = client.addWatch("/a", "persistent", () => {});
@@ -231,7 +231,7 @@ test("after a lost connection watches are set before what has waited is sent", a
   await ended(server, client);
 });
 
-test("a server of version 3.5 takes a session up again, with its watches", async () => {
+test("a server of version 3.5 resumes a session, with its watches", async () => {
   const server = await new ScriptedServer().start();
   for (const code of [operation.setWatches2, operation.addWatch]) server.unimplemented.add(code);
   const client = await connected(server);
@@ -247,7 +247,7 @@ test("a server of version 3.5 takes a session up again, with its watches", async
   await ended(server, client);
 });
 
-test("a server that takes a session up and refuses its watches is asked more and more rarely", async () => {
+test("a server that resumes a session but refuses its watches is retried with backoff", async () => {
   const server = await new ScriptedServer().start();
   const client = await connected(server);
   const watching = client.get("/a", () => {});
@@ -263,7 +263,7 @@ test("a server that takes a session up and refuses its watches is asked more and
   await ended(server, client);
 });
 
-test("watches that are set again go in requests that a server takes", () => {
+test("restored watches are split into requests within the server's size limit", () => {
   const watches = new Watches();
   const paths = Array.from({ length: 3000 }, (_, n) => `/${String(n).padStart(199, "0")}`);
   for (const path of paths) watches.add("exists", path, () => {});
@@ -313,7 +313,7 @@ test("requests beyond the limit are refused, and those that find no server in ti
   await ended(server, client);
 });
 
-test("paths that no server would take are refused here", async () => {
+test("invalid paths are refused by the client", async () => {
   const server = await new ScriptedServer().start();
   const client = await connected(server);
   for (const path of ["a", "/a/", "//a", "/a/../b", "/a\u0000", "/.", "/🦆"]) {

@@ -190,7 +190,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
       }),
     ));
 
-  test("a server that hangs is left in time, and the session goes on at another", () =>
+  test("a server that hangs is left in time, and the session continues at another", () =>
     using(client(), async (zookeeper) => {
       await zookeeper.create("/hang", undefined, { mode: "ephemeral" });
       const leader = await ensemble.leader();
@@ -247,7 +247,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
       });
     }));
 
-  test("who proves to know the password may read what others may not", async () => {
+  test("a client that authenticates with the password can read protected nodes", async () => {
     const sasl = new DigestMd5({ ...credentials, nonce: randomUUID });
     await using(client({ sasl }), async (zookeeper) => {
       await zookeeper.create("/secret", Buffer.from("s"), { acl: creatorAcl });

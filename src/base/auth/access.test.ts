@@ -8,7 +8,7 @@ const caller = (name: string, more: Partial<Caller> = {}): Caller => ({ name, gr
 const models = parsePath("/models");
 const tiny = parsePath("/models/acme/tiny");
 
-test("a right contains those before it, and reaches everything below its path and nothing beside it", () => {
+test("a permission implies the lower ones, and covers only the subtree of its path", () => {
   const grants = [grant("alice", "load", "/models/acme")];
   const alice = caller("alice");
   assert.ok(mayDo(alice, "read", tiny, grants));
@@ -19,7 +19,7 @@ test("a right contains those before it, and reaches everything below its path an
   assert.ok(!mayDo(caller("bob"), "read", tiny, grants));
 });
 
-test("groups and everyone have rights; a person who is called like a group has none of it", () => {
+test("groups and everyone can have grants, and a user named like a group does not get the group's", () => {
   const grants = [grant("group:research", "read", "/models"), grant("everyone", "read", "/public")];
   assert.ok(mayDo(caller("bob", { groups: ["research"] }), "read", tiny, grants));
   assert.ok(!mayDo(caller("research"), "read", tiny, grants));
@@ -27,7 +27,7 @@ test("groups and everyone have rights; a person who is called like a group has n
   assert.ok(!mayDo(anonymousCaller, "read", tiny, grants));
 });
 
-test("a token that is good for less than its owner never gives more than either", () => {
+test("a scoped token never allows more than its scope or its owner's grants", () => {
   const grants = [grant("alice", "write", "/models")];
   const token = caller("alice", {
     within: [
@@ -44,6 +44,6 @@ test("a token that is good for less than its owner never gives more than either"
   assert.ok(!maySee(token, parsePath("/other"), grants));
 });
 
-test("a part of the cluster may everything", () => {
+test("a cluster node has all permissions", () => {
   assert.ok(mayDo(caller("w1", { isPart: true }), "admin", models, []));
 });

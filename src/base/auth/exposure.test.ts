@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { exposureWarning } from "./exposure.ts";
 
-test("a cluster that strangers reach is warned of as long as it lets them in", () => {
+test("an exposed cluster gets a warning while it admits anonymous callers", () => {
   const open = { isReachable: true, isTlsRequired: false, isAccessOn: false };
   assert.match(exposureWarning(open) ?? "", /OPEN.*read, change and delete everything.*security\.md/);
   assert.match(exposureWarning({ ...open, isAccessOn: true }) ?? "", /PLAIN TEXT.*TLS/);

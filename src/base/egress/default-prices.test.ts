@@ -43,7 +43,7 @@ const published: readonly (readonly [from: string, to: string, dollars: number])
   ["huggingface/hub", "gcp/us-east4", 0],
 ];
 
-test("the defaults give what the clouds' price lists say of pairs of regions", () => {
+test("the defaults match the clouds' price lists for pairs of regions", () => {
   for (const [from, to, dollars] of published) {
     const expected = /^(aws|gcp|azure)\//.test(from) ? dollars / 1.073741824 : dollars;
     assert.ok(Math.abs(price(from, to) - expected) < 0.0001, `${from} > ${to}: ${price(from, to)}, not ${expected}`);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { formatDollars, parseDollarsPerGb, parseLocation, parseLocationPattern, parseRate } from "./price-input.ts";
 
-test("a price is taken as people type it", () => {
+test("common spellings of a price are accepted", () => {
   for (const text of [
     "0.02",
     "$0.02",
@@ -22,7 +22,7 @@ test("a price is taken as people type it", () => {
   assert.equal(parseDollarsPerGb("$0.12/GiB"), 0.111759);
 });
 
-test("a price that makes no sense is refused with the cause", () => {
+test("an invalid price is refused with the cause", () => {
   for (const [text, why] of [
     ["-0.02", /must not be negative/],
     ["NaN", /is not a valid price/],
@@ -35,7 +35,7 @@ test("a price that makes no sense is refused with the cause", () => {
   }
 });
 
-test("a rate is taken in bits and in bytes", () => {
+test("a rate is accepted in bits and in bytes", () => {
   for (const text of ["10Gbit/s", "10 Gbps", "10gbit/s", "10000 Mbit/s", "1.25GB/s", "1.25 GB/s"]) {
     assert.equal(parseRate(text), 1.25e9, text);
   }
@@ -43,7 +43,7 @@ test("a rate is taken in bits and in bytes", () => {
   assert.throws(() => parseRate("0Gbit/s"), { code: "invalid" });
 });
 
-test("a region alone is made whole by its cloud's way of naming, or by the places of the cluster", () => {
+test("a bare region is completed from its cloud's naming scheme or from the cluster's locations", () => {
   assert.equal(parseLocationPattern("us-east-1"), "aws/us-east-1");
   assert.equal(parseLocationPattern("us-central1"), "gcp/us-central1");
   assert.equal(parseLocationPattern("westeurope"), "azure/westeurope");
@@ -53,7 +53,7 @@ test("a region alone is made whole by its cloud's way of naming, or by the place
   assert.throws(() => parseLocationPattern("a", ["x/a", "y/a"]), { code: "invalid", message: /specify one/ });
 });
 
-test("letter case, spaces, other names of clouds and places down to the host do not matter", () => {
+test("letter case, spaces, cloud aliases and host-level locations do not matter", () => {
   assert.equal(parseLocationPattern(" AWS / US-East-1 "), "aws/us-east-1");
   assert.equal(parseLocationPattern("Google/us-*"), "gcp/us-*");
   assert.equal(parseLocationPattern("gcp/us-central1/a/gpu-17"), "gcp/us-central1");
@@ -64,13 +64,13 @@ test("letter case, spaces, other names of clouds and places down to the host do 
     assert.throws(() => parseLocationPattern(text), { code: "invalid" }, text);
 });
 
-test("a place of a store is one place", () => {
+test("a store's location must be a single location", () => {
   assert.equal(parseLocation("us-west-2"), "aws/us-west-2");
   assert.equal(parseLocation("internet"), "internet");
   for (const text of ["aws/*", "*", "aws"]) assert.throws(() => parseLocation(text), { code: "invalid" }, text);
 });
 
-test("dollars are shown as exactly as they say something", () => {
+test("dollars are shown with their significant digits", () => {
   assert.deepEqual([0, 0.0085, 0.02, 0.0186, 1.5, 12345.678].map(formatDollars), [
     "$0.00",
     "$0.0085",

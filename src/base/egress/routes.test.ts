@@ -64,7 +64,7 @@ test("no tree is cheaper", () => {
   }
 });
 
-test("whichever of their sources domains take, they never wait in a circle", () => {
+test("domains never wait in a cycle, whichever sources they use", () => {
   const random = new Random(3);
   for (let round = 0; round < 100; round++) {
     const given = randomCase(random, random.between(2, 10));
@@ -92,7 +92,7 @@ test("after the first choice come other domains by price, none more expensive th
   }
 });
 
-test("the order of the domains changes nothing, and all who ask get one tree", () => {
+test("the order of the domains changes nothing, and all callers get the same tree", () => {
   const random = new Random(5);
   for (let round = 0; round < 20; round++) {
     const given = randomCase(random, random.between(2, 10));
@@ -123,7 +123,7 @@ function blocksByLink(given: Case, blocks: number): Map<string, number> {
   return counts;
 }
 
-test("links of one price share the load, and the origin gives each block once", () => {
+test("links of equal price share the load, and the origin sends each block once", () => {
   for (const count of [2, 3, 4, 5, 8]) {
     const counts = blocksByLink(evenPrices(count, 0.02), 240);
     assert.equal(counts.size, count * count, "each region reads the origin, and takes from each other");
@@ -131,7 +131,7 @@ test("links of one price share the load, and the origin gives each block once", 
   }
 });
 
-test("a region behind a slow link passes on less", () => {
+test("a region behind a slow link forwards less", () => {
   const slow = ["*>cloud/region-0", "cloud/region-0>*"].map((link) => {
     const [from = "", to = ""] = link.split(">");
     return { from, to, dollarsPerGb: 0.02, bytesPerSecond: 1.25e8 };

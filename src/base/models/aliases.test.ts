@@ -11,7 +11,7 @@ test("a model is named by its path, or as at the Hub", () => {
   assert.throws(() => parseModelPath(" ", hubRootDefault), /model name is empty/);
 });
 
-test("an alias is a model, @ and a name that no revision has already", () => {
+test("an alias is a model, @ and a name that is not already a revision", () => {
   assert.deepEqual(splitAlias("/models/acme/chat@prod" as Path), { series: "/models/acme/chat", name: "prod" });
   assert.deepEqual(splitAlias("/models/a@b@eu-1" as Path), { series: "/models/a@b", name: "eu-1" });
   for (const path of ["/models/acme/chat", "/models/@prod", "/models/chat@", "/models/chat@main", "/models/chat@a b"])
@@ -22,7 +22,7 @@ test("an alias is a model, @ and a name that no revision has already", () => {
     );
 });
 
-test("who goes back twice goes back further, and not forth again", () => {
+test("a second rollback goes further back instead of undoing the first", () => {
   const path = "/models/acme/chat@prod" as Path;
   const version = (name: string): ModelVersion => ({ path: `/models/acme/chat/${name}` as Path });
   const history: AliasSwitch[] = [];

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { belongsToModel } from "./model-files.ts";
 
-test("what belongs to a model are its files, also those of Git that the Hub shows", () => {
+test("a model's files include the Git files that the Hub shows", () => {
   for (const path of [
     "model.safetensors",
     "/models/acme/tiny/onnx/model.onnx",
@@ -24,7 +24,7 @@ test("what belongs to a model are its files, also those of Git that the Hub show
   }
 });
 
-test("what clients, version control and copies under way leave beside it does not", () => {
+test("files left by clients, version control and unfinished copies are not part of a model", () => {
   const digest = "72b987fd805cfa2b58c4c8c952b274a11bfd5a00";
   for (const path of [
     ".git",

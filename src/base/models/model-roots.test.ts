@@ -9,7 +9,7 @@ function roots(...files: readonly string[]): string[] {
   return [...modelRoots(files as readonly Path[])].sort();
 }
 
-test("a repository is one model, wherever in it the weights lie", () => {
+test("a repository is one model, wherever its weights are", () => {
   const files = ["model_index.json", "unet/a.safetensors", "vae/b.safetensors"].map((name) => `/models/org/sd/${name}`);
   assert.deepEqual(roots(...files), ["/models/org/sd"]);
   const found = modelRoots(files as Path[]);
@@ -26,7 +26,7 @@ test("each commit of the Hub is a model of its own, and its repository is none",
   assert.deepEqual(roots(`${mounted}/a.safetensors`, `${mounted}/onnx/b.onnx`), [mounted]);
 });
 
-test("versions that lie side by side are models of their own, if nothing beside them is needed", () => {
+test("sibling versions are separate models if they need no files outside their directories", () => {
   const chat = "/models/acme/chat";
   const versions = [`${chat}/v2/model.safetensors`, `${chat}/v10/unet/a.safetensors`];
   assert.deepEqual(roots(...versions, `${chat}/README.md`), [`${chat}/v10`, `${chat}/v2`]);
@@ -67,7 +67,7 @@ test("a model has the name that the Hub's clients know, and the Hub's commit", (
   }
 });
 
-test("what trainers leave beside complete versions does not merge them", () => {
+test("trainer output beside complete versions does not merge them", () => {
   const chat = "/models/acme/chat";
   const v1 = [`${chat}/v1/config.json`, `${chat}/v1/model.safetensors`];
   for (const name of ["latest", "zero_to_fp32.py", "tokenizer.json", "training_args.bin", "runs/1/events"]) {

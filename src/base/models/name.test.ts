@@ -30,7 +30,7 @@ test("common spellings mean the same name", () => {
   }
 });
 
-test("what cannot be a repository is a path, but not after hf://", () => {
+test("a name that cannot be a repository is a path, except after hf://", () => {
   for (const path of ["acme", "acme/chat/v12", "acme/my model", "datasets/acme/data"]) {
     assert.deepEqual(parseModelName(path), { kind: "path", path });
   }
@@ -58,7 +58,7 @@ test("any text is refused as invalid, or is printed as a name with the same mean
   fc.assert(fc.property(text, survives), runs);
 });
 
-test("each place in the layouts is read back as what it was made of", () => {
+test("every path in the layouts parses back to its components", () => {
   const isReadBack = (model: string, ref: string, subset: string | undefined): void => {
     const repository = { kind: "model", name: model } as const;
     const directory = directoryOfRepository(repository);

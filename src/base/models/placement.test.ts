@@ -17,7 +17,7 @@ function spread(text: string): string[] {
   );
 }
 
-test("copies go where it says, also in each region by itself", () => {
+test("copies follow the placement, also per region", () => {
   assert.deepEqual(spread("all"), ["4 of w1,w2,w3,w4"]);
   assert.deepEqual(spread(" 2 "), ["2 of w1,w2,w3,w4"]);
   assert.deepEqual(spread("Cloud=aws, region = us-east-1"), ["2 of w1,w2"]);
@@ -29,7 +29,7 @@ test("copies go where it says, also in each region by itself", () => {
   assert.deepEqual(spread("cloud=azure"), []);
 });
 
-test("what is not a valid placement is refused", () => {
+test("an invalid placement is refused", () => {
   for (const text of ["", " ", "0", "-1", "country=de", "region=", "region=a|", "region:two", "2,3", "everywhere"])
     assert.throws(
       () => parseSpread(text),

@@ -4,14 +4,14 @@ import { halfReplaced, indexesAmong, missingFromIndex, missingShard } from "./up
 
 const shards = [1, 2, 3].map((n) => `model-0000${n}-of-00003.safetensors`);
 
-test("weights in several files say by their names how many there are", () => {
+test("shard names give the number of shards", () => {
   assert.equal(missingShard(["config.json", ...shards]), undefined);
   assert.match(missingShard(shards.slice(1)) ?? "", /2 of the 3 files of model.safetensors/);
   assert.match(missingShard(["unet/a-1-of-2.bin", ...shards]) ?? "", /1 of the 2 files of unet\/a.bin/);
   assert.equal(missingShard(["notes-1-of-2.txt", "model.safetensors"]), undefined);
 });
 
-test("an index names what has to be there beside it", () => {
+test("an index names the files that must exist beside it", () => {
   const index = "text_encoder/model.safetensors.index.json";
   assert.deepEqual(indexesAmong(["a.json", index]), [index]);
   const text = { metadata: {}, weight_map: { a: "one.safetensors", b: "two.safetensors" } };
@@ -21,7 +21,7 @@ test("an index names what has to be there beside it", () => {
   assert.equal(missingFromIndex(index, [], there), undefined);
 });
 
-test("weights that are half new and half old belong to no version", () => {
+test("a mix of old and new weights belongs to no version", () => {
   const files = (ids: string) => shards.map((path, i) => ({ path, id: ids[i] ?? "" }));
   assert.match(halfReplaced(files("bba"), files("aaa")) ?? "", /1 of the 3 files of model.safetensors/);
   for (const ids of ["bbb", "aaa"]) assert.equal(halfReplaced(files(ids), files("aaa")), undefined);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { artifactKey, directoryName, gpuName, keyOfDirectory } from "./artifact-key.ts";
 
-test("a GPU has one name, whether people, nvidia-smi or /proc write it", () => {
+test("a GPU has one name, whether it comes from a user, nvidia-smi or /proc", () => {
   const names: readonly (readonly [string, string])[] = [
     ["NVIDIA H100 80GB HBM3", "h100"],
     ["H100", "h100"],
@@ -35,7 +35,7 @@ test("a key is the same in every spelling, and can be read from its directory", 
   assert.equal(keyOfDirectory("lost+found"), undefined);
 });
 
-test("what says nothing is refused with the flag that it came from", () => {
+test("an empty key part is refused with the name of its flag", () => {
   const given = { engine: "vllm", gpu: "h100", layout: "tp1" };
   assert.throws(() => artifactKey({ ...given, engine: "  " }), { code: "invalid", message: /^--engine "  "/ });
   assert.throws(() => artifactKey({ ...given, layout: "../.." }), { message: /^--layout/ });

@@ -74,7 +74,7 @@ async function restore(directories: readonly string[], options: Partial<InstallO
   return install({ manifest, content, directories, replace: false, signal, ...options });
 }
 
-test("a cache comes back with its names, bytes, rights, times and links, and without what was of its machine", async () => {
+test("a cache is restored with its names, bytes, modes, times and links, and without machine-specific files", async () => {
   const root = await cacheOf("vllm", {
     "rank_0_0/model.so": "code",
     "rank_0_0/empty": "",
@@ -135,7 +135,7 @@ test("thousands of small files are two objects", async () => {
   );
 });
 
-test("of machines that save the same set at once one wins, all learn which, and the others leave nothing", async () => {
+test("of concurrent saves of a set one wins, all learn the winner, and the others leave no files", async () => {
   const clients = Array.from({ length: 4 }, () => connect({ masters: cluster.masters }));
   const saved = await Promise.all(
     clients.map(async (each, i) => save([await cacheOf(`cache-${i}`, { kernel: `of machine ${i}` })], `h${i}`, each)),
@@ -152,7 +152,7 @@ test("of machines that save the same set at once one wins, all learn which, and 
   assert.equal(names.length, 2);
 });
 
-test("a set is invisible while it is written, and what a crash would leave expires", async () => {
+test("a set is invisible while it is written, and the leftovers of a crash expire", async () => {
   const { promise: until, resolve: release } = Promise.withResolvers<void>();
   const takeBack = cluster.store("/artifacts").inject({ operation: "write", times: 1, fault: { kind: "wait", until } });
   const saving = save([await cacheOf("vllm", { kernel: "code" })]);
@@ -183,7 +183,7 @@ test("without a mount nothing is created, and the error explains how to add one"
   await assert.rejects(client.stat("/elsewhere"), { code: "not-found" });
 });
 
-test("a save that fails in the middle leaves nothing that anybody sees", async () => {
+test("a save that fails midway leaves nothing visible", async () => {
   const store = cluster.store("/artifacts");
   store.inject({ operation: "write", times: 100, fault: { kind: "error", error: new HeadpondError("denied", "no") } });
   await assert.rejects(save([await cacheOf("vllm", { kernel: "code" })]));
@@ -201,7 +201,7 @@ test("a file that changes while it is read is no part of any set", async () => {
   assert.equal(await setsOf().find(owner, key), undefined);
 });
 
-test("what is there is never mixed with a set: another's files stay, and an older set goes whole", async () => {
+test("a restore never mixes a set with existing files: foreign files stay, and an older set is replaced entirely", async () => {
   await save([await cacheOf("vllm", { kernel: "code" })]);
   const target = await cacheOf("target", { mine: "mine" });
   await assert.rejects(restore([target]), { code: "already-exists", message: /--replace/ });
@@ -217,7 +217,7 @@ test("what is there is never mixed with a set: another's files stay, and an olde
   assert.deepEqual((await readdir(directory)).sort(), ["target", "vllm"]);
 });
 
-test("processes of one machine that restore at once leave one whole directory", async () => {
+test("concurrent restores on one machine leave one complete directory", async () => {
   await save([await cacheOf("vllm", { kernel: "code" })]);
   const copy = join(directory, "copy");
   await Promise.all([restore([copy]), restore([copy]), restore([copy])]);
@@ -225,14 +225,14 @@ test("processes of one machine that restore at once leave one whole directory", 
   assert.deepEqual((await readdir(directory)).sort(), ["copy", "vllm"]);
 });
 
-test("bytes that are not those that were saved are not installed", async () => {
+test("bytes that differ from the saved ones are not installed", async () => {
   const { manifest } = await save([await cacheOf("vllm", { kernel: "code" })]);
   await client.write(`${setsOf().pathOf(owner, key)}/${manifest.id}/content`, Buffer.from("evil"));
   await assert.rejects(restore([join(directory, "copy")]), { code: "corrupt", message: /nothing was installed/ });
   assert.deepEqual(await readdir(directory), ["vllm"]);
 });
 
-test("several directories go back to as many", async () => {
+test("a set of several directories is restored to the same number of directories", async () => {
   await save([await cacheOf("vllm", { a: "1" }), await cacheOf("triton", { b: "2" })]);
   await assert.rejects(restore([join(directory, "x")]), { code: "invalid", message: /from 2 directories/ });
   await restore([join(directory, "x"), join(directory, "y")]);

@@ -46,7 +46,7 @@ test("a manifest that could write, link or run outside of its directory is refus
   }
 });
 
-test("a link may go up at its beginning only, and never above the directory", () => {
+test("a link may have .. only at its start, and never leaves the directory", () => {
   const links: readonly (readonly [string, string, boolean])[] = [
     ["l", "a", true],
     ["d/l", "../a/b", true],

@@ -4,7 +4,7 @@ import { artifactKey } from "./artifact-key.ts";
 import { portOf } from "./compile-caches.ts";
 import { hasParts } from "./load-sets.ts";
 
-test("an engine is asked at the port that its command names, else at its usual one", () => {
+test("an engine is probed at the port that its command names, else at its usual one", () => {
   assert.equal(portOf("vllm-0.12", ["serve", "org/name", "--port", "9000"]), 9000);
   assert.equal(portOf("vllm-0.12", ["serve", "org/name", "--port=9001"]), 9001);
   assert.equal(portOf("vllm-0.12", ["serve", "org/name"]), 8000);

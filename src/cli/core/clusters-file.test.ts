@@ -7,7 +7,7 @@ import { type NamedCluster, parseClusters } from "./clusters-file.ts";
 
 const read = (text: string): readonly NamedCluster[] => parseClusters("/etc/headpond/clusters.yml", parseYaml(text));
 
-test("a cluster is its masters, and how to be let in; files lie beside the one that names them", () => {
+test("a cluster entry has masters and credentials, and its paths are relative to the clusters file", () => {
   const [eu, us] = read(`
 clusters:
   prod-eu:
@@ -34,7 +34,7 @@ clusters:
   assert.equal(us?.timeoutMs, 5000);
 });
 
-test("a list with names says the same as a map", () => {
+test("a list with names is equivalent to a map", () => {
   const text = "clusters:\n  - { name: a, masters: h1 }\n  - name: b\n    masters: [h2]\n";
   assert.deepEqual(read(text), read("clusters:\n  a: { masters: h1 }\n  b: { masters: [h2] }\n"));
 });

@@ -18,7 +18,7 @@ function mastersOf(environment: Readonly<Partial<Record<(typeof names)[number], 
   return new Context({}, new AbortController().signal).masters();
 }
 
-test("a command for one cluster asks none by chance where several are named", () => {
+test("a single-cluster command does not pick a cluster arbitrarily when several are named", () => {
   const several = { HEADPOND_CLUSTERS: "clusters.yaml" };
   assert.throws(() => mastersOf(several), /works on one cluster: select it with --cluster NAME/);
   assert.deepEqual(mastersOf({}), ["localhost:7070"]);

@@ -34,7 +34,7 @@ test("answers of several clusters are one table, and one that did not answer is 
   assert.deepEqual(shown(), ["CLUSTER NAME NO ANSWER", "eu b", "eu d", "ap a", "ap c", missing, "sa -"]);
 });
 
-test("rows that have an order stand in it, whatever cluster they are of", () => {
+test("ordered rows are sorted across clusters", () => {
   const lines = shown((a, b) => a.localeCompare(b));
   assert.deepEqual(lines.slice(1, 5), ["ap a", "eu b", "ap c", "eu d"]);
 });

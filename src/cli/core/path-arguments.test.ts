@@ -24,7 +24,7 @@ const client = {
 const named = (...words: string[]): Promise<readonly string[]> =>
   namedPaths(client, words, new AbortController().signal);
 
-test("patterns stand for what matches, at any depth, and never for hidden names", async () => {
+test("patterns expand to their matches at any depth, excluding hidden names", async () => {
   assert.deepEqual(await named("/m/*/1.json"), ["/m/a/1.json", "/m/b/1.json"]);
   assert.deepEqual(await named("/m/a/*"), ["/m/a/1.json", "/m/a/2.json"]);
   assert.deepEqual(await named("/m/a/.*"), ["/m/a/.hidden.json"]);
@@ -32,12 +32,12 @@ test("patterns stand for what matches, at any depth, and never for hidden names"
   await assert.rejects(named("/m/*.bin"), { code: "not-found", message: "nothing matches /m/*.bin" });
 });
 
-test("a name that has such signs itself is meant as it is, and one without is not asked for", async () => {
+test("an existing name with glob characters is taken literally, and a name without them needs no lookup", async () => {
   assert.deepEqual(await named("/m/b/[x]"), ["/m/b/[x]"]);
   assert.deepEqual(await named("/nowhere"), ["/nowhere"]);
 });
 
-test("signs of regular expressions are plain text in a pattern", () => {
+test("regular expression characters are plain text in a pattern", () => {
   assert.ok(globPattern("a+(b).*").test("a+(b).json"));
   assert.ok(!globPattern("*.json").test("ajson"));
   assert.ok(globPattern("[!a]?").test("bc") && !globPattern("[!a]?").test("ac"));

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { forgetToken, savedToken, savedTokensFile, saveToken } from "./saved-tokens.ts";
 
-test("a kept token is read by its owner only, goes to its own masters only, and is gone when it is forgotten", (context) => {
+test("a saved token is readable only by its owner, is sent only to its own masters, and can be removed", (context) => {
   const directory = mkdtempSync(join(tmpdir(), "headpond-login-"));
   context.after(() => rmSync(directory, { recursive: true }));
   const file = savedTokensFile({ XDG_CONFIG_HOME: directory });
@@ -29,7 +29,7 @@ test("a kept token is read by its owner only, goes to its own masters only, and 
   assert.throws(() => savedToken(["h2:7070"], file), { code: "invalid", message: /log in again/ });
 });
 
-test("who has no home needs none for commands", () => {
+test("commands work without a home directory", () => {
   const file = savedTokensFile({ XDG_CONFIG_HOME: "/dev/null" });
   assert.equal(savedToken(["h1:7070"], file), undefined);
 });

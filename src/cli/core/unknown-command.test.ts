@@ -36,5 +36,5 @@ for (const [line, wanted] of [
   ["models acme/chat acme/tiny", /too many arguments for 'ls'/],
   ["--clusters clusters.yaml models", /unknown option '--clusters'\n\(options go after the command/],
 ] as const) {
-  test(`a wrong command line hears what is meant: ${line}`, async () => assert.match(await saidTo(line), wanted));
+  test(`a wrong command line gets a suggestion: ${line}`, async () => assert.match(await saidTo(line), wanted));
 }

@@ -21,7 +21,7 @@ async function waited(flags: { readonly timeout?: string }): Promise<readonly [o
   return outcome;
 }
 
-test("with --timeout a wait goes on while there is progress, and ends that long after the last", async () => {
+test("with --timeout a wait continues while there is progress, and ends that long after the last", async () => {
   assert.deepEqual(await waited({ timeout: "3s" }), ["job 1: no progress for 3.0 s (--timeout): it continues", 13_000]);
 });
 

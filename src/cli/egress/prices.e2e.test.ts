@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { runCli } from "../../testing/processes/cluster.ts";
 
-test("prices are set as people type them, shown as they count, and taken back", { timeout: 60_000 }, async () => {
+test("prices can be set in common spellings, shown as they apply, and removed", { timeout: 60_000 }, async () => {
   const master = await TestMaster.start();
   await master.mount({ place: "us-east-1" });
   const worker = await FakeWorker.attach(master, { id: "w1", place: "gcp/us-central1/a/gpu-1" });

@@ -12,7 +12,7 @@ function csvRows(rows: EgressStatement["rows"], by: Parameters<typeof csvOf>[1])
   return text.slice(1, -2).split("\r\n");
 }
 
-test("a spreadsheet gets names whole, times that it knows, and no formula", () => {
+test("CSV output has full names, spreadsheet-compatible times, and no formulas", () => {
   assert.deepEqual(csvRows([{ ...sums, period: "2026-12-22T14Z", startMs: 0 }], ["hour"]), [
     "period,bytes,dollars,copyBytes,copyDollars,savedDollars,encodingSavedBytes,encodingSavedDollars,localBytes",
     "2026-12-22 14:00,1500000000,0.135,0,0,-0.135,0,0,0",
@@ -29,7 +29,7 @@ test("a spreadsheet gets names whole, times that it knows, and no formula", () =
   assert.equal(csvRows([], ["place"]).length, 1);
 });
 
-test("what to sum up by is read as people write it", () => {
+test("common spellings of the grouping are accepted", () => {
   assert.deepEqual(parseGroups(" Models, day "), ["model", "day"]);
   assert.deepEqual(parseGroups(""), ["model"]);
   assert.throws(() => parseGroups("week"), { code: "invalid", message: /use mount, model/ });

@@ -10,7 +10,7 @@ import { connect } from "../../client/connect.ts";
 import { withCluster, writeModel } from "../../testing/processes/cluster.ts";
 import { whyNoMounts, withSmallDisk } from "../../testing/processes/small-disk.ts";
 
-test("a tree of links, as the Hub's cache keeps models, is copied with what they lead to; the rest is named", {
+test("a tree of links like the Hub's cache is copied with the links' targets, and skipped entries are named", {
   timeout: 60_000,
 }, async () => {
   await withCluster(1, async (cluster) => {
@@ -67,7 +67,7 @@ test("a copy that does not fit on the local disk fails, and leaves nothing that 
   });
 });
 
-test("what fingers type by habit works: ls -l, du -sh, find -name, cp -R of several, rm -rf, Tab", {
+test("familiar Unix flags work: ls -l, du -sh, find -name, cp -R of several sources, rm -rf, completion", {
   timeout: 120_000,
 }, async () => {
   await withCluster(1, async (cluster) => {

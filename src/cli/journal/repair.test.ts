@@ -18,15 +18,15 @@ function master(id: string, digest: string, digestIndex: number, appliedIndex = 
   };
 }
 
-test("digests of different entries are no difference, however far the masters are", () => {
+test("digests of different entries do not count as divergence, however far apart the masters are", () => {
   assert.equal(compareDigests([master("m1", "aa", 900), master("m2", "bb", 800)]).verdict, "unknown");
 });
 
-test("a master without a digest leaves it open whether all are the same", () => {
+test("agreement is unknown if a master has no digest", () => {
   assert.equal(compareDigests([master("m1", "aa", 900), master("m2", "", 0)]).verdict, "unknown");
 });
 
-test("equal digests at one entry are the same, and one that differs there is found", () => {
+test("equal digests at one entry agree, and a differing one is detected", () => {
   const two = [master("m1", "aa", 900), master("m2", "aa", 900, 950)];
   assert.equal(compareDigests(two).verdict, "same");
   assert.equal(compareDigests([...two, master("m3", "bb", 900)]).verdict, "different");

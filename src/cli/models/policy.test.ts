@@ -5,7 +5,7 @@ import type { PlannedStep } from "../../base/models/policies.ts";
 import type { Place } from "../../base/place.ts";
 import { bytesFreedBy, emptySelectionWarning } from "./policy.ts";
 
-test("a policy is asked about for what it frees itself, not for what others free", () => {
+test("the confirmation of a policy covers only what that policy frees", () => {
   const step = (kind: PlannedStep["kind"], policy: string, bytes: number): PlannedStep => ({
     kind,
     policy,
@@ -20,7 +20,7 @@ test("a policy is asked about for what it frees itself, not for what others free
   assert.equal(bytesFreedBy("new", { steps }), 0);
 });
 
-test("a policy for places without workers is taken, and says so", () => {
+test("a policy for locations without workers is accepted with a warning", () => {
   const workers = [{ id: "w1" as WorkerId, place: "aws/us-east-1/a/h1" as Place }];
   assert.equal(emptySelectionWarning("region=aws/us-east-1", workers), undefined);
   assert.match(emptySelectionWarning("region=us-east1", workers) ?? "", /no worker is there.* in aws\/us-east-1$/);

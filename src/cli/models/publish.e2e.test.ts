@@ -72,7 +72,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.match(results[0]?.stderr ?? "", /1 of the 2 files/);
   });
 
-  await context.test("what cannot become a sound new version is refused before any upload", async () => {
+  await context.test("an invalid new version is refused before any upload", async () => {
     symlinkSync("gone", join(directory, local("broken", model("x")), "tokenizer.json"));
     await client.write("/models/acme/flat/model.onnx", Buffer.from("flat"));
     const before = readdirSync(store, { recursive: true });

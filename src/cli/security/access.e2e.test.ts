@@ -51,7 +51,7 @@ async function refused(words: string, token?: string): Promise<string> {
   return stderr;
 }
 
-test("permissions are turned on while the cluster runs, and hold for commands and bytes", {
+test("permissions are turned on while the cluster runs, and apply to commands and bytes", {
   timeout: 120_000,
 }, async () => {
   const masters = ["--masters", `127.0.0.1:${portBase}`];

@@ -28,7 +28,7 @@ type Listed = {
   readonly mounts: { readonly sealed: number; readonly sealedByOthers: number; readonly plain: number };
 };
 
-test("secrets of mounts are sealed, and their key is changed, while the cluster runs", {
+test("mount secrets are encrypted, and their key is rotated, while the cluster runs", {
   timeout: 240_000,
 }, async (t) => {
   const server = createServer((request, response) => {
@@ -52,7 +52,7 @@ test("secrets of mounts are sealed, and their key is changed, while the cluster 
         assert.deepEqual(await mounts("ls"), { sealed: 0, sealedByOthers: 0, plain: 1 });
 
         await t.test(
-          "one command makes the key and seals what is there; a master that joins gets the key",
+          "one command creates the key and encrypts existing secrets, and a joining master gets the key",
           async () => {
             assert.deepEqual(await mounts("rotate"), { sealed: 1, sealedByOthers: 0, plain: 0 });
             await mount(cluster, "/sealed");
@@ -80,39 +80,30 @@ test("secrets of mounts are sealed, and their key is changed, while the cluster 
           assert.equal(await cluster.ok("fs", "cat", "/sealed/c"), "hello");
         });
 
-        await t.test(
-          "a list of processes shows no secret, and one that is read from standard input is taken",
-          async () => {
-            const words = ["mount", "/typed", uri, "--secret", "authorization", "--option", `sync=always`];
-            const masked = ["--config", "token=wJalrXUtnFEMI"];
-            const environment = { ...process.env, HEADPOND_MASTERS: masters.addresses.join(",") };
-            const running = new ServerProcess("mount", process.execPath, [headpondBin, ...words], environment, {
-              standardInput: true,
-            });
-            const other = new ServerProcess(
-              "mount",
-              process.execPath,
-              [headpondBin, ...words, ...masked],
-              environment,
-              {
-                standardInput: true,
-              },
-            );
-            const shown = (): Promise<string> => readFile(`/proc/${other.pid}/cmdline`, "utf8");
-            t.after(() => Promise.all([running.stop("SIGKILL"), other.stop("SIGKILL")]));
-            // The list is empty for a moment while the kernel starts the program.
-            for (let round = 0, line = ""; !/mount.*typed/.test(line) || line.includes("wJalr"); round++) {
-              assert.ok(round < 1000, `it never hides its secret: ${line}`);
-              await sleep(20);
-              line = await shown();
-            }
-            await other.stop("SIGKILL");
-            running.child.stdin?.end(`${secret}\n`);
-            const [code] = running.hasExited ? [running.child.exitCode] : await once(running.child, "exit");
-            assert.equal(code, 0, running.log);
-            assert.equal(await cluster.ok("fs", "cat", "/typed/a"), "hello");
-          },
-        );
+        await t.test("the process list shows no secret, and a secret can be read from standard input", async () => {
+          const words = ["mount", "/typed", uri, "--secret", "authorization", "--option", `sync=always`];
+          const masked = ["--config", "token=wJalrXUtnFEMI"];
+          const environment = { ...process.env, HEADPOND_MASTERS: masters.addresses.join(",") };
+          const running = new ServerProcess("mount", process.execPath, [headpondBin, ...words], environment, {
+            standardInput: true,
+          });
+          const other = new ServerProcess("mount", process.execPath, [headpondBin, ...words, ...masked], environment, {
+            standardInput: true,
+          });
+          const shown = (): Promise<string> => readFile(`/proc/${other.pid}/cmdline`, "utf8");
+          t.after(() => Promise.all([running.stop("SIGKILL"), other.stop("SIGKILL")]));
+          // The list is empty for a moment while the kernel starts the program.
+          for (let round = 0, line = ""; !/mount.*typed/.test(line) || line.includes("wJalr"); round++) {
+            assert.ok(round < 1000, `it never hides its secret: ${line}`);
+            await sleep(20);
+            line = await shown();
+          }
+          await other.stop("SIGKILL");
+          running.child.stdin?.end(`${secret}\n`);
+          const [code] = running.hasExited ? [running.child.exitCode] : await once(running.child, "exit");
+          assert.equal(code, 0, running.log);
+          assert.equal(await cluster.ok("fs", "cat", "/typed/a"), "hello");
+        });
 
         await t.test("no backup shows a secret, also not one that the journal had in plain text before", async () => {
           const backup = join(cluster.directory, "backup");

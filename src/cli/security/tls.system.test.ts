@@ -93,7 +93,7 @@ async function readModel(options: ConnectOptions): Promise<Uint8Array> {
   }
 }
 
-test("with TLS a model is loaded, read and served as without, and only to whom the authority vouches for", async (context) => {
+test("with TLS a model is loaded, read and served as without, and only to clients that the CA has certified", async (context) => {
   context.after(clearEnvironment);
   const { key: caKey = "" } = await certs("init");
   const machine = await issueFor("node.internal");
@@ -308,7 +308,7 @@ for (const { what, code, complaints } of threadFaults) {
   });
 }
 
-test("three masters replicate by TLS, and one that is killed is no loss", async (context) => {
+test("three masters replicate over TLS, and survive the loss of one", async (context) => {
   context.after(clearEnvironment);
   environmentOf(await readyMade("three"), "require");
   await withMasters(3, async (cluster) => {

@@ -5,7 +5,7 @@ import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { Keeper, type KeeperParts } from "./keeper.ts";
 import { encodeHeader, type MountRecord } from "./mount-state.ts";
 
-test("a keeper looks for its server often at first, and is nearly idle once it has been gone for a while", async () => {
+test("a keeper polls for its server often at first, and is nearly idle after a long absence", async () => {
   const clock = new ManualClock();
   const header = encodeHeader({ options: { timeoutMs: 30_000 } } as MountRecord);
   const calls = { connect: 0, tryLock: 0 };

@@ -12,7 +12,7 @@ test("case, spaces and empty parts do not matter, and later options win", () => 
   });
 });
 
-test("a mount is read-only unless rw is its last word on that, and a writable one is live", () => {
+test("a mount is read-only unless the last of ro and rw is rw, and a writable one is live", () => {
   for (const texts of [[], ["live"], ["rw", "ro"]]) assert.equal(parseMountOptions(texts).writable, false);
   assert.deepEqual(parseMountOptions(["ro,RW,live=off"]), { ...defaultOptions, writable: true, live: true });
 });

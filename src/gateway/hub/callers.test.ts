@@ -24,7 +24,7 @@ function callersWith(say: () => HubNotes): { callers: HubCallers; clock: ManualC
 
 const away = new HeadpondError("unavailable", "no master can be reached");
 
-test("what is public is asked for once for all callers, and stays so while no master can be reached", async () => {
+test("public access is checked once for all callers, and remains while no master is reachable", async () => {
   let isAway = false;
   const { callers, clock, asked } = callersWith(() => {
     if (isAway) throw away;

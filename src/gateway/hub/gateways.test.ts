@@ -40,7 +40,7 @@ function note(directory: string, name: string, lines: readonly (string | number)
   world.cluster.put(`${directory}/.cache/huggingface/download/${name}.metadata`, `${lines.join("\n")}\n`);
 }
 
-test("a listing comes whole, so that no proxy can lead a client astray; who asks for a few gets pages", async () => {
+test("a listing is sent in one response so that no proxy can misdirect a client, and is paged only on request", async () => {
   for (let i = 0; i < 2500; i++) world.cluster.put(`/models/acme/many/f${i}`, "");
   const whole = await get("/api/models/acme/many/tree/main?recursive=true");
   assert.equal((JSON.parse(whole.body) as unknown[]).length, 2500);
@@ -67,7 +67,7 @@ test("each repository name is listed once, whatever the page", async () => {
   assert.deepEqual(reported.sort(), ["pages-b/z", "pages.c/w", "pages/x", "pages/y"]);
 });
 
-test("what tools have left in a directory is neither listed nor served", async () => {
+test("files that tools have left in a directory are neither listed nor served", async () => {
   const { cluster } = world;
   cluster.put("/models/acme/cloned/model.safetensors", "weights");
   cluster.put("/models/acme/cloned/.gitattributes", "x");
@@ -89,7 +89,7 @@ test("what tools have left in a directory is neither listed nor served", async (
   assert.equal(asFile.status, 200, "who names the path itself gets it");
 });
 
-test("a commit of the Hub is served where the notes of its download name it, and only for the bytes that they speak of", async () => {
+test("a Hub commit is served where download metadata names it, and only for the bytes that the metadata describes", async () => {
   const { cluster } = world;
   const directory = "/models/acme/pinned";
   const content = '{"model_type":"bert"}';
@@ -113,7 +113,7 @@ test("a commit of the Hub is served where the notes of its download name it, and
   assert.equal((await get(`/acme/edited/resolve/${commit}/config.json`)).code, "RevisionNotFound");
 });
 
-test("a cache of Hub clients is served by the names that it has", async () => {
+test("a Hub client cache is served under its repository names", async () => {
   const { cluster } = world;
   const [older, newer] = ["b".repeat(40), "c".repeat(40)];
   for (const cache of ["/models/models--acme--cached", "/models/acme/mounted"]) {
@@ -212,7 +212,7 @@ test("HEAD is answered as GET is, with a range too", async () => {
   }
 });
 
-test("who asks for main while it is replaced gets what has taken its place, not that it is gone", async () => {
+test("a request for main during its replacement gets the new version, not a gone error", async () => {
   const { cluster, client } = world;
   await client.unmount("/models");
   // Nobody would look at the store for an hour by itself.

@@ -353,7 +353,7 @@ test("workers that cannot be reached and a store that is down are 429, too, unti
   assert.equal(String((await send("GET", target)).body), "y");
 });
 
-test("bytes that do not begin in time are 429, so that the client comes back", async () => {
+test("a response that does not start in time is 429, so that the client retries", async () => {
   const { cluster } = world;
   cluster.put("/models/acme/slow/x", "x");
   const fault = { kind: "delay", durationMs: 1500 } as const;
@@ -386,7 +386,7 @@ test("an older commit serves its own bytes while they are cached, then reports t
   assert.equal(String((await send("GET", `/acme/moving/resolve/${before}/y.bin`)).body), "stays");
 });
 
-test("the etag of a version is the same for ever, and another for other bytes", async () => {
+test("a version's etag is stable, and differs for other bytes", async () => {
   const { cluster } = world;
   cluster.put("/models/acme/tags/x", "1");
   const tag = async (): Promise<unknown> => (await send("HEAD", "/acme/tags/resolve/main/x")).headers.etag;

@@ -105,7 +105,7 @@ test("revisions, tags and pinned commits are the Hub's own", async () => {
   }
 });
 
-test("what the Hub does not have is missed as the Hub misses it", async () => {
+test("missing repositories and files get the same errors as from the Hub", async () => {
   hub.addCommit("acme/tiny", { "config.json": "{}" });
   await start();
   assert.deepEqual(errorOf(await get("/acme/none/resolve/main/config.json")), [404, "RepoNotFound"]);
@@ -115,7 +115,7 @@ test("what the Hub does not have is missed as the Hub misses it", async () => {
   assert.match(missing.headers.get("x-repo-commit") ?? "", /^[0-9a-f]{40}$/);
 });
 
-test("bytes of a gated model are for those whom the Hub lets read them, also when they are cached", async () => {
+test("a gated model is served only to callers that the Hub authorizes, also when it is cached", async () => {
   hub.addCommit("acme/gated", { "model.safetensors": weights });
   hub.setTraits("acme/gated", { gated: "manual" });
   await start({ tokenFile: "/token" });
@@ -128,7 +128,7 @@ test("bytes of a gated model are for those whom the Hub lets read them, also whe
   for (const { headers } of hub.requestsOf({ server: "cdn" })) assert.equal(headers.authorization, undefined);
 });
 
-test("a private repository is not there for who may not see it", async () => {
+test("a private repository does not exist for unauthorized callers", async () => {
   hub.addCommit("acme/secret", { "config.json": "{}" });
   hub.setTraits("acme/secret", { private: true });
   await start({ tokenFile: "/token" });
@@ -138,7 +138,7 @@ test("a private repository is not there for who may not see it", async () => {
   assert.equal((await get("/api/models/acme/secret", hub.tokens.good)).status, 200);
 });
 
-test("while the Hub is away, what is known goes on, and what is not makes clients wait", async () => {
+test("while the Hub is down, known models are served, and clients of unknown ones are told to retry", async () => {
   const commit = hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights });
   await start();
   assert.equal((await get("/api/models/acme/tiny/revision/main")).status, 200);
@@ -154,7 +154,7 @@ test("while the Hub is away, what is known goes on, and what is not makes client
   assert.deepEqual(await bytesOf(await get("/acme/tiny/resolve/main/model.safetensors")), weights);
 });
 
-test("what is mounted comes first, and the settings say what may come from the Hub", async () => {
+test("mounted models take precedence, and the settings restrict what may come from the Hub", async () => {
   hub.addCommit("acme/tiny", { "config.json": "of the Hub" });
   hub.addCommit("other/tiny", { "config.json": "of the Hub" });
   hub.addCommit("acme/denied", { "config.json": "of the Hub" });
@@ -171,7 +171,7 @@ test("what is mounted comes first, and the settings say what may come from the H
   });
 });
 
-test("a mounted repository keeps the Hub's commits and rights, and has its other revisions, too", async () => {
+test("a mounted repository keeps the Hub's commits and permissions, and has its other revisions, too", async () => {
   const old = hub.addCommit("acme/gated", { "config.json": "1" });
   const now = hub.addCommit("acme/gated", { "config.json": "2" });
   hub.setTraits("acme/gated", { gated: "auto" });

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { findS3Suite } from "../../testing/processes/s3-server.ts";
 import { conformanceTests, runConformanceTests } from "../../testing/s3-conformance.ts";
 
-test("a public suite of S3 finds here what it expects", async (context) => {
+test("a public S3 test suite passes", async (context) => {
   const suite = await findS3Suite();
   if ("missing" in suite) return context.skip(suite.missing);
   assert.deepEqual(await runConformanceTests(suite.binary, conformanceTests("quick")), []);

@@ -93,7 +93,7 @@ test("HEAD with a range is answered as GET is: 206, with the length of the range
   assert.equal(codeOf(behind), "InvalidRange");
 });
 
-test("conditions hold for quoted and unquoted ETags, and say what they are", async () => {
+test("conditions work with quoted and unquoted ETags, and failures name the condition", async () => {
   const path = "/models/org/m/config.json";
   const get = (headers: Record<string, string>): Promise<S3Answer> => send("GET", path, { headers });
   assert.equal((await get({ "if-match": `"${md5}"` })).status, 200);
@@ -110,14 +110,14 @@ test("an ETag that is no MD5 cannot be taken for one", async () => {
   assert.equal((await send("HEAD", "/models/org/m/model.bin")).headers.etag, '"E1-0"');
 });
 
-test("the parts of an object are one", async () => {
+test("an object has a single part", async () => {
   const first = await send("GET", "/models/org/m/config.json?partNumber=1");
   assert.equal(first.status, 206);
   assert.equal(String(first.body), '{"a":1}');
   assert.equal(codeOf(await send("GET", "/models/org/m/config.json?partNumber=2")), "InvalidPartNumber");
 });
 
-test("an absence lasts for a moment only, and what is replaced is seen at once", async () => {
+test("an absence is cached only briefly, and a replacement is visible at once", async () => {
   const path = "/models/runs/7/done";
   assert.equal((await send("GET", path)).status, 404);
   assert.equal((await send("HEAD", path)).status, 404);
@@ -188,7 +188,7 @@ test("old listings page by markers, and names survive with and without URL encod
   assert.match(String(body), /<Key>na%C3%AFve%20%F0%9F%98%80%20%3Cb%3E%26\.txt<\/Key>/);
 });
 
-test("an empty directory is a key with a slash, and none that has anything in it", async () => {
+test("an empty directory is listed as a key with a slash, and a non-empty one is not", async () => {
   await world.client.mkdir("/models/kept/here", { recursive: true });
   const { keys: found } = await listAll({ Bucket: "models", Prefix: "kept/" });
   assert.deepEqual(found, ["kept/here/"]);
@@ -215,7 +215,7 @@ test("the bucket may be in the name of the host", async () => {
   assert.equal(String(answer.body), '{"a":1}');
 });
 
-test("keys that no path can have are absent, and leave the bucket in no spelling", async () => {
+test("keys that are not valid paths are absent, and cannot escape the bucket in any spelling", async () => {
   for (const key of [
     "a//b",
     "/a",

@@ -4,7 +4,7 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import { RequestBody } from "./request-body.ts";
 import { S3Error } from "./s3-error.ts";
 
-test("of a body that is longer than announced no more is taken than that", async () => {
+test("no more of a body is read than its announced length", async () => {
   const stream = async function* (): AsyncGenerator<Uint8Array> {
     for (let i = 0; i < 1000; i++) yield Buffer.from("4\r\nabcd\r\n");
     yield Buffer.from("0\r\n\r\n");

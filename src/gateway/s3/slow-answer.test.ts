@@ -35,7 +35,7 @@ async function answered(work: (begun: Promise<void>) => Promise<string>): Promis
 
 const document = xmlDocument("CopyObjectResult", xmlText("ETag", '"1"'));
 
-test("an answer that takes long begins with spaces, and is a document all the same", async () => {
+test("a slow response begins with whitespace, and is still a valid document", async () => {
   const { status, text } = await answered(async (begun) => {
     await begun;
     return document;
@@ -44,7 +44,7 @@ test("an answer that takes long begins with spaces, and is a document all the sa
   assert.equal(text.replace(/\n +</, "\n<"), document);
 });
 
-test("an error that comes late is a document under the status that was sent", async () => {
+test("a late error is sent as an error document under the status already sent", async () => {
   const { status, text } = await answered(async (begun) => {
     await begun;
     throw new S3Error("SlowDown", "later");

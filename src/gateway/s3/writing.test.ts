@@ -104,7 +104,7 @@ test("headers and tags come back, with the content that they came with", async (
 
 const md5 = (text: string): string => createHash("md5").update(text).digest("base64");
 
-test("bytes that are not what their sums say are refused, and nothing is there", async () => {
+test("a body that does not match its checksum is refused, and no object is created", async () => {
   const wrong: readonly (readonly [string, Record<string, string>, string?])[] = [
     ["BadDigest", { "content-md5": md5("other") }],
     ["InvalidDigest", { "content-md5": "abc" }],
@@ -137,7 +137,7 @@ test("bytes that are not what their sums say are refused, and nothing is there",
   assert.equal(right.status, 200);
 });
 
-test("a body with its sum in a trailer is stored without the chunks around it", async () => {
+test("a body with its checksum in a trailer is stored without the chunks around it", async () => {
   const headers = {
     "content-encoding": "aws-chunked",
     "x-amz-decoded-content-length": "5",
@@ -156,7 +156,7 @@ test("a body with its sum in a trailer is stored without the chunks around it", 
   assert.equal((await send("HEAD", "/models/chunked2.txt")).status, 404);
 });
 
-test("what a presigned address has in its query counts as headers, but for checksums, which are of an empty body", async () => {
+test("a presigned URL's query parameters count as headers, except for checksums, which describe an empty body", async () => {
   const query =
     "x-amz-meta-of=query&X-Amz-Tagging=a%3D1&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32";
   assert.equal((await send("PUT", `/models/by-query?${query}`, { body: "bytes" })).status, 200);
@@ -196,7 +196,7 @@ test("of simultaneous writes, the object has the metadata that came with its byt
   }
 });
 
-test("a removal under a condition never takes what was written meanwhile", async () => {
+test("a conditional delete never removes a content that was written meanwhile", async () => {
   for (let round = 0; round < 20; round++) {
     const { ETag = "" } = await put("contested", `old ${round}`);
     const removal = client.send(new DeleteObjectCommand({ Bucket, Key: "contested", IfMatch: ETag }));
@@ -221,7 +221,7 @@ test("each object has one version, and returns its attributes", async () => {
   assert.equal(reported.Checksum?.ChecksumSHA256, createHash("sha256").update("12345").digest("base64"));
 });
 
-test("of many who write only if there is none, or only if it is still that one, each time one wins", async () => {
+test("of many concurrent writes with If-None-Match or If-Match, exactly one succeeds", async () => {
   // Each round has its own bodies: the same bytes would have the same ETag.
   const race = async (round: string, more: Partial<PutObjectCommandInput>): Promise<readonly (string | undefined)[]> =>
     Promise.all(Array.from({ length: 12 }, (_, i) => refusal(put("raced", `${round} ${i}`, more))));
@@ -237,7 +237,7 @@ test("of many who write only if there is none, or only if it is still that one, 
   assert.equal(await refusal(put("none", "late", { IfMatch: ETag })), "NoSuchKey");
 });
 
-test("a copy has the bytes and what was kept beside them, or what it is given", async () => {
+test("a copy has the source's bytes, and the source's metadata or the metadata given", async () => {
   await put("from é+ &", "copied", { Metadata: { a: "1" } });
   const CopySource = encodeURIComponent(`${Bucket}/from é+ &`);
   await client.send(new CopyObjectCommand({ Bucket, Key: "to", CopySource }));
@@ -279,7 +279,7 @@ test("one of many exclusive writes of a folder marker succeeds, and other condit
   assert.equal(await refusal(put("claims/new/", "", { IfMatch: '"other"' })), "NotImplemented");
 });
 
-test("deleting what is not there is no error, and the last object takes its directories with it", async () => {
+test("deleting a missing key succeeds, and deleting the last object removes its directories", async () => {
   await put("deep/er/one", "1");
   await client.send(new DeleteObjectCommand({ Bucket, Key: "deep" }));
   await client.send(new DeleteObjectCommand({ Bucket, Key: "deep/" }));
@@ -290,7 +290,7 @@ test("deleting what is not there is no error, and the last object takes its dire
   assert.equal(KeyCount, 0);
 });
 
-test("a thousand keys go at once, each with its answer", async () => {
+test("a thousand keys are deleted in one request, each with its own result", async () => {
   const names = Array.from({ length: 40 }, (_, i) => `many/${i % 4}/é &<${i}>\u0007`);
   await Promise.all(names.map((name) => put(name, "x")));
   const Objects = [...names.map((Key) => ({ Key })), ...Array.from({ length: 960 }, (_, i) => ({ Key: `gone/${i}` }))];
@@ -319,7 +319,7 @@ test("ten thousand keys are listed, and gone after ten requests at once", async 
   assert.equal((await client.send(new ListObjectsV2Command({ Bucket: "datasets" }))).KeyCount, 0);
 });
 
-test("XML that is damaged, or means something else than it says, deletes nothing", async () => {
+test("malformed or misleading XML deletes nothing", async () => {
   await put("precious", "1");
   for (const body of [
     "",
@@ -399,7 +399,7 @@ test("parts have a space limit, and an aborted upload frees its share", async ()
   assert.equal(codeOf(await send("PUT", target(1), { body: "x" })), "NoSuchUpload");
 });
 
-test("an upload answers to its own key only, and ids are nothing but ids", async () => {
+test("an upload belongs to its own key only, and upload ids are opaque", async () => {
   const { UploadId } = await begin("mine");
   for (const target of [
     `/models/other?partNumber=1&uploadId=${UploadId}`,
@@ -423,7 +423,7 @@ test("while the worker that has an upload is away, clients get a retryable error
   assert.equal(await code(Date.now() - 25 * 3600_000), "NoSuchUpload");
 });
 
-test("what cannot be a path, or has no store, cannot be written, and the answer says why", async () => {
+test("a key that is no valid path, or has no store, cannot be written, and the response says why", async () => {
   const code = async (target: string, body = "x"): Promise<string | undefined> =>
     codeOf(await send("PUT", target, { body }));
   await put("file", "1");
@@ -467,7 +467,7 @@ test("names survive whatever bytes they have", async () => {
   assert.deepEqual(Contents.map(({ Key = "" }) => decodeURIComponent(Key).slice(4)).sort(), [...names].sort());
 });
 
-test("who may only read cannot write", async () => {
+test("a read-only caller cannot write", async () => {
   const open = await startMemoryGateways({ s3Anonymous: "read" });
   try {
     open.cluster.put("/models/free", "1");

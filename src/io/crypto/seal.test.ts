@@ -4,7 +4,7 @@ import { isSealed } from "../../base/auth/sealed.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { newSecretKey, parseSecretKeys, SecretKeys, secretKeyId } from "./seal.ts";
 
-test("what is sealed is opened again by the same key and for the same thing, and shows nothing of the text", () => {
+test("a ciphertext decrypts only with the same key and context, and reveals nothing of the plaintext", () => {
   const keys = new SecretKeys([newSecretKey()]);
   for (const text of ["", "wJalrXUtnFEMI", "geheim: ☃\n", "sealed:1:no"]) {
     const sealed = keys.seal(text, "the secret of /a");
@@ -16,7 +16,7 @@ test("what is sealed is opened again by the same key and for the same thing, and
   }
 });
 
-test("a sealed text that was changed or cut anywhere is refused, and the refusal does not repeat it", () => {
+test("a changed or truncated ciphertext is refused without being quoted", () => {
   const keys = new SecretKeys([newSecretKey()]);
   const sealed = keys.seal("hidden", "it");
   const at = sealed.lastIndexOf(":") + 1;
@@ -30,7 +30,7 @@ test("a sealed text that was changed or cut anywhere is refused, and the refusal
   }
 });
 
-test("a new key seals from now on, and the old one still opens until it is gone", async () => {
+test("a new key encrypts from now on, and the old one decrypts until it is removed", async () => {
   const [old, next] = [newSecretKey(), newSecretKey()];
   const keys = new SecretKeys([old]);
   const before = keys.seal("one", "it");
@@ -48,7 +48,7 @@ test("without a key, the error says how to create one", () => {
   assert.throws(() => keys.seal("a", "it"), { code: "unsupported", message: /headpond secrets rotate/ });
 });
 
-test("the file of keys is read as it was written, and a damaged one is refused without a word of it", async () => {
+test("the key file is read as it was written, and a damaged one is refused without being quoted", async () => {
   const disk = new MemoryDisk();
   await disk.makeDirectory("/m");
   const first = await SecretKeys.of(disk, "/m/secrets.key");

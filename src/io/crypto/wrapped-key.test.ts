@@ -13,6 +13,6 @@ test("only its recipient can unwrap a wrapped key", () => {
   assert.throws(() => other.unpack(parcel), { code: "invalid", message: /another receiver/ });
 });
 
-test("what is no address is refused", () => {
+test("an invalid recipient is refused", () => {
   for (const address of ["", "x", "A".repeat(43)]) assert.throws(() => pack("a", address), { code: "invalid" });
 });

@@ -260,7 +260,7 @@ test("a real disk keeps Node's error codes and follows symbolic links to what th
   fs.rmSync(root, { recursive: true });
 });
 
-test("what a private disk makes is for its owner only, whatever the umask says", async () => {
+test("a private disk creates owner-only files, whatever the umask", async () => {
   const root = await fs.promises.mkdtemp(join(os.tmpdir(), "headpond-disk-"));
   const before = process.umask(0);
   try {

@@ -20,7 +20,7 @@ function hangingDisk() {
   return { state, disk: { stat, open } as unknown as Disk };
 }
 
-test("a hanging store takes a limited number of threads, also through open files, and others go on", async () => {
+test("a hanging store takes a limited number of threads, also through open files, and others continue", async () => {
   const { state, disk } = hangingDisk();
   const hung = foreignDisk(disk, "/hung");
   const file = await hung.open("/hung/file", "read");
@@ -50,7 +50,7 @@ test("a healthy store is served beside 60 hanging ones, and any number of them t
   await Promise.all(calls);
 });
 
-test("a failed call frees its place, and a full queue refuses with the store's name", async () => {
+test("a failed call frees its slot, and a full queue refuses with the store's name", async () => {
   const calls = new ForeignCalls(storeCallsMax);
   await assert.rejects(calls.run("/nfs", () => Promise.reject(new Error("EIO"))));
   assert.equal(await calls.run("/nfs", async () => 1), 1);

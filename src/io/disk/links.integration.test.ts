@@ -20,7 +20,7 @@ async function withDirectory(use: (directory: string) => Promise<void>): Promise
 const links = new NodeLinks();
 const hasLeases = (await systemCalls()) !== undefined;
 
-test("a file is in use while anybody has it open, by whatever name, in whatever process", {
+test("a file is in use while any process has it open under any name", {
   skip: !hasLeases && "needs Linux and koffi",
 }, async () => {
   await withDirectory(async (directory) => {
@@ -59,7 +59,7 @@ test("a file that is opened during the check harms neither the opener nor the ch
   });
 });
 
-test("a name leads from one place to another in one step", async () => {
+test("a link is repointed atomically", async () => {
   await withDirectory(async (directory) => {
     const path = join(directory, "name");
     assert.equal(await links.target(path), undefined);

@@ -34,7 +34,7 @@ function source(bytes: Uint8Array): { read(buffer: Uint8Array, position: number)
   };
 }
 
-test("a copy has the head, the runs and zeros between them, and its sum is that of the file", async (t) => {
+test("a copy has the head, the runs and zeros between them, and its checksum is that of the file", async (t) => {
   const seed = Date.now() & 0xffff;
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
@@ -62,7 +62,7 @@ test("a copy has the head, the runs and zeros between them, and its sum is that 
   }
 });
 
-test("what is not copied takes no disk space", async (t) => {
+test("skipped ranges take no disk space", async (t) => {
   const directory = await temporaryDirectory(t);
   const copier = new RateLimitedCopier({ disk: new NodeDisk(), clock: new NodeClock(), limits: fast });
   const sizeBytes = 64 * MiB;

@@ -22,7 +22,7 @@ test("xxh64 agrees with its published vectors in all three forms", () => {
   assert.equal(Buffer.from(xxh64(Buffer.from("abc"))).toString("hex"), "44bc2cf5ad770999");
 });
 
-test("streams of xxh64 that take turns do not disturb one another, nor whole hashes between them", () => {
+test("interleaved xxh64 streams do not affect each other or one-shot hashes", () => {
   const seed = Date.now() >>> 0;
   console.log(`seed ${seed}`);
   const random = new Random(seed);

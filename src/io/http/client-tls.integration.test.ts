@@ -102,7 +102,7 @@ test("a request on an I/O thread uses its client's TLS options", { skip }, async
   assert.ok(content.equals(await response.bytes(content.length)));
 });
 
-test("decrypted bytes come into the reader's memory in their order, however they are sent, asked for and held up", {
+test("decrypted bytes reach the reader's buffer in order, however they are sent, requested and delayed", {
   skip,
 }, async (context) => {
   const seed = Date.now() >>> 0;
@@ -137,7 +137,7 @@ test("decrypted bytes come into the reader's memory in their order, however they
   assert.equal(client.connectionCount, 1);
 });
 
-test("memory that a reader has given up is not written to, though more has come over TLS already", {
+test("a buffer that a reader has abandoned is not written to, although more TLS data has arrived", {
   skip,
 }, async (context) => {
   const url = await serve(context, (_request, response) => response.end(Buffer.alloc(8_000_000, 1)));

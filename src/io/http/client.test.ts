@@ -127,7 +127,7 @@ test("method, target, headers and body reach the server", async (context) => {
   assert.equal((JSON.parse(await raw.text(1e6)) as { target: string }).target, "/x/../y//z");
 });
 
-test("what would smuggle another header or request is refused", async (context) => {
+test("header and request smuggling is refused", async (context) => {
   const client = makeClient(context);
   const url = "http://127.0.0.1:1/";
   await assert.rejects(client.request({ method: "GET", url, headers: { a: "b\r\nc: d" } }), coded("invalid"));
@@ -166,7 +166,7 @@ test("a body shorter than its length is unavailable, one longer spoils only its 
   assert.equal(client.connectionCount, 0);
 });
 
-test("a body until the close is whole when the peer ends, broken when it resets", async (context) => {
+test("a close-delimited body is complete when the peer ends, and broken when it resets", async (context) => {
   const url = await serveRaw(context, (socket) => {
     socket.on("data", (chunk) => {
       socket.write("HTTP/1.1 200 OK\r\n\r\nabc");
@@ -219,7 +219,7 @@ test("a silent peer is waited for as long as the caller says so", async (context
   );
 });
 
-test("a reader that takes its time is not a peer that stalls", async (context) => {
+test("a slow reader is not mistaken for a stalled peer", async (context) => {
   const url = await serve(context, async (_request, response) => response.bytes(200, Buffer.alloc(3_000_000)));
   const client = makeClient(context);
   const response = await client.request({ method: "GET", url, idleTimeoutMs: 150 });
@@ -231,7 +231,7 @@ test("a reader that takes its time is not a peer that stalls", async (context) =
   assert.equal(await response.readInto(target), 0);
 });
 
-test("a GET that met a stale kept connection is repeated on a fresh one, a PUT is not", async (context) => {
+test("a GET that hit a stale keep-alive connection is repeated on a fresh one, a PUT is not", async (context) => {
   const requests: string[] = [];
   const url = await serveRaw(context, (socket, count) => {
     let served = 0;
@@ -366,7 +366,7 @@ test("an aborted chunked body reports the later chunks that have arrived as lost
   );
 });
 
-test("a refused connection is unavailable and names the peer; closing ends what is under way", async (context) => {
+test("a refused connection is unavailable and names the peer; closing ends requests in flight", async (context) => {
   const client = makeClient(context);
   await assert.rejects(client.request({ method: "GET", url: "http://127.0.0.1:1/" }), (error) => {
     return isHeadpondError(error, "unavailable") && /127\.0\.0\.1:1/.test(error.message);
@@ -379,7 +379,7 @@ test("a refused connection is unavailable and names the peer; closing ends what 
   assert.equal(client.connectionCount, 0);
 });
 
-test("the last piece stays what it is while its consumer works, though others use the client meanwhile", async (context) => {
+test("the last chunk stays intact while its consumer works, although other requests use the client", async (context) => {
   const url = await serve(context, async ({ path }, response) => response.text(200, path.repeat(1000)));
   const client = makeClient(context);
   const get = (path: string) => client.request({ method: "GET", url: `${url}${path}` });

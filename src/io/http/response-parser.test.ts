@@ -47,7 +47,7 @@ function parse(text: string, { method = "GET", random, close = false }: Options 
   return { head, body, trailers, unused: rest.toString("latin1") };
 }
 
-test("every framing yields its body, however the bytes are cut and however little is taken at a time", () => {
+test("every framing yields its body, however the bytes are cut and however little is read at a time", () => {
   const seed = Date.now() >>> 0;
   console.log(`seed ${seed}`);
   const random = new Random(seed);
@@ -83,7 +83,7 @@ test("HEAD, 204 and 304 have no body, whatever length they announce", () => {
   assert.equal(parse("HTTP/1.1 204 No Content\r\n\r\n").head?.keepAlive, true);
 });
 
-test("what ends before its announced end is unavailable, not a shorter body", () => {
+test("a truncated response is unavailable, not a shorter body", () => {
   for (const text of [
     "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nabcd",
     "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nabcde\r\n",
@@ -99,7 +99,7 @@ test("what ends before its announced end is unavailable, not a shorter body", ()
   }
 });
 
-test("what two sides could read differently is refused", () => {
+test("ambiguous responses are refused", () => {
   const ok = "HTTP/1.1 200 OK\r\n";
   for (const text of [
     "SSH-2.0-OpenSSH\r\n\r\n",
@@ -135,7 +135,7 @@ test("a response with both a length and chunks is read by chunks, and its connec
   assert.equal(head?.keepAlive, false);
 });
 
-test("random bytes never do worse than corrupt or unavailable", () => {
+test("random bytes cause only corrupt or unavailable errors", () => {
   const seed = Date.now() >>> 0;
   console.log(`seed ${seed}`);
   const random = new Random(seed);

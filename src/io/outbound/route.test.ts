@@ -48,7 +48,7 @@ async function listen(t: TestContext, server: http.Server, host = "127.0.1.1", p
   return boundAddress(server).port;
 }
 
-test("connections are spread over all addresses of a name, and pass over one that is down", async (t) => {
+test("connections are spread over all addresses of a name, and skip one that is down", async (t) => {
   const [first, second, third] = [http.createServer(), http.createServer(), http.createServer()];
   const port = await listen(t, first);
   await listen(t, second, "127.0.1.2", port);

@@ -26,7 +26,7 @@ test("a pool makes no more buffers than its budget and uses them again", async (
   assert.equal(pool.takenCount, 2);
 });
 
-test("waiters get buffers in the order in which they came", async () => {
+test("waiters get buffers in order of arrival", async () => {
   const pool = new BufferPool({ bufferBytes: 4096, countMax: 1 });
   const buffer = await pool.take();
   const order: string[] = [];
@@ -72,7 +72,7 @@ test("a buffer that comes back twice, or to the wrong pool, is a defect", async 
   assert.throws(() => new BufferPool({ bufferBytes: 4096, countMax: 1 }).give(buffer), /not handed out/);
 });
 
-test("memory beyond what is kept goes back to the system when it is idle, and can be used again", async () => {
+test("idle memory beyond the retained amount is returned to the system, and can be used again", async () => {
   const clock = new ManualClock();
   const calls = await systemCalls();
   const pool = new BufferPool({ bufferBytes: 4096, countMax: 10, keptMax: { count: 2, clock } });

@@ -26,7 +26,7 @@ test("a hash in place is xxh64, for every length and in pieces of any size", () 
   }
 });
 
-test("known sums: nothing, and the specification's own vector", () => {
+test("known vectors: the empty input, and the specification's own", () => {
   const buffer = alignedBuffer(100);
   assert.equal(hex(new InPlaceHash(buffer).digest(0)), "ef46db3751d8e999");
   buffer.write("abc");
@@ -48,7 +48,7 @@ test("two hashes over one memory do not disturb each other, and one can be reset
   assert.equal(hex(whole.digest(40_000)), xxh64Hex(copyOf(buffer.subarray(0, 40_000))), "a shorter one, too");
 });
 
-test("xxh64 hashes aligned buffers where they lie, to the same sum", () => {
+test("xxh64 hashes aligned buffers in place, with the same result", () => {
   const buffer = alignedBuffer(200_000);
   buffer.set(new Random(seed + 1).bytes(buffer.length));
   assert.ok(canHashInPlace(buffer));

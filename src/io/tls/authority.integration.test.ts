@@ -15,7 +15,7 @@ const dayMs = 86_400_000;
 const authority = await makeAuthority("an authority", nowMs, 100);
 const names = ["h1.internal", "*.workers.svc", "10.0.0.7", "::1", "2001:db8::10:2", "::ffff:10.0.0.7"];
 
-test("a certificate is for the names and addresses that were asked for, and for no longer than its authority", async () => {
+test("a certificate is for the names and addresses that were asked for, and for no longer than its CA", async () => {
   const issued = await issue(authority, { names, use: "part", nowMs, days: 3650 });
   const known = new X509Certificate(issued.certificate);
   for (const name of ["h1.internal", "a.workers.svc"]) assert.ok(known.checkHost(name) !== undefined, name);
@@ -24,7 +24,7 @@ test("a certificate is for the names and addresses that were asked for, and for 
   assert.equal(known.validTo, new X509Certificate(authority.certificate).validTo);
 });
 
-test("names that are none, and authorities that cannot sign, are refused", async () => {
+test("invalid names, and CAs that cannot sign, are refused", async () => {
   const options = { use: "part", nowMs, days: 10 } as const;
   for (const name of ["a b", "a/b", "", "x\ny", "*"]) {
     await assert.rejects(issue(authority, { ...options, names: [name] }), {
@@ -43,7 +43,7 @@ test("names that are none, and authorities that cannot sign, are refused", async
   await assert.rejects(issue(authority, late), { code: "invalid", message: /has expired/ });
 });
 
-test("OpenSSL takes them by its strictest rules, each for its use, also when a company's authority with RSA issued them", {
+test("OpenSSL accepts the certificates in strict mode for their purposes, also if a company's RSA CA issued them", {
   skip: hasOpenSsl() ? false : "openssl is not installed",
 }, async (context) => {
   const directory = mkdtempSync(join(tmpdir(), "headpond-authority-"));

@@ -56,7 +56,7 @@ class Stage {
   }
 }
 
-test("a leader that answers gives no hint, however long", async () => {
+test("a responsive leader is never suspected", async () => {
   const stage = new Stage();
   await stage.listen();
   stage.begin();
@@ -67,7 +67,7 @@ test("a leader that answers gives no hint, however long", async () => {
   stage.probe?.close();
 });
 
-test("a leader whose port is closed is a hint in the same moment, and none any more when it listens again", async () => {
+test("a leader whose port is closed is suspected at once, and no longer when it listens again", async () => {
   const stage = new Stage();
   await stage.listen();
   stage.begin();
@@ -81,7 +81,7 @@ test("a leader whose port is closed is a hint in the same moment, and none any m
   stage.probe?.close();
 });
 
-test("a leader that hangs is a hint after the silence that was named, and not before", async () => {
+test("a hung leader is suspected after the configured silence, and not before", async () => {
   const stage = new Stage();
   await stage.listen();
   stage.begin();
@@ -110,7 +110,7 @@ test("a connection that breaks while the leader still listens raises no suspicio
   stage.probe?.close();
 });
 
-test("a probe that was closed connects no more and gives no hint", async () => {
+test("a closed probe stops connecting and reports nothing", async () => {
   const stage = new Stage();
   await stage.listen();
   stage.begin();

@@ -35,7 +35,7 @@ test("the latest claimant stays leader, however old the others are, and in anoth
   assert.equal(marksOf(rank([...nodes, node("a", 9)], leads("a")).order), "a-1 a-9 b-2 c-3");
 });
 
-test("a successor that was named goes before all, as long as it is there", () => {
+test("a named successor takes precedence while it is present", () => {
   const nodes = [node("a", 1), node("b", 2), node("c", 3)];
   assert.equal(marksOf(rank(nodes, leads("gone", "c")).order), "c-3 a-1 b-2");
   assert.equal(marksOf(rank(nodes, leads("gone", "too")).order), "a-1 b-2 c-3");
@@ -49,7 +49,7 @@ test("each candidate watches its predecessor, the first watches none, and none w
   assert.equal(nodeBefore(order, "c")?.name, "a-1");
 });
 
-test("the next in line is the oldest beside the leader, if there is one that has said so", () => {
+test("the next in line is the oldest candidate other than the leader, if a leader has announced itself", () => {
   const nodes = [node("a", 1), node("b", 2), node("c", 3)];
   const next = (mark: string, leader: Parameters<typeof rank>[1]): boolean => isNextInLine(rank(nodes, leader), mark);
   assert.deepEqual(
@@ -89,7 +89,7 @@ test("exactly one is first in every mixture of four candidacies, a leader and a 
   assert.equal(cases, 15 * 25);
 });
 
-test("what nodes hold is read back, with fields of later releases left out", () => {
+test("node data is read back, ignoring fields of later releases", () => {
   const candidate = { id: "m1", rpc: "h:1", http: "h:2", featureLevel: 3, incarnation: "i" };
   assert.deepEqual(decodeCandidate(encodeNode(candidate)), candidate);
   assert.deepEqual(decodeLeader(encodeNode(leads("a", "b"))), leads("a", "b"));
@@ -99,7 +99,7 @@ test("what nodes hold is read back, with fields of later releases left out", () 
   assert.deepEqual(decodeCandidate(newer), candidate);
 });
 
-test("what no master of this release wrote is refused by what it holds", () => {
+test("invalid node data is refused, and quoted in the error", () => {
   assert.throws(() => decodeCandidate(Buffer.from("10.0.0.7")), /"10\.0\.0\.7" was not written by a master/);
   assert.throws(() => decodeCandidate(Buffer.from("[]")), { code: "unsupported" });
   assert.throws(() => decodeCandidate(Buffer.from('{"version":1,"id":"m1"}')), { code: "corrupt" });
@@ -116,7 +116,7 @@ test("names of other nodes belong to no candidate", () => {
   }
 });
 
-test("a root may be any node, and the one of all nodes", () => {
+test("any node can be the root, including /", () => {
   assert.equal(electionPaths("/headpond/prod").masters, "/headpond/prod/masters");
   assert.equal(electionPaths("/").leader, "/leader");
 });

@@ -189,7 +189,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
     }
   };
 
-  test("the oldest leads, all know it and each other", () =>
+  test("the oldest master leads, and all masters know the leader and each other", () =>
     cluster(["m1", "m2", "m3"], async (masters) => {
       const [m1, m2, m3] = masters as [Master, Master, Master];
       await until(() => m1.leads && masters.every(({ election }) => election.view.candidates.length === 3));
@@ -267,7 +267,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       assert.equal(m1.leads, true);
     }));
 
-  test("leadership is handed to whom it is meant for, or to the next", () =>
+  test("leadership is transferred to the named master, or to the next in line", () =>
     cluster(["m1", "m2", "m3"], async (masters) => {
       const [m1, m2, m3] = masters as [Master, Master, Master];
       await until(() => m1.leads && m1.election.view.candidates.length === 3);
@@ -316,7 +316,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       assert.equal(m1.leads, true);
     }));
 
-  test("a master that comes back on its directory removes what its dead process left", () =>
+  test("a master that restarts on its directory removes the nodes of its dead process", () =>
     cluster(["m1", "m2"], async (masters, more) => {
       const [m1, m2] = masters as [Master, Master];
       await until(() => m1.leads);
@@ -337,7 +337,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       });
     }));
 
-  test("a root that was made for them is enough for masters that may make nothing above it", () =>
+  test("a pre-created root is enough for masters that may create nothing above it", () =>
     cluster([], async (_masters, more) => {
       const above = `/${randomUUID()}`;
       const root = `${above}/ours`;
@@ -360,7 +360,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       await until(() => m1.leads);
     }));
 
-  test("who should lead and does not get to it lets the others try", () =>
+  test("an elected master that fails to take over lets the others try", () =>
     cluster([], async (_masters, more) => {
       const limits = { takeoverTimeoutMs: 500 };
       const m1 = await more("m1", { claims: false, limits });
@@ -370,7 +370,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       await until(() => m1.election.view.leader?.id === "m2");
     }));
 
-  test("of twenty, the death of the leader makes one lead, and costs each of the others three requests", () =>
+  test("among twenty masters, the leader's death elects one, and costs each other master three requests", () =>
     cluster(
       Array.from({ length: 20 }, (_, i) => `m${i + 1}`),
       async (masters) => {

@@ -104,7 +104,7 @@ async function flip(disk: MemoryDisk, path: string, offset: number, mask: number
   await file.close();
 }
 
-test("an undamaged log has no findings, and gives back what was appended", async () => {
+test("an undamaged log has no findings, and returns the appended entries", async () => {
   const { disk, count } = await makeWal({ witness: true });
   const { damage, notes, intact, state } = await inspectLog(disk);
   assert.deepEqual([damage, notes, intact], [[], [], count]);
@@ -281,7 +281,7 @@ test("a recycled segment's former records are never taken for new ones", async (
   await wal.close();
 });
 
-test("a batch torn with holes ends the log at its first hole, and what survived behind it does not come back", async () => {
+test("a batch torn with holes ends the log at its first hole, and later records are not revived", async () => {
   const { disk, names, count } = await makeWal({ witness: false, lastBatch: 4 });
   const path = `${directory}/${names.at(-1)}`;
   const end = (await inspectLog(disk)).state.tail.offset;

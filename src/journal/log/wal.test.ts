@@ -298,7 +298,7 @@ async function readTerms(wal: Wal): Promise<number[]> {
   return terms;
 }
 
-test("a cut gives up whole segments only, recycles them, and reads of them are refused as compacted", async () => {
+test("compaction drops and recycles only whole segments, and reads of them are refused as compacted", async () => {
   const disk = new MemoryDisk();
   await create(disk);
   const wal = await open(disk);
@@ -367,7 +367,7 @@ test("a failed flush is never tried again: the log is dead and says that the out
   assert.deepEqual([flushes, fatal.length, wal.lastIndex], [1, 1, 1]);
 });
 
-test("what a killed process left unflushed and a start has recovered survives the crash of the computer after it", async () => {
+test("unflushed entries that a restart has recovered survive a later machine crash", async () => {
   let recovered = 0;
   for (let operations = 5; operations < 40; operations++) {
     const real = new MemoryDisk();
@@ -390,7 +390,7 @@ test("what a killed process left unflushed and a start has recovered survives th
   assert.ok(recovered > 5, `${recovered} entries were recovered without their flush`);
 });
 
-test("a crash at any operation of the disk keeps what was appended, in order, and opens again", async () => {
+test("a crash at any operation of the disk keeps the appended entries, in order, and opens again", async () => {
   const random = new Random(seed);
   let operations = 3;
   let crashes = 0;
@@ -469,7 +469,7 @@ test("a witness that a crash lost is no damage: it was never durable, whatever c
   }
 });
 
-test("power that fails after a process was killed loses nothing that the next process had read", async () => {
+test("a power failure after a killed process loses nothing that the next process had read", async () => {
   const random = new Random(seed);
   let rolls = 0;
   for (let round = 0; round < 200; round++) {

@@ -6,7 +6,7 @@ import type { Journal } from "../journal.ts";
 import { defaultMoveCopyLimits, MoveCopy } from "./copy.ts";
 import type { MoveTarget } from "./target.ts";
 
-test("a copy that waits for its target says what that one waits for", async () => {
+test("a copy that waits for its target reports the target's reason", async () => {
   let trouble: string | undefined = "the bucket is not valid";
   const begun = Promise.withResolvers<number>();
   const target: MoveTarget = {

@@ -159,7 +159,7 @@ function checkAll(life: Life, acknowledged: readonly string[], where: string): v
   assert.equal(life.journal.alarm, undefined, where);
 }
 
-test("a master that loses power at any step of a move loses nothing, and the move is taken up or had not begun", async () => {
+test("a master that loses power at any step of a move loses nothing, and the move resumes or had not begun", async () => {
   const outcomes = { before: 0, moved: 0 };
   let isOver = false;
   // Each run takes other ones of its steps.
@@ -201,7 +201,7 @@ test("a master that loses power at any step of a move loses nothing, and the mov
   console.log(JSON.stringify(outcomes));
 });
 
-test("a master that a move leaves behind stands for election no more", async () => {
+test("a master that a move leaves behind no longer stands for election", async () => {
   const disk = new MemoryDisk();
   const clock = new RunningClock();
   const [stored, elections, random] = [new MemorySharedStore(), new MemoryElections(), new Random(seed)];

@@ -7,7 +7,7 @@ import { type MoveCut, MoveGate } from "./gate.ts";
 
 const mark: MoveMark = { move: "1", generation: 1, from: "zookeeper", to: "raft", leader: "m1", members: {} };
 
-test("a journal that has ended gives the state at its end, for a copy that restarts, until the next one has it", async () => {
+test("an ended journal serves its final state to a restarted copy, until the next journal has it", async () => {
   const machine = new ListMachine(new MemoryDisk());
   const cuts: MoveCut[] = [];
   const isMark = (text: string | undefined): MoveMark | undefined => (text === "mark" ? mark : undefined);

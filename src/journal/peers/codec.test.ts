@@ -176,7 +176,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
     fc.assert(property, { seed, numRuns: 300 });
   });
 
-  it("all messages but snapshots fit into what is counted for a small one", () => {
+  it("every message except a snapshot fits into the size that is charged for a small one", () => {
     const property = fc.property(fc.oneof(withoutEntries, append), (message) => {
       const size = encodeHead([message]).length;
       assert.ok(size <= messageBytes(message), `${message.type} takes ${size} bytes`);
@@ -185,7 +185,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
     fc.assert(property, { seed, numRuns: 300 });
   });
 
-  it("flipped bits are never believed: what is received is a beginning of what was sent", () => {
+  it("flipped bits are never accepted: the received messages are a prefix of those sent", () => {
     const property = fc.property(
       fc.array(frameful, { minLength: 1, maxLength: 4 }),
       fc.array(fc.nat(), { minLength: 1, maxLength: 5 }),
@@ -232,7 +232,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
     fc.assert(property, { seed, numRuns: 300 });
   });
 
-  it("a frame that is missing, or comes twice, or in another's place, is found", () => {
+  it("a missing, duplicated or reordered frame is detected", () => {
     const heartbeat = (round: number): Message => ({
       type: "heartbeat",
       from: "m1",
@@ -260,7 +260,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
     }
   });
 
-  it("what is no message is refused, whatever bytes it is made of, and what is accepted means what it says", () => {
+  it("arbitrary bytes are refused, or decode to exactly the message that they encode", () => {
     const random = new Random(seed);
     let accepted = 0;
     for (let round = 0; round < 20_000; round++) {
@@ -281,7 +281,7 @@ describe(`messages as bytes (SEED=${seed})`, () => {
     assert.ok(accepted > 100, `only ${accepted} accepted`);
   });
 
-  it("lengths that lie are refused before anything is allocated for them", () => {
+  it("false lengths are refused before anything is allocated", () => {
     const lie = new FrameWriter().encode(frameKind.messages, Buffer.alloc(0), {
       bytes: { length: 2 ** 31 } as Uint8Array,
       crc: 1,

@@ -150,7 +150,7 @@ async function outcome(m1: TestMaster, count = 1): Promise<void> {
 }
 
 describe(`checkpoints between masters (SEED=${seed})`, () => {
-  it("a checkpoint arrives whole and durable, and with it the order that sent it", async () => {
+  it("a checkpoint arrives complete and durable, with the message that ordered it", async () => {
     const { disk, file, content } = await checkpoint(3 * MiB + 17);
     const receiving = await receiverDisk();
     const { m1, m2 } = await pair(disk, receiving);
@@ -166,7 +166,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual(await receiving.list(incoming), [received?.file.path.slice(incoming.length + 1)]);
   });
 
-  it("over TCP, too, in a few chunks of memory and no faster than allowed", async () => {
+  it("a checkpoint arrives over TCP with bounded memory and within the rate limit", async () => {
     const { disk, file, content } = await checkpoint(12 * MiB);
     const [network, receiving] = [new TcpNetwork(), await receiverDisk()];
     const limits = { snapshotBytesPerSecond: 48 * MiB };
@@ -182,7 +182,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual(await readFile(receiving, m2.received[0]?.file.path ?? ""), content);
   });
 
-  it("an empty checkpoint is one, too", async () => {
+  it("an empty checkpoint is transferred", async () => {
     const { disk, file } = await checkpoint(0);
     const { m1, m2 } = await pair(disk, new MemoryDisk());
     m1.peers.sendSnapshot(order(file), file);
@@ -215,7 +215,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual(await readFile(receiving, m2.received[0]?.file.path ?? ""), content);
   });
 
-  it("a receiver that was restarted goes on with what it finds", async () => {
+  it("a restarted receiver resumes from its partial file", async () => {
     const { disk, file, content } = await checkpoint(4 * MiB);
     const receiving = await receiverDisk();
     const network = new MemoryNetwork({ clock });
@@ -240,7 +240,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual(await readFile(receiving, again.received[0]?.file.path ?? ""), content);
   });
 
-  it("what a crash spoilt of an unfinished file is found, and the transfer after that succeeds", async () => {
+  it("crash damage in a partial file is detected, and the next transfer succeeds", async () => {
     const { disk, file, content } = await checkpoint(2 * MiB);
     const receiving = await receiverDisk();
     await writeFile(receiving, `${incoming}/received-100-3-${file.xxh64}.part`, new Uint8Array(MiB));
@@ -327,7 +327,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual([chunks, await receiving.list(incoming)], [0, []]);
   });
 
-  it("the receiver crashes at every single step: what has its name is whole, and the next life receives it", async () => {
+  it("after a receiver crash at any step, a file under its final name is complete, and the next process receives it", async () => {
     const { disk, file, content } = await checkpoint(MiB + 5);
     let step = 0;
     for (; ; step++) {
@@ -379,7 +379,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.ok(step > 12, `it took ${step} steps only`);
   });
 
-  it("a newer order takes the place of an older one, and only its checkpoint arrives", async () => {
+  it("a newer transfer replaces an older one, and only its checkpoint arrives", async () => {
     const [old, young] = [await checkpoint(8 * MiB, 100), await checkpoint(2 * MiB, 200)];
     await writeFile(old.disk, "/m1/younger", young.content);
     const file = { ...young.file, path: "/m1/younger" };
@@ -397,7 +397,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     assert.deepEqual(await receiving.list(incoming), [`received-200-3-${file.xxh64}`]);
   });
 
-  it("the same order again changes nothing but the message that arrives in the end", async () => {
+  it("a repeated transfer request changes only the final message", async () => {
     const { disk, file } = await checkpoint(2 * MiB);
     const { m1, m2 } = await pair(disk, new MemoryDisk(), { limits: { snapshotBytesPerSecond: 8 * MiB } });
     m1.peers.sendSnapshot(order(file), file);
@@ -433,7 +433,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
     );
   });
 
-  it("a receiver whose disk stands still is given up by the sender, and a peer without an address at once", async () => {
+  it("the sender abandons a receiver whose disk hangs, and a peer without an address at once", async () => {
     const { disk, file } = await checkpoint(2 * MiB);
     const faulty = new FaultyDisk({ disk: new MemoryDisk(), clock });
     let unhang = (): void => {};

@@ -49,7 +49,7 @@ function rounds(master: TestMaster): number[] {
   return master.messages.flatMap((message) => (message.type === "heartbeat" ? [message.round] : []));
 }
 
-describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
+describe(`masters that reach the wrong peers (SEED=${seed})`, () => {
   it("a master of another cluster is refused, and both sides get the reason", async () => {
     const world = new World();
     const m1 = await world.master("m1");
@@ -120,7 +120,7 @@ describe(`masters that meet the wrong ones (SEED=${seed})`, () => {
     assert.match(answer, /m2 speaks versions 7 to 9 of the masters' protocol, m1 1 to 1/);
   });
 
-  it("strangers are cut off: other protocols at once, silent ones in time, large and many ones before they cost anything", async () => {
+  it("unidentified connections are closed: other protocols at once, silent ones on timeout, large and excess ones early", async () => {
     const world = new World();
     const m1 = await world.master("m1");
     const closed: string[] = [];
@@ -190,7 +190,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
     assert.equal(back.messages.length, 2);
   });
 
-  it("a host that vanished without a word is noticed by silence, and found again when it is back", async () => {
+  it("a host that vanished is detected by its silence, and reconnected when it returns", async () => {
     const world = new World();
     const [m1, m2, m3] = (await world.cluster(["m1", "m2", "m3"])) as [TestMaster, TestMaster, TestMaster];
     world.network.vanish("m2");
@@ -208,7 +208,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
     assert.deepEqual([back.connected.length, m1.connected.length, m3.connected.length], [2, 3, 3]);
   });
 
-  it("a master that is down, or not yet up, is not searched for elsewhere; one that sends but is not found is", async () => {
+  it("a master that is down is not looked up elsewhere, but one that sends and cannot be dialled is", async () => {
     const world = new World();
     const identity = { address: "elsewhere:7072" };
     const m1 = await world.master("m1");
@@ -244,7 +244,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
     assert.deepEqual([rounds(m2), rounds(m1)], [[7], [8]]);
   });
 
-  it("a pause of the own process proves nothing about the others", async () => {
+  it("a pause of the local process does not count as silence of its peers", async () => {
     const clock = new NodeClock();
     const network = new TcpNetwork();
     const limits = { keepAliveMs: 20, silentTicksMax: { control: 5, log: 5, snapshot: 5 } };
@@ -262,7 +262,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
     );
   });
 
-  it("any byte that is spoilt on the way ends its connection, and nothing wrong arrives", async () => {
+  it("any byte corrupted in transit ends its connection, and no wrong message arrives", async () => {
     const random = new Random(seed);
     for (let round = 0; round < 30; round++) {
       const world = new World();
@@ -308,7 +308,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
   });
 });
 
-describe("what masters send each other", () => {
+describe("messages between masters", () => {
   it("messages that overflow a stalled peer's queue are dropped and reported, and heartbeats still fit", async () => {
     const world = new World();
     const limits = { queueBytes: 4 * MiB, silentTicksMax: { control: 1000, log: 1000, snapshot: 1000 } };
@@ -364,7 +364,7 @@ describe("what masters send each other", () => {
     );
   });
 
-  it("entries for several peers are encoded once, and what is sent together leaves together", async () => {
+  it("entries for several peers are encoded once, and messages sent together are written together", async () => {
     const world = new World();
     const writes: Uint8Array[] = [];
     const m1 = await world.master("m1", {
@@ -435,7 +435,7 @@ describe("what masters send each other", () => {
     assert.deepEqual(rounds(moved), [2]);
   });
 
-  it("nothing is left of masters that were closed, and closing twice is closing once", async () => {
+  it("closed masters leak nothing, and closing is idempotent", async () => {
     const world = new World();
     const masters = await world.cluster(["m1", "m2", "m3"]);
     await Promise.all(masters.flatMap(({ peers }) => [peers.close(), peers.close()]));

@@ -31,7 +31,7 @@ async function cluster(ids: readonly string[]): Promise<TestMaster[]> {
 }
 
 describe("masters over TCP", () => {
-  it("three masters say who they are, and each gets what the others send, in order", async () => {
+  it("three masters identify themselves, and each receives the others' messages in order", async () => {
     const masters = await cluster(["m1", "m2", "m3"]);
     for (const one of masters) {
       const others = masters.filter(({ id }) => id !== one.id);

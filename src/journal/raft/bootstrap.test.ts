@@ -46,7 +46,7 @@ test("initial members that have not all met elect no leader", async () => {
   );
 });
 
-test("founders that met and crashed before anything was written need not meet again", async () => {
+test("initial members that met and crashed before writing anything need not meet again", async () => {
   await withGroup(three, async (group) => {
     await group.until("all have met", 5000, () => group.masters.every(({ journal }) => journal.status().term > 0));
     for (const id of three) await group.kill(id, true);
@@ -56,7 +56,7 @@ test("founders that met and crashed before anything was written need not meet ag
   });
 });
 
-test("a founder that lost power while the others founded the cluster votes when one of them says that it had met it", async () => {
+test("an initial member that lost power during the bootstrap votes once another confirms that they had met", async () => {
   await withGroup(
     three,
     async (group) => {
@@ -96,7 +96,7 @@ test("a founder that lost power while the others founded the cluster votes when 
   );
 });
 
-test("who was fresh while another founder still had its former disk is asked again", () => {
+test("a member that was fresh while another initial member still had its former disk is asked again", () => {
   const founders = configurationOf(three);
   const file = { id: "m1", incarnation: "disk-1", founders, met: undefined };
   const clusterId = "ours" as ClusterId;
@@ -113,7 +113,7 @@ test("who was fresh while another founder still had its former disk is asked aga
   assert.equal(identity.reported("m2", { sees: disks }), true);
 });
 
-test("a founder whose disk was wiped after the founding never votes again under its name", async () => {
+test("an initial member whose disk was wiped after the bootstrap never votes again under its id", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     await group.settled();
@@ -138,7 +138,7 @@ test("a founder whose disk was wiped after the founding never votes again under 
   });
 });
 
-test("two founders whose disks were wiped do not found another cluster with the one that has data", async () => {
+test("two wiped initial members do not bootstrap another cluster with the one that has data", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     await propose(leader, "data");
@@ -153,7 +153,7 @@ test("two founders whose disks were wiped do not found another cluster with the 
   });
 });
 
-test("a founder that was wiped while the others were still bootstrapping is accepted with its new disk", async () => {
+test("an initial member that was wiped while the others were still bootstrapping is accepted with its new disk", async () => {
   await withGroup(
     three,
     async (group) => {
@@ -171,7 +171,7 @@ test("a founder that was wiped while the others were still bootstrapping is acce
   );
 });
 
-test("members that never met all founders, but have a membership that names them, vote after a power failure of all", async () => {
+test("members that never met all initial members, but have a membership that names them, vote after a power failure of all", async () => {
   await withGroup(three, async (group) => {
     await group.described();
     await group.settled();

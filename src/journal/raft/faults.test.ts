@@ -78,7 +78,7 @@ function texts({ machine }: Master): string[] {
   return machine.list.map(({ text }) => text).filter((text) => text !== "");
 }
 
-test("hazard 11: a leader whose disk hangs gives way within two election timeouts, and follows when it is back", async () => {
+test("hazard 11: a leader whose disk hangs steps down within two election timeouts, and follows when it is back", async () => {
   await withFaults(async (faulty) => {
     const { group } = faulty;
     const leader = await group.described();
@@ -103,7 +103,7 @@ test("hazard 11: a leader whose disk hangs gives way within two election timeout
   });
 });
 
-test("a full disk: the master refuses with no-space, and goes on by itself when there is space", async () => {
+test("a full disk: the master refuses with no-space, and resumes when there is space", async () => {
   await withFaults(
     async ({ group }) => {
       const leader = await group.described();
@@ -154,7 +154,7 @@ test("a leader whose disk is full hands over to one that has space", async () =>
   });
 });
 
-test("a leader refuses with no-space when most disks are full, and goes on when they are not", async () => {
+test("a leader refuses with no-space when most disks are full, and resumes when they are not", async () => {
   await withFaults(async ({ group }) => {
     const leader = await group.described();
     const full = others(group, leader).map(({ id }) => group.disk(id));
@@ -175,7 +175,7 @@ test("a leader refuses with no-space when most disks are full, and goes on when 
   });
 });
 
-test("hazard 27: the first failed flush ends a master; nothing that it had not on the disk was acknowledged", async () => {
+test("hazard 27: the first failed flush ends a master; it has acknowledged only durable entries", async () => {
   await withFaults(
     async (faulty) => {
       const { group } = faulty;
@@ -279,7 +279,7 @@ class WrongMachine extends ListMachine {
 
 const divergent = { limits: { digestEveryEntries: 10 }, makeMachine: (disk: Disk) => new WrongMachine(disk) };
 
-test("hazard 29: a standby whose state differs finds out, says so and serves nothing; the others go on", async () => {
+test("hazard 29: a standby detects and reports its diverged state and serves nothing, while the others continue", async () => {
   await withFaults(async ({ group }) => {
     const leader = await group.described();
     const [victim, sound] = others(group, leader) as [Master, Master];
@@ -304,7 +304,7 @@ test("hazard 29: a standby whose state differs finds out, says so and serves not
   }, divergent);
 });
 
-test("hazard 29: where little is written a state that differs is found when the log rests", async () => {
+test("hazard 29: with few writes, a diverged state is detected when the log is idle", async () => {
   await withFaults(
     async ({ group }) => {
       const leader = await group.described();
@@ -318,7 +318,7 @@ test("hazard 29: where little is written a state that differs is found when the 
   );
 });
 
-test("hazard 29: a state that differed is sound again when another master's has taken its place", async () => {
+test("hazard 29: a diverged state is healthy again after another master's state replaces it", async () => {
   const limits = { digestEveryEntries: 10, logKeepBytes: 0 };
   await withFaults(
     async ({ group }) => {
@@ -342,7 +342,7 @@ test("hazard 29: a state that differed is sound again when another master's has 
   );
 });
 
-test("hazard 29: a state that was replaced and differs again is found again, in the same life", async () => {
+test("hazard 29: a replaced state that diverges again is detected again, without a restart", async () => {
   const limits = { digestEveryEntries: 10, logKeepBytes: 0 };
   await withFaults(
     async ({ group }) => {
@@ -478,7 +478,7 @@ test("hazard 15: a pause of all timers is one tick, and changes no leader", asyn
   });
 });
 
-test("a leader whose disk is full hands over before anybody could take it for a disk that hangs, and owes no answers", async () => {
+test("a leader whose disk is full hands over before it could be mistaken for hung, and leaves no proposal unanswered", async () => {
   const electionTimeoutMs = 5000;
   await withFaults(
     async ({ group }) => {

@@ -61,7 +61,7 @@ test("hazard 17: a learner that was never reached is not made a voter, however s
   );
 });
 
-test("hazard 27: the first failed flush ends a standby, which acknowledges nothing any more; the others go on", async () => {
+test("hazard 27: the first failed flush ends a standby, which acknowledges nothing any more; the others continue", async () => {
   await withGroup(async (group, clock) => {
     const leader = await group.leader();
     const standby = group.masters.find(({ id }) => id !== leader.id);
@@ -85,7 +85,7 @@ test("hazard 27: the first failed flush ends a standby, which acknowledges nothi
   });
 });
 
-test("hazard 27: a leader whose flush fails answers unknown, and what it had acknowledged lives on at the next one", async () => {
+test("hazard 27: a leader whose flush fails answers unknown, and its acknowledged entries survive at the next leader", async () => {
   await withGroup(
     async (group, clock) => {
       for (const id of group.ids) await group.format(id);

@@ -68,7 +68,7 @@ test("a master that is dead with its disk is replaced by a new one under a new n
   });
 });
 
-test("the id of a master that was removed is no other disk's; who never came up leaves none behind", async () => {
+test("a removed master's id cannot be reused by another disk, unless that master never started", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const { cluster } = leader.journal;
@@ -107,7 +107,7 @@ test("a master that was removed may come back with the disk that it had", async 
   });
 });
 
-test("a voter that lives is not removed while those who would stay could not commit it; the dead one may go", async () => {
+test("a live voter is not removed if the remaining voters could not commit the change, but a dead one is", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const [dead, alive] = three.filter((id) => id !== leader.id) as [string, string];
@@ -128,7 +128,7 @@ test("a voter that lives is not removed while those who would stay could not com
   });
 });
 
-test("a voter that has just fallen silent is not counted on, though its connection stands", async () => {
+test("a voter that has just gone silent does not count, although its connection is open", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const [silent, alive] = three.filter((id) => id !== leader.id) as [string, string];
@@ -180,7 +180,7 @@ test("a transfer to a stalled master ends soon, and a master that is removed the
   });
 });
 
-test("a leader that is closed leaves a leader behind at once", async () => {
+test("a leader that closes transfers leadership at once", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     await group.close(leader.id);
@@ -191,7 +191,7 @@ test("a leader that is closed leaves a leader behind at once", async () => {
   });
 });
 
-test("what cannot be changed is refused, and says why", async () => {
+test("an impossible change is refused with the reason", async () => {
   await withGroup(three, async (group) => {
     const leader = await group.described();
     const standby = standbyOf(group, leader);

@@ -60,7 +60,7 @@ async function cutWithout(group: RaftGroup): Promise<{ leader: Master; behind: s
   return { leader, behind };
 }
 
-test("hazard 21: a master that needs what was cut gets a snapshot, and goes on from there", async () => {
+test("hazard 21: a master that needs compacted entries gets a snapshot, and continues from there", async () => {
   await withGroup(async (group) => {
     const { leader, behind } = await cutWithout(group);
     const back = await group.open(behind);
@@ -147,7 +147,7 @@ test("hazard 24: a crash at any step of taking over a snapshot leaves the old st
   }
 });
 
-test("a standby that is far behind, but not cut off, is led on from the disk", async () => {
+test("a standby that is far behind, but within the retained log, catches up from the leader's disk", async () => {
   await withGroup(async (group) => {
     const leader = await group.described();
     const behind = group.ids.find((id) => id !== leader.id) as string;
@@ -187,7 +187,7 @@ test("the log is kept for standbys that are behind, up to its hard limit", async
   }
 });
 
-test("a committed stream that waits at a standby learns that a snapshot has jumped over its place", async () => {
+test("a committed stream that waits at a standby learns that a snapshot has skipped its position", async () => {
   await withGroup(async (group) => {
     const { behind } = await cutWithout(group);
     const back = await group.open(behind);

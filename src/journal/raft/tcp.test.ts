@@ -152,7 +152,7 @@ class World {
 const command = (text: string): Uint8Array => Buffer.from(text);
 
 describe(`Raft journals with the real peers (SEED=${seed})`, () => {
-  it("three founders find each other at once, replicate, and go on without their leader", async () => {
+  it("three initial members find each other at once, replicate, and continue without their leader", async () => {
     const world = new World();
     const startedMs = world.clock.monotonicMs();
     await world.cluster(["m1", "m2", "m3"]);

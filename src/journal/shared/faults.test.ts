@@ -76,7 +76,7 @@ test("a master that is killed at any call to the store loses nothing acknowledge
   }
 });
 
-test("a standby whose state cannot be written as fast as the log takes no more of it meanwhile, and a close does not wait for it", async () => {
+test("a standby whose state writes lag stops taking entries meanwhile, and closing does not wait for them", async () => {
   await withGroup({ ids: ["m1", "m2"], limits: { slotEntriesMax: 4 } }, async (group, clock) => {
     const leader = await group.leader();
     const standby = present(
@@ -104,7 +104,7 @@ test("a standby whose state cannot be written as fast as the log takes no more o
   });
 });
 
-test("a standby that has caught up with a long way asks on as if it had been short", async () => {
+test("a standby that has caught up on a long backlog polls as it does after a short one", async () => {
   let delayMs = 0;
   await withGroup(
     { ids: ["m1", "m2"], limits: { slotEntriesMax: 1 } },
@@ -139,7 +139,7 @@ test("a standby that has caught up with a long way asks on as if it had been sho
   );
 });
 
-test("a primary that stands still at any call to the store, and goes on when another one leads, loses nothing", async () => {
+test("a primary that pauses at any store call, and resumes under another leader, loses nothing", async () => {
   for (let at = 1; at <= 30; at++) {
     let calls = 0;
     const hold = { isArmed: false, isOver: false, wasHeld: false };
@@ -188,7 +188,7 @@ test("a primary that stands still at any call to the store, and goes on when ano
   }
 });
 
-test("a full store refuses what was not written, without a trace, and goes on when there is space", () =>
+test("a full store refuses unwritten commands without a trace, and writes resume when there is space", () =>
   withGroup(
     { ids: ["m1"] },
     async (group) => {
@@ -220,7 +220,7 @@ test("a full store refuses what was not written, without a trace, and goes on wh
     false,
   ));
 
-test("a primary that cannot reach the store lets another one lead, and answers what is under way as unknown", () =>
+test("a primary that cannot reach the store lets another one lead, and answers pending proposals as unknown", () =>
   withGroup(
     { ids: ["m1", "m2"] },
     async (group) => {
@@ -305,7 +305,7 @@ test("a standby serves linearizable reads without a primary, and knows how fresh
     assert.equal(second.journal.role, "standby");
   }));
 
-test("what a standby reads may be removed after it has listed the checkpoints: it lists them again", () =>
+test("a standby lists the checkpoints again if the objects that it reads were removed meanwhile", () =>
   withGroup(
     { ids: ["m1", "m2"] },
     async (group, clock) => {
@@ -397,7 +397,7 @@ test("a master whose disk is lost comes back from checkpoint and log, under its 
     assert.equal(third.journal.checkpoints.at(-1)?.index, 2);
   }));
 
-test("a checkpoint in the store that is damaged is left for the one before", () =>
+test("a damaged checkpoint in the store is skipped for the previous one", () =>
   withGroup({ ids: ["m1", "m2"] }, async (group) => {
     const first = await group.leader();
     for (let n = 0; n < 3; n++) {
@@ -415,7 +415,7 @@ test("a checkpoint in the store that is damaged is left for the one before", () 
     assert.deepEqual(textsOf(second), ["n0", "n1", "n2", "behind"]);
   }));
 
-test("a state that the log does not know is replaced by the log's", () =>
+test("a state that does not belong to the log is rebuilt from the log", () =>
   withGroup(
     { ids: ["m1"] },
     async (group) => {
@@ -441,7 +441,7 @@ test("a state that the log does not know is replaced by the log's", () =>
     false,
   ));
 
-test("a state that is part of the log is gone on with, and nothing is applied twice", () =>
+test("a state that belongs to the log is reused, and nothing is applied twice", () =>
   withGroup(
     { ids: ["m1", "m2"] },
     async (group, clock) => {
@@ -492,7 +492,7 @@ test("the store of another cluster is refused, by a master and by a format", () 
     );
   }));
 
-test("a master whose state differs from the others' finds out, and serves and leads no more", () =>
+test("a master detects that its state has diverged, and stops serving and leading", () =>
   withGroup({ limits: { digestEveryEntries: 10 } }, async (group) => {
     const first = await group.leader();
     await write(first, "a", "b");

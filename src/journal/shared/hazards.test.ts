@@ -64,7 +64,7 @@ function thaw(master: SharedMaster): void {
   master.isPaused = false;
 }
 
-test("hazard 32: a primary that was paused past its session writes after it goes on, and none of it is acknowledged", () =>
+test("hazard 32: a primary that was paused past its session writes after it resumes, and none of it is acknowledged", () =>
   withGroup({}, async (group) => {
     const first = await group.leader();
     await write(first, "a", "b");
@@ -131,7 +131,7 @@ test("hazard 34: a slot that a successor adopted is answered as unknown, never a
     assert.ok(isAdopted);
   }));
 
-test("hazard 35: answers that mean nothing are read back: each command is in the log once", async () => {
+test("hazard 35: ambiguous responses are resolved by reading back, so each command is in the log once", async () => {
   for (const fate of ["answer-lost", "fails", "exists-after-success", "lands-later"] as const) {
     const random = new Random(seed);
     const clock = new RunningClock();
@@ -188,7 +188,7 @@ test("hazard 36: 'exists' after success of a claim, a seal, a slot and a record 
   }
 });
 
-test("hazard 37: a listing that hides the newest epochs, slots and records hides nothing from anybody", async () => {
+test("hazard 37: a stale listing that omits the newest epochs, slots and records misleads no master", async () => {
   const clock = new RunningClock();
   const group = new SharedGroup({ clock, random: new Random(seed) });
   try {
@@ -214,7 +214,7 @@ test("hazard 37: a listing that hides the newest epochs, slots and records hides
   }
 });
 
-test("hazard 38: a primary that the election has lost goes on as long as storage lets it, and not longer", () =>
+test("hazard 38: a primary that the election has lost continues only as long as storage allows", () =>
   withGroup({}, async (group) => {
     const first = await group.leader();
     await write(first, "a");
@@ -238,7 +238,7 @@ test("hazard 38: a primary that the election has lost goes on as long as storage
     assert.deepEqual(textsOf(first), ["a", "without an election", "b"]);
   }));
 
-test("hazard 39: a claim whose answer was lost is known as the own one, and leaves no epoch without a primary", async () => {
+test("hazard 39: a claim whose response was lost is recognized by its author, and leaves no epoch without a primary", async () => {
   const clock = new RunningClock();
   const group = new SharedGroup({ clock, random: new Random(seed), ids: ["m1"] });
   try {
@@ -287,7 +287,7 @@ test("hazard 40: a new primary reads to the end behind its claim, so it has what
     await writing;
   }));
 
-test("hazard 40: of twenty standbys one leads when the primary dies, by as many claims as there are primaries", () =>
+test("hazard 40: one of twenty standbys leads when the primary dies, with one claim per primary", () =>
   withGroup({ ids: Array.from({ length: 21 }, (_, n) => `m${n + 1}`) }, async (group) => {
     const first = await group.leader();
     await write(first, "a");

@@ -9,7 +9,7 @@ import { SharedGroup } from "../../testing/memory/shared-group.ts";
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
 console.log(`seed ${seed}`);
 
-test("what a read at a standby has shown a later read at the primary shows, also before the primary knows that it is written", async () => {
+test("a read at the primary sees what an earlier read at a standby saw, even before the primary knows that it is written", async () => {
   const clock = new RunningClock();
   const group = new SharedGroup({ clock, random: new Random(seed), ids: ["m1", "m2"] });
   try {
@@ -46,7 +46,7 @@ test("what a read at a standby has shown a later read at the primary shows, also
   }
 });
 
-test("reads that wait for what a full store refused are answered all the same", async () => {
+test("reads that wait for a write that a full store refused still complete", async () => {
   const clock = new RunningClock();
   const group = new SharedGroup({ clock, random: new Random(seed), ids: ["m1"] });
   try {

@@ -26,7 +26,7 @@ function encode(text: string): Uint8Array {
   return new TextEncoder().encode(text);
 }
 
-test("what a primary acknowledges its standbys apply, and when it dies another goes on behind it", () =>
+test("standbys apply what the primary acknowledges, and one takes over when it dies", () =>
   withGroup({}, async (group) => {
     const first = await group.leader();
     assert.equal(first.id, "m1");

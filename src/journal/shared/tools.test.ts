@@ -51,7 +51,7 @@ async function textsOf(log: SharedLogAtRest, from: number): Promise<string[]> {
   return texts;
 }
 
-test("status, entries and dump of a shared log at rest are what was written", () =>
+test("status, entries and dump of a stopped shared log show what was written", () =>
   withLog(async (group) => {
     const log = await logOf(group);
     const { clusterId, epoch, firstIndex, lastIndex, checkpointIndex } = await log.status();
@@ -99,7 +99,7 @@ test("verify finds each flipped byte of each object that matters, and names it",
     }
   }));
 
-test("verify notes what deposed primaries left behind seals, and misses claims", () =>
+test("verify reports slots that deposed primaries wrote after seals, and missing claims", () =>
   withLog(async (group) => {
     const disk = new MemoryDisk();
     const store = group.store.view({ disk });
@@ -114,7 +114,7 @@ test("verify notes what deposed primaries left behind seals, and misses claims",
     assert.match(missing.findings.join("\n"), /no claim of epoch 2/);
   }));
 
-test("a shared log is restored into a new store as of any index, and goes on from there", () =>
+test("a shared log is restored into a new store as of any index, and continues from there", () =>
   withLog(async (group, clock) => {
     for (const toIndex of [8, 10, 12, undefined]) {
       const disk = new MemoryDisk();

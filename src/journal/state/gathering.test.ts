@@ -4,7 +4,7 @@ import { Gathering } from "./gathering.ts";
 
 const limits = { fromUnderWay: 128, waitMs: 2 };
 
-test("a few commands wait while many are under way: for more of them, for answers, or until their time is over", () => {
+test("a few commands wait while many are in flight, until more arrive, responses come or a timeout expires", () => {
   const gathering = new Gathering(limits);
   const holdMs = (queued: number, underWay: number, nowMs: number): number =>
     gathering.holdMs({ queued, count: queued + underWay }, nowMs);

@@ -68,7 +68,7 @@ test("entries that did not fit into the log wait again, ahead of later ones", as
   assert.deepEqual(Object.fromEntries(fates), { a: "a@1", b: "b@2", c: "c@3", d: "d@4" });
 });
 
-test("when the end of the log is lost, what was before it is still answered, and what waits is not touched", async () => {
+test("when the log's tail is lost, earlier proposals are still answered, and waiting ones are unaffected", async () => {
   const proposals = new Proposals<string>();
   const fates = new Map<string, string>();
   propose(proposals, fates, "a", "b", "c", "d");
@@ -83,7 +83,7 @@ test("when the end of the log is lost, what was before it is still answered, and
   assert.deepEqual([proposals.count, proposals.bytes, proposals.queued], [0, 0, 0]);
 });
 
-test("a portion has no more bytes than it may, unless a single command has", () => {
+test("a batch stays within its byte limit, unless a single command exceeds it", () => {
   const proposals = new Proposals<string>();
   propose(proposals, new Map(), "aaaa", "bb", "cc", "d");
   assert.deepEqual(

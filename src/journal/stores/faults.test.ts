@@ -84,7 +84,7 @@ async function failure(call: Promise<unknown>): Promise<HeadpondError> {
   return assert.fail("no error");
 }
 
-test("faulty shared store: a failed call is not done, a lost answer is of one that was", async () => {
+test("faulty shared store: a failed call has no effect, and one whose response is lost has", async () => {
   const { store, inner } = await faulty();
   store.inject({ operation: "create", name: "log/1/1", effect: { kind: "fail", code: "no-space" } });
   store.inject({ operation: "create", name: "log/1/2", effect: { kind: "lost-answer" } });
@@ -99,7 +99,7 @@ test("faulty shared store: a failed call is not done, a lost answer is of one th
   assert.deepEqual([await inner.read("log/1/1"), await inner.read("log/1/2")], [undefined, bytes]);
 });
 
-test("faulty shared store: a create may land after its writer has given up, and may be lied about", async () => {
+test("faulty shared store: a create may land after its writer has given up, and may be misreported", async () => {
   let land = (): void => {};
   const until = new Promise<void>((resolve) => {
     land = resolve;
@@ -115,7 +115,7 @@ test("faulty shared store: a create may land after its writer has given up, and 
   assert.deepEqual(await inner.read("log/1/2"), bytes);
 });
 
-test("faulty shared store: a stale listing shows what is gone and lacks what is there", async () => {
+test("faulty shared store: a stale listing shows deleted objects and omits new ones", async () => {
   const { store } = await faulty();
   await store.create("epochs/1", bytes);
   const before = await store.list("epochs", "", 10);
@@ -147,7 +147,7 @@ test("faulty shared store: a call that hangs ends with its signal, a slow one wh
   await slow;
 });
 
-test("faulty shared store: under chaos a writer that reads back knows the fate of each of its creates", async () => {
+test("faulty shared store: under chaos a writer that reads back knows the outcome of each of its creates", async () => {
   const clock = new ManualClock();
   const disk = new MemoryDisk();
   await disk.makeDirectory("/mnt");

@@ -44,7 +44,7 @@ function holdsOn(server: GoogleServer): void {
   }
 }
 
-test("shared google bucket: a machine in that cloud is let in by its own account, with one token for many requests", async () => {
+test("shared google bucket: a machine in that cloud authenticates with its own account, with one token for many requests", async () => {
   const asked: string[] = [];
   const server = http.createServer((request, response) => {
     asked.push(`${request.url} ${request.headers.authorization ?? ""}`.trim());

@@ -33,7 +33,7 @@ test("shared stores: a directory is opened by its URI, and works", async () => {
   await store.close();
 });
 
-test("shared stores: what is no URI of one is refused with what to write", async () => {
+test("shared stores: an invalid URI is refused with the expected form", async () => {
   assert.match(await refusal("/mnt/shared"), /^invalid: .*write one of file:\/\//);
   assert.match(await refusal("flie:///mnt/x"), /^unsupported: .*do you mean file:\/\/\?/);
   assert.match(await refusal("ftp://user:secret@host/x"), /^unsupported: (?!.*secret)/);
@@ -41,12 +41,12 @@ test("shared stores: what is no URI of one is refused with what to write", async
   assert.match(await refusal("file:///mnt/none"), /^not-found: .*make the directory/);
 });
 
-test("shared stores: an option that is not known, or makes no sense, is refused by name", async () => {
+test("shared stores: an unknown or invalid option is refused by name", async () => {
   assert.match(await refusal("file:///mnt/shared%20journal", { mounts: "trusted" }), /^invalid: .*do you mean mount\?/);
   assert.match(await refusal("file:///mnt/shared%20journal", { mount: "yes" }), /^invalid: .*checked or trusted/);
 });
 
-test("shared stores: a bucket is opened without asking anything of it, and bad settings are refused", async () => {
+test("shared stores: a bucket is opened without any request, and bad settings are refused", async () => {
   const store = await open("s3://bucket/some/prefix", { accessKeyId: "a", secretAccessKey: "b" });
   assert.equal(store.uri, "s3://bucket/some/prefix");
   await store.close();
@@ -56,7 +56,7 @@ test("shared stores: a bucket is opened without asking anything of it, and bad s
   assert.match(await refusal("s3://bucket", { partSize: "5MiB" }), /^invalid: .*no option "partSize"/);
 });
 
-test("shared stores: a bucket of Google's is opened without asking anything of anybody", async () => {
+test("shared stores: a Google bucket is opened without any request", async () => {
   const store = await open("gs://bucket/some/prefix/", { anonymous: "true" });
   assert.equal(store.uri, "gs://bucket/some/prefix");
   await store.close();

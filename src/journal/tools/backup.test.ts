@@ -88,7 +88,7 @@ async function backUp(disk: MemoryDisk, journal: LocalJournal<string>, machine: 
   await writer.close();
 }
 
-test("what is restored from a backup goes on where that ended, in a new cluster", async () => {
+test("a restored journal continues where its backup ended, in a new cluster", async () => {
   const { disk, texts } = await recorded();
   const source = await backupSource(disk, place);
   const done = await restoreJournal({
@@ -112,7 +112,7 @@ test("what is restored from a backup goes on where that ended, in a new cluster"
   await assert.rejects(opened(disk, to, oldCluster), { code: "invalid" });
 });
 
-test("a moment between the checkpoint and the end can be restored, no other", async () => {
+test("only points between the checkpoint and the end can be restored", async () => {
   const { disk, texts } = await recorded();
   const source = await backupSource(disk, place);
   const restore = (toIndex: number) =>
@@ -131,7 +131,7 @@ test("a moment between the checkpoint and the end can be restored, no other", as
   }
 });
 
-test("the directory of a survivor gives all that is in its log", async () => {
+test("a survivor's directory restores everything in its log", async () => {
   const { disk, texts } = await recorded();
   const before = await survivorSource(disk, from);
   assert.equal(before.lastIndex, 100);
@@ -146,7 +146,7 @@ test("the directory of a survivor gives all that is in its log", async () => {
   await journal.close();
 });
 
-test("an unfinished backup is none, and a directory in use is not overwritten", async () => {
+test("an unfinished backup is refused, and a directory in use is not overwritten", async () => {
   const { disk } = await recorded();
   await disk.unlink(`${place}/backup.json`);
   await assert.rejects(openBackup(disk, place), { code: "not-found" });

@@ -68,7 +68,7 @@ test("status, verify and inspect agree on a sound journal at rest", async () => 
   assert.equal(next, 151);
 });
 
-test("inspect begins where it is asked to, and dump shows what is not an entry too", async () => {
+test("inspect starts at the requested index, and dump also shows records that are not entries", async () => {
   const disk = await filled();
   const indexes: number[] = [];
   for await (const { index } of inspectJournal(disk, directory, 120)) indexes.push(index);

@@ -39,7 +39,7 @@ test("spacing, case, order and empty attributes do not change a volume", () => {
   for (const wait of ["", "false"]) assert.deepEqual(parse({ model: "a/b", mode: " Lazy", wait }).spec, lazy);
 });
 
-test("a mistake in the attributes is named, with what would be right", () => {
+test("a mistake in the attributes is named, with the correct form", () => {
   assert.throws(() => parse({}), /attribute model is missing/);
   assert.throws(
     () => parse({ model: "a/b", Weights: "auto" }),

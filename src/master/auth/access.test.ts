@@ -107,7 +107,7 @@ test("a wrong, expired or revoked token identifies no caller", async () => {
   });
 });
 
-test("who has a token makes others for himself that are good for no more, and nothing else", async () => {
+test("a token's owner can create only tokens for itself, with no more permissions", async () => {
   await as(tokenOf("ann"), async (client) => {
     const within = [{ right: "read" as const, path: "/ann/public" }];
     await client.call(methods.changeAccess, { addCredentials: [made("less", "ann", { within })] });
@@ -152,7 +152,7 @@ test("a trusted issuer's token identifies a caller, on its own connection and th
   });
 });
 
-test("access is not turned on while a live worker could not show that it is a part, or knows no callers", async () => {
+test("access control is not turned on while a live worker could not authenticate as a node, or does not support it", async () => {
   const master = await TestMaster.start();
   const older = await FakeWorker.attach(master, { id: "worker-1" });
   let worker = older;

@@ -20,7 +20,7 @@ async function withCallers(master: TestMaster): Promise<void> {
   });
 }
 
-test("changes, refusals and opened files are recorded with who asked, and secrets are not", async () => {
+test("changes, refusals and opened files are recorded with their caller, and secrets are not", async () => {
   const master = await TestMaster.start();
   const [root, alice] = [master.connect("hp_root_secret"), master.connect("hp_alice_secret")];
   try {

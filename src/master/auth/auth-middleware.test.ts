@@ -112,7 +112,7 @@ const requests: { readonly [K in keyof typeof methods]?: { readonly takes: Name;
   cancelJob: { takes: "root", request: { id: 1 } },
 };
 
-test("each method takes its right, and who has less is refused", async () => {
+test("each method requires its permission, and callers with less are refused", async () => {
   const order: readonly Name[] = ["stranger", "reader", "loader", "writer", "owner", "root"];
   for (const [key, { takes, request }] of Object.entries(requests)) {
     const method = methods[key as keyof typeof methods];
@@ -127,7 +127,7 @@ test("each method takes its right, and who has less is refused", async () => {
   }
 });
 
-test("no spelling of a path, no rename and no number leads to what a caller may not see", async () => {
+test("no path spelling, rename or id reveals what a caller may not see", async () => {
   const writer = as("writer");
   for (const path of [
     "/m/secret",
@@ -166,7 +166,7 @@ test("a symbolic link gives no access to its target", async () => {
   await writer.call(methods.remove, { path: "/m/open/door" });
 });
 
-test("listings, mounts, models and jobs name what a caller may see, and the way to it", async () => {
+test("listings, mounts, models and jobs show only visible paths and their ancestors", async () => {
   const reader = as("reader");
   assert.deepEqual(await names(reader, { path: "/" }), ["/m"]);
   assert.deepEqual(await names(reader, { path: "/m" }), ["/m/open"]);
@@ -286,7 +286,7 @@ test("a client that calls the methods of workers is refused, an administrator, t
   }
 });
 
-test("a worker reports for itself, and cannot take another's place while that lives", async () => {
+test("a worker reports only for itself, and cannot replace another live worker", async () => {
   const hash = digestHex("sha256", "secret");
   await as("root").call(methods.changeAccess, {
     addCredentials: [{ id: "part-2", name: "gpu-2", hash, isPart: true }],

@@ -18,7 +18,7 @@ async function shown(authority: Issued, name: string, use: "part" | "client"): P
   return new MutualTls({ ca: authority.certificate, certificate, key, clock });
 }
 
-test("a certificate is a name for people, and makes parts of masters and workers; a token comes before it", async () => {
+test("a certificate identifies a user, or a master or worker as a node, and a token takes precedence", async () => {
   const authority = await makeAuthority("test", clock.wallMs(), 2);
   const master = await TestMaster.start({ tls: await shown(authority, "m1", "part") });
   const alice = await shown(authority, "alice", "client");

@@ -18,7 +18,7 @@ const eu: EgressBudget = {
   ...{ hard: true, readers: "refuse" },
 };
 
-test("what thousands of workers had set aside in a month that is over goes bit by bit, and nothing of the new one", () => {
+test("reservations of thousands of workers from a past month are removed in batches, and the new month's stay", () => {
   const namespace = new Namespace({ store: new MemoryStore(), backgroundFlush: false });
   const apply = (command: Command): void => {
     const index = namespace.applied.index + 1;

@@ -76,7 +76,7 @@ test("more bytes than fit into a whole number are still summed up", () =>
     await worker.close();
   }));
 
-test("the ledger is summed up by what was asked for, with what copies from the store would have cost", () =>
+test("the ledger is grouped as requested, with the cost of copying from the store for comparison", () =>
   withMaster(async (master) => {
     master.memory.put("acme/tiny/model.safetensors", new Uint8Array(10));
     for await (const _step of master.client.openStream(methods.sync, { path: "/m", recursive: true }));
@@ -159,7 +159,7 @@ const hard = {
   readers: "refuse",
 } as const;
 
-test("a hard budget is set aside before it is spent, and says who waits for it when there is no more", () =>
+test("a hard budget is reserved before it is spent, and reports its waiters when it is exhausted", () =>
   withMaster(async (master) => {
     const worker = await FakeWorker.attach(master, { id: "a", onLoad: () => new Promise(() => {}) });
     const { id: workerId, incarnation } = worker;
@@ -210,7 +210,7 @@ test("a hard budget is set aside before it is spent, and says who waits for it w
     await worker.close();
   }));
 
-test("a budget that makes no sense is refused with what to do", () =>
+test("an invalid budget is refused with a remedy", () =>
   withMaster(async (master) => {
     master.memory.put("acme/tiny/model.safetensors", new Uint8Array(10));
     for await (const _step of master.client.openStream(methods.sync, { path: "/m", recursive: true }));

@@ -43,7 +43,7 @@ function deliver() {
   return { clock, world, kept, delivery, add, commits };
 }
 
-test("a receiver that is away for long is tried for a day, ever less often, and then the message is given up", async () => {
+test("an unreachable receiver is retried with backoff for a day, and then the message is dropped", async () => {
   const { clock, world, kept, delivery, add } = deliver();
   world.answer = () => ({ status: 502 });
   await add("1");
@@ -55,7 +55,7 @@ test("a receiver that is away for long is tried for a day, ever less often, and 
   assert.deepEqual([kept.size, delivery.waiting, delivery.state?.givenUp], [0, 0, 1]);
 });
 
-test("one message that is never taken does not hold up those behind it", async () => {
+test("a message that is never accepted does not block later ones", async () => {
   const { clock, world, add, commits } = deliver();
   world.answer = ({ text }) => ({ status: text.includes('"bad"') ? 400 : 200 });
   for (const commit of ["bad", "1", "2"]) await add(commit);
@@ -66,7 +66,7 @@ test("one message that is never taken does not hold up those behind it", async (
   );
 });
 
-test("a receiver is left alone for as long as it asks", async () => {
+test("a receiver's Retry-After is honoured", async () => {
   const { clock, world, add } = deliver();
   world.answer = () => ({ status: 429, headers: { "retry-after": "120" } });
   await add("1");
@@ -76,7 +76,7 @@ test("a receiver is left alone for as long as it asks", async () => {
   assert.equal(world.sent.length, 2);
 });
 
-test("of more than a thousand waiting messages the oldest are given up", async () => {
+test("beyond a thousand waiting messages, the oldest are dropped", async () => {
   const { world, kept, delivery, add } = deliver();
   world.answer = () => new Promise(() => {});
   for (let n = 0; n < 1005; n++) await add(String(n));

@@ -24,7 +24,7 @@ import type { StoreRefresh } from "./store-refresh.ts";
 
 const { methods } = masterService;
 
-test("webhooks work while access is on, are an administrator's business, and refusals are recorded", async () => {
+test("webhooks work with access control on, only administrators manage them, and refusals are audited", async () => {
   const { test: master } = await startHooked();
   const hash = digestHex("sha256", "secret");
   try {
@@ -97,7 +97,7 @@ test("a standby asks the leader to refresh, and reports when there is none", asy
   }
 });
 
-test("a webhook that is asked for twice is made once, and gets nothing that was meant for a former one", async () => {
+test("a repeated request creates a webhook once, and it gets no messages of a former one", async () => {
   const { test: master, world } = await startHooked();
   const url = "https://example.org/receiver";
   const hook: NewHook = { direction: "out", url, secret: signingSecret, on: ["ready"] };
@@ -116,7 +116,7 @@ test("a webhook that is asked for twice is made once, and gets nothing that was 
   }
 });
 
-test("secrets are in no journal as they are, and one that has to be sealed needs a key", async () => {
+test("secrets never reach the journal in plain text, and one that must be encrypted needs a key", async () => {
   const { test: master } = await startHooked();
   try {
     await addHook(master, "bucket", incomingHook());

@@ -55,7 +55,7 @@ describe("a store that sends change notifications", () => {
     assert.ok(asked <= 3, `${asked} questions`);
   });
 
-  it("may be wrong: other buckets, keys outside of the mount and of the webhook are no work", async () => {
+  it("causes no work for other buckets, or for keys outside the mount or the webhook", async () => {
     const strange = [
       s3Records(["prod/a"], "other"),
       s3Records(["staging/a", "prodigy/a", "prod//a", "prod/../a"]),

@@ -21,7 +21,7 @@ const receiver = (more: Partial<Extract<NewHook, { direction: "out" }>> = {}): N
 const bodyOf = ({ text }: Sent): Record<string, unknown> => JSON.parse(text) as Record<string, unknown>;
 const idOf = ({ headers }: Sent): string => headers?.["webhook-id"] ?? "";
 
-describe("a receiver of notices", () => {
+describe("a webhook receiver", () => {
   let test: TestMaster;
   let world: MadeUpWorld;
   beforeEach(async () => {
@@ -129,7 +129,7 @@ describe("a receiver of notices", () => {
     assert.equal((await status())?.waiting, 0);
   });
 
-  it("can be tried, and is forgotten when it is removed", async () => {
+  it("can be tested, and is forgotten when it is removed", async () => {
     await addHook(test, "alerts", receiver());
     const good = await test.client.call(methods.testHook, { name: "alerts" });
     assert.deepEqual(good, { ok: true, message: "https://example.org/…: status 200" });
@@ -142,7 +142,7 @@ describe("a receiver of notices", () => {
     assert.deepEqual(test.namespace.documents.settings("hook", 10), []);
   });
 
-  it("is refused with an address that is none, or that shows a password", async () => {
+  it("is refused if its URL is invalid or contains a password", async () => {
     for (const url of ["example.org", "ftp://example.org/", "https://me:secret@example.org/"]) {
       await assert.rejects(addHook(test, "alerts", receiver({ url })), (error: Error) => {
         assert.ok(!error.message.includes("secret@"), error.message);

@@ -76,7 +76,7 @@ describe("Amazon SNS", () => {
     assert.equal(world.sent.length, 1, "the certificate is fetched once");
   });
 
-  it("is answered when it asks whether the subscription is wanted", async () => {
+  it("gets a response to its subscription confirmation", async () => {
     const SubscribeURL = `${address}/?Action=ConfirmSubscription&TopicArn=arn:aws:sns:us-west-2:123456789012:MyTopic&Token=2336`;
     const asked = message({
       Type: "SubscriptionConfirmation",
@@ -88,7 +88,7 @@ describe("Amazon SNS", () => {
     assert.equal(String(world.sent.at(-1)?.url), SubscribeURL);
   });
 
-  it("is not taken for who changes a message, signs by another certificate, or sends an old one", async () => {
+  it("is rejected if a message is altered, old, or signed with another certificate", async () => {
     const Message = JSON.stringify(s3Records(["prod/a"]));
     const good = message({ Message });
     const hour = 3600_000;
@@ -107,7 +107,7 @@ describe("Amazon SNS", () => {
     assert.equal(test.store.requests("head"), 0);
   });
 
-  it("comes again when its certificate cannot be had", async () => {
+  it("is asked to retry when its certificate cannot be fetched", async () => {
     const { answer } = world;
     world.answer = () => ({ status: 500 });
     const sent = message({ Message: JSON.stringify(s3Records([])) });
@@ -235,7 +235,7 @@ describe("Azure Event Grid", () => {
   });
   const post = (body: unknown): Promise<Response> => postToHook(test, "blobs", body, {}, `?secret=${hookSecret}`);
 
-  it("is answered when it asks whose the address is, in both schemas", async () => {
+  it("gets a response to its validation request, in both schemas", async () => {
     const asks = [
       {
         id: "1",

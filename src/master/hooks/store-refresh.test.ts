@@ -73,7 +73,7 @@ test("the caller gets a failure at once, and the refresh is retried in the backg
   assert.deepEqual(asked, ["/m/d/a", "/m/d/a", "/m/d/a"]);
 });
 
-test("a master that leads no more says so to all who wait", async () => {
+test("a deposed master fails all waiting refreshes with not-leader", async () => {
   const { clock, looks, many } = looksOver(() => new Promise<void>(() => {}));
   void many(0, 1);
   await clock.advance(0);

@@ -75,7 +75,7 @@ describe("a master over HTTP", () => {
     }
   });
 
-  it("refuses what a page of another site could send, what does not fit, and what only workers may say", async () => {
+  it("refuses cross-site requests, invalid requests, and methods reserved for workers", async () => {
     const foreign = await post("create", { path: "/evil" }, { origin: "http://evil.example" });
     assert.equal(foreign.status, 403);
     const form = await fetch(`${test.http}/api/v1/rpc/create`, { method: "POST", body: '{"path":"/evil"}' });

@@ -28,7 +28,7 @@ const moved = [
 const exceeded = (path: string, more: Partial<BudgetStatus> = {}) =>
   exceededBudgets(path as Path, moved, [{ ...budget, ...more }]);
 
-test("a plan names the budgets that the load would go beyond, with what it takes and what is left", () => {
+test("a plan names the budgets that the load would exceed, with its cost and the remainder", () => {
   assert.deepEqual(exceeded("/models/acme/large"), [
     {
       budget: "eu",
@@ -43,7 +43,7 @@ test("a plan names the budgets that the load would go beyond, with what it takes
   );
 });
 
-test("only what counts for a budget counts, and a load of more than its path counts as a whole", () => {
+test("only matching traffic counts against a budget, and a load that extends beyond its path counts in full", () => {
   assert.deepEqual(exceeded("/models/other"), []);
   assert.deepEqual(exceeded("/models/acme/large", { from: "azure/*" }), []);
   assert.deepEqual(exceeded("/models/acme/large", { aside: 0 }), []);

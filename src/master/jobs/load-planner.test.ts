@@ -55,7 +55,7 @@ function problemsOf(made: LoadPlanner): { readonly plan: LoadPlan; readonly code
   }
 }
 
-test("a load that does not fit beside what is pinned or in use says so in its plan, with the figures", () => {
+test("a load that does not fit beside pinned or open files says so in its plan, with the figures", () => {
   const files = [file(1, 300), file(2, 400)];
   const { plan, code } = problemsOf(planner("all", [worker("w1", { keptBytes: 400 }), worker("w2")], files));
   assert.equal(code, "no-space");
@@ -81,13 +81,13 @@ test("a path without files says so, and that there are objects which were left o
   assert.deepEqual(planner("all", [worker("w1")], []).finish().problems, ["there is no file at or below /m"]);
 });
 
-test("what is kept of the load itself is not in its way", () => {
+test("the load's own protected files do not count against its space", () => {
   const files = [file(1, 300), file(2, 400)];
   const made = planner("all", [worker("w1", { keptBytes: 600 })], files, { w1: [files[0] as FileDescriptor] });
   assert.equal(problemsOf(made).code, undefined, "of 600 that are kept 300 may be of the load: 700 + 300 fit");
 });
 
-test("what is reserved by running jobs is taken into account, but not twice for the same files", () => {
+test("space reserved by running jobs counts, but not twice for the same files", () => {
   const files = [file(1, 600)];
   const promised = new Map([
     ["1-1", 600],
@@ -103,7 +103,7 @@ test("what is reserved by running jobs is taken into account, but not twice for 
   assert.match(plan.problems[0] ?? "", /500 B are reserved by running jobs/);
 });
 
-test("of a number of workers those are chosen that have space, then those that cache most", () => {
+test("for a count of workers, those with space are chosen first, then those that cache the most", () => {
   const files = [file(1, 300), file(2, 300)];
   const live = [worker("w1", { keptBytes: 900 }), worker("w2"), worker("w3"), worker("w4")];
   const { plan } = problemsOf(planner("2", live, files, { w4: [files[0] as FileDescriptor] }));

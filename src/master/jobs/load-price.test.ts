@@ -66,7 +66,7 @@ function plan(given: {
   return planner.finish();
 }
 
-test("a plan says what leaves the origin once, what regions pass on, and what copies would cost", () => {
+test("a plan reports origin bytes, bytes forwarded between regions, and the cost of separate copies", () => {
   const { egress, originBytes } = plan({
     regions: ["aws/us-east-1", "gcp/us-central1", "gcp/us-east4"],
     machines: 4,
@@ -87,13 +87,13 @@ test("a plan says what leaves the origin once, what regions pass on, and what co
   );
 });
 
-test("where nothing costs anything a plan says nothing of dollars, and each region reads the origin", () => {
+test("where traffic is free a plan shows no price, and each region reads the origin", () => {
   const { egress, originBytes } = plan({ regions: ["aws/us-east-1", "gcp/us-central1"], store: "huggingface/hub" });
   assert.equal(egress, undefined);
   assert.equal(originBytes, 200 * GB);
 });
 
-test("a region that holds the model gives it where that costs no more than the origin", () => {
+test("a region that caches the model is the source if that costs no more than the origin", () => {
   const regions = ["gcp/us-central1", "gcp/us-east4"];
   const held = plan({ regions, store: "aws/us-east-1", holders: ["gcp/us-central1"] });
   assert.equal(held.originBytes, 0);

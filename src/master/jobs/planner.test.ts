@@ -34,7 +34,7 @@ function seedOf(path: string): JobSeed {
   return { ...named, priority: 5, pin: false, state: "planning" };
 }
 
-test("a plan that was accepted counts before its job is durable, and no longer when it could not be made so", async () => {
+test("an accepted plan counts before its job is durable, and no longer if journaling the job fails", async () => {
   const clock = new ManualClock();
   const durable: PromiseWithResolvers<void>[] = [];
   const running: FileDescriptor[] = [];

@@ -69,7 +69,7 @@ test("a running job reports its efficiency so far, and when it will end at its p
   assert.equal(status.etaSeconds, 5);
 });
 
-test("what a job takes of a worker's cache counts until the job is over, and no longer when a file has failed", () => {
+test("a job's cache reservation counts until the job ends, except for failed files", () => {
   const run = begin();
   assert.equal(run.promisedBytes(worker), sizeBytes);
   run.covered(worker, file.id, covered(5), covered(blocks), 0, 1000);
@@ -82,7 +82,7 @@ test("what a job takes of a worker's cache counts until the job is over, and no 
   assert.equal(failing.promisedBytes(worker), 0);
 });
 
-test("a file that a worker calls done and the block map never shows whole is ordered again", () => {
+test("a file that a worker reports done, but the block map never shows complete, is ordered again", () => {
   const run = begin();
   assert.equal(run.takeOrders(0).length, 1);
   // It was whole for so short a time that no report said so.
@@ -95,7 +95,7 @@ test("a file that a worker calls done and the block map never shows whole is ord
   assert.equal(run.takeOrders(200_000).length, 0);
 });
 
-test("bytes of blocks that are on their way count as they come, and once", () => {
+test("bytes of blocks in flight count as they arrive, and only once", () => {
   const run = begin();
   const done = (): number => run.status(1000).bytesDone;
   const before = done();

@@ -7,7 +7,7 @@ import { StoreWaits, storeWaitLimits } from "./store-waits.ts";
 const { briefMs, crowdedMs } = storeWaitLimits;
 const [hanging, slow] = [1, 2] as [MountId, MountId];
 
-test("only a limited number of requests go on waiting for a hanging store, and a slow store keeps its own", async () => {
+test("only a limited number of requests keep waiting for a hanging store, and a slow store keeps its own", async () => {
   const clock = new ManualClock();
   const waits = new StoreWaits(clock, 10);
   const recovery = Promise.withResolvers<void>();

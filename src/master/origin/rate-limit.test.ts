@@ -35,7 +35,7 @@ function demandOf(member: Member, nowMs: number): OriginDemand {
 }
 
 for (const count of [40, 700]) {
-  test(`the leases of ${count} workers, some of whose answers are lost, never add up to more than the budget`, () => {
+  test(`the leases of ${count} workers, some of whose responses are lost, never add up to more than the limit`, () => {
     const random = new Random(seed + count);
     const options = { configured, grantor: "g", nowMs: -1e6, workerCount: count };
     const budget = new OriginRateLimit(options);

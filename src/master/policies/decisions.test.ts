@@ -21,7 +21,7 @@ function leaving(versions: readonly string[], policy: Partial<Policy>): string {
     .join();
 }
 
-test("a policy keeps as many versions as it says, also of those that were there before it", () => {
+test("a policy keeps the configured number of versions, including those that predate it", () => {
   assert.equal(leaving(["v1*", "v2*", "v3*"], { keep: 2 }), "v1");
   assert.equal(leaving(["v1", "v2", "v3*"], { keep: 2 }), "v1");
   assert.equal(leaving(["v1", "v2", "v3*"], { keep: 1 }), "v1,v2");

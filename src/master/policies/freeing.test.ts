@@ -80,7 +80,7 @@ test("an old version that a client loads again is not freed at once", () =>
     assert.deepEqual([...heldBy(worker)].sort(), ["/m/chat/v1", "/m/chat/v3", "/m/chat/v4"]);
   }));
 
-test("what a version has in common with the one that it replaces stays, also where nothing is pinned", () =>
+test("files that a version shares with its predecessor stay, also without pins", () =>
   withPolicies(async (master, worker) => {
     const weights = (): string[] =>
       [...worker.held.values()].flatMap(({ file }) => (file.path.endsWith(".safetensors") ? file.etag : []));
@@ -109,7 +109,7 @@ test("an alias that two policies give to one model follows the newest of all its
     assert.ok(["v2", "v1,v2"].includes(ways?.join() ?? ""), `it went ${ways}`);
   }));
 
-test("who goes back just after a change of leader is not taken forth again", () =>
+test("a rollback right after a leader change is not undone", () =>
   withPolicies(
     async (master, worker) => {
       await set(master, "chat", { match: ["/m/chat"], to: "all", keep: 2, alias: "prod" });

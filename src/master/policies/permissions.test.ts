@@ -10,7 +10,7 @@ import { TestMaster } from "../../testing/fixtures/master.ts";
 const { methods } = masterService;
 const denied = { code: "denied" };
 
-test("a policy takes all that it can match, an alias its model and where it leads; both are in the audit", async () => {
+test("a policy needs permission on all that it can match, and an alias on its model and target; both are audited", async () => {
   const master = await TestMaster.start();
   const made = (name: string) => ({ id: name, name, hash: digestHex("sha256", `secret-${name}`) });
   const [root, ann] = ["root", "ann"].map((name) => master.connect(`hp_${name}_secret-${name}`));

@@ -31,7 +31,7 @@ function plan(
   );
 }
 
-test("the files of a model go together, to who has most of it already; others one by one", () => {
+test("a model's files go together to the worker that has most of it, and other files individually", () => {
   const wanted = [
     { file: file("/m/llm/a.safetensors"), copies: 1 },
     { file: file("/m/llm/config.json"), copies: 1 },
@@ -44,12 +44,12 @@ test("the files of a model go together, to who has most of it already; others on
   ]);
 });
 
-test("one file that wants copies is no reason to copy its whole model", () => {
+test("one under-replicated file does not cause a copy of its whole model", () => {
   const wanted = [{ file: file("/m/llm/a.safetensors"), copies: 1 }];
   assert.deepEqual(plan({ wanted, workers: [worker("w1", 100)] }), ["/m/llm/a.safetensors -> w1"]);
 });
 
-test("a copy counts only where all files of the model are whole, and one that is under way counts", () => {
+test("a copy counts only if all files of the model are complete or being transferred", () => {
   const wanted = ["/m/a.bin", "/m/b.bin"].map((path) => ({ file: file(path), copies: 2 }));
   const workers = [worker("w1"), worker("w2"), worker("w3")];
   const whole = { "/m/a.bin": ["w1", "w2"], "/m/b.bin": ["w1"] };
@@ -58,7 +58,7 @@ test("a copy counts only where all files of the model are whole, and one that is
   assert.deepEqual(plan({ wanted, workers }), ["/m -> w1,w2"]);
 });
 
-test("no worker gets more than it has space for, and what fits nowhere is reported", () => {
+test("no worker gets more than it has space for, and files that fit nowhere are reported", () => {
   const wanted = [
     { file: file("/a", 600), copies: 2 },
     { file: file("/b", 600), copies: 1 },
@@ -69,13 +69,13 @@ test("no worker gets more than it has space for, and what fits nowhere is report
   ]);
 });
 
-test("a copy goes near to where it was, before anything else", () => {
+test("a replacement copy prefers the location of the lost one", () => {
   const near = "c/eu/z1/h1" as Place;
   const workers = [worker("far", 9000, "c/us/z1/h1"), worker("near", 1000, "c/eu/z2/h2")];
   assert.deepEqual(plan({ wanted: [{ file: file("/a"), copies: 1, near }], workers }), ["/a -> near"]);
 });
 
-test("copies beyond the most go from the fullest workers; what is pinned, or within, stays", () => {
+test("copies above the maximum are removed from the fullest workers, and pinned ones stay", () => {
   const holders = ["w1", "w2", "w3"] as WorkerId[];
   const rooms: Record<string, number> = { w1: 300, w2: 100, w3: 200 };
   const surplus = surplusCopies(

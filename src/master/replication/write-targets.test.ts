@@ -54,7 +54,7 @@ async function write(path: string) {
   }
 }
 
-test("as many workers copy a file that is written as its replica target wants, those near its worker first", async () => {
+test("a file being written is copied to as many workers as its replica target asks, nearest first", async () => {
   await attach({ id: "w1", place: "c/r/a/h1" });
   await attach({ id: "w2", place: "c/r/b/h2" });
   await attach({ id: "w3", place: "c/r/a/h3" });
@@ -89,7 +89,7 @@ test("the policy of a model says where its weights are copied", async () => {
   assert.deepEqual(await copiersOf("/m/other/model.safetensors"), []);
 });
 
-test("what was to be copied and never came is loaded, though nothing else changes", async () => {
+test("a file that was to be copied and never arrived is loaded, although nothing else changes", async () => {
   await master.close();
   master = await TestMaster.start({
     limits: { replication: { intervalMs: 10, healAfterMs: 0 }, jobs: { tickMs: 10 } },
@@ -105,7 +105,7 @@ test("what was to be copied and never came is loaded, though nothing else change
   await eventually("it is there", () => (other.held.has(id) ? true : undefined));
 });
 
-test("what is about to come is waited for, for a moment", async () => {
+test("a copy that is about to arrive is awaited briefly", async () => {
   const clock = new ManualClock();
   const [writer, other] = ["w1", "w2"].map((id) => ({
     id: id as WorkerId,

@@ -10,7 +10,7 @@ import { NamespaceHarness, ok, Shell } from "../../testing/namespace-harness.ts"
 import { BlockMap } from "../workers/block-map.ts";
 import { DeadVersions } from "./dead-versions.ts";
 
-it("what is being written over a file that is cached under another id is left alone", async () => {
+it("a write over a file that is cached under another id is not freed", async () => {
   const harness = await NamespaceHarness.open("memory");
   const shell = new Shell(harness);
   ok(harness.run("set-feature-level", { level: contentsLevel }));

@@ -119,7 +119,7 @@ test("a master knows itself best, and of the others what they reported", () => {
   });
 });
 
-test("what is so already is not changed again, so that every request may be repeated", async () => {
+test("membership requests are idempotent", async () => {
   const { members, changes } = service([member("m1"), member("m2")]);
   assert.deepEqual(await members.addMember({ id: "m2", address: "m2:7072" }, signal), { changed: false });
   assert.deepEqual(await members.promoteMember({ id: "m2" }, signal), { changed: false });
@@ -142,7 +142,7 @@ test("an id that another disk has, a wrong address and an unknown member are ref
   assert.deepEqual(changes, []);
 });
 
-test("a member that was mistyped and has never come is to be removed first, whichever of the two was wrong", async () => {
+test("a mistyped member that never connected must be removed first, whether its id or its address was wrong", async () => {
   const { members } = service([member("m1"), member("m7", { reachable: false, awaited: true })]);
   const cure = /`headpond cluster remove m7`, then add/;
   await assert.rejects(members.addMember({ id: "m7", address: "h7:7072" }, signal), cure);
@@ -187,7 +187,7 @@ test("leadership goes to voters only", async () => {
   await assert.rejects(alone.members.transferLeadership({}, signal), /no other voter/);
 });
 
-test("a cluster whose journal is for one master says what it would take to have more", async () => {
+test("a cluster with a single-master journal explains how to add masters", async () => {
   const local = service(undefined);
   await assert.rejects(local.members.addMember({ id: "m2", address: "h:1" }, signal), /journal migrate --to raft/);
   assert.equal(local.members.members().members.length, 1);

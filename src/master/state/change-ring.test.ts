@@ -17,7 +17,7 @@ test("changes come back as they were, without the fields that they do not have",
   ]);
 });
 
-test("a full ring says which change had to go, and keeps the order", () => {
+test("a full ring reports the evicted change, and keeps the order", () => {
   const ring = new ChangeRing(3);
   for (let index = 1; index <= 3; index++) assert.equal(ring.push(index, 0, "created", a, undefined, index), 0);
   assert.equal(ring.push(4, 0, "created", a, undefined, 4), 1);
@@ -28,7 +28,7 @@ test("a full ring says which change had to go, and keeps the order", () => {
   );
 });
 
-test("paths that came as bytes are those that were pushed, as long as they are kept", () => {
+test("paths that were pushed as bytes are read back unchanged while they are retained", () => {
   const keptMax = 300;
   const ring = new ChangeRing(keptMax);
   const pathOf = (index: number): Path => `/${"x".repeat((index * 37) % 900)}/${index}` as Path;

@@ -43,7 +43,7 @@ describe("leader clock", () => {
     assert.ok(leader.heldBackMs > 3_500_000);
   });
 
-  it("a jump is made up for in the end", () => {
+  it("a jump is eventually caught up with", () => {
     const clock = new ManualClock({ wallMs: 1_000_000 });
     const leader = new LeaderClock({ clock, clocks: uncontested });
     clock.jumpWall(60_000);
@@ -55,7 +55,7 @@ describe("leader clock", () => {
     assert.equal(leader.heldBackMs, 0);
   });
 
-  it("a new leader goes on from the clock of the state, also when its own wall clock is behind", () => {
+  it("a new leader continues from the state's clock, also when its own wall clock is behind", () => {
     const clock = new ManualClock({ wallMs: 1_000_000 });
     const leader = new LeaderClock({ clock, clocks: uncontested });
     leader.begin(5_000_000);
@@ -65,7 +65,7 @@ describe("leader clock", () => {
     assert.ok(now >= 5_008_999 && now <= 5_010_000, "time does not stand still until the wall clock has caught up");
   });
 
-  it("a new leader that stood by goes on from the time that it followed, whatever its own wall clock says", () => {
+  it("a former standby continues from the time that it followed, whatever its own wall clock says", () => {
     for (const offMs of [5 * hourMs, -5 * hourMs]) {
       const clock = new ManualClock({ wallMs: 100 * hourMs + offMs });
       const leader = new LeaderClock({ clock, clocks: uncontested });
@@ -91,7 +91,7 @@ describe("leader clock", () => {
     assert.ok(leader.heldBackMs < -hourMs / 2);
   });
 
-  it("what was stamped before this master saw the state may be older by all that its clock is ahead", () => {
+  it("a timestamp from before this master saw the state may be older by its clock's lead", () => {
     const clock = new ManualClock({ wallMs: 10 * hourMs });
     const leader = new LeaderClock({ clock, clocks: uncontested });
     leader.begin(5 * hourMs);
@@ -104,7 +104,7 @@ describe("leader clock", () => {
     assert.ok(leader.ageMs(5 * hourMs) <= 2200);
   });
 
-  it("a step of the state's time ends what a standby counts as steady", () => {
+  it("a step in the state's time ends a standby's steady interval", () => {
     const clock = new ManualClock({ wallMs: 10 * hourMs });
     const leader = new LeaderClock({ clock, clocks: uncontested });
     leader.follow(10 * hourMs, true);

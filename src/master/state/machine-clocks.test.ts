@@ -8,7 +8,7 @@ const hourMs = 3_600_000;
 const at = (host: string, epochMs: number): ClockReading => ({ host, epochMs });
 
 describe("the clocks of all machines", () => {
-  it("most machines are right, also against the one that asks", () => {
+  it("the majority of machines decides, also against the local one", () => {
     assert.deepEqual(judgeClocks(at("a", 0), [at("b", 900), at("c", 5 * hourMs)]), { kind: "own", isConfirmed: true });
     assert.deepEqual(judgeClocks(at("a", 5 * hourMs), [at("b", 0), at("c", 0)]), { kind: "others", epochMs: 0 });
   });
@@ -23,7 +23,7 @@ describe("the clocks of all machines", () => {
     assert.deepEqual(judgeClocks(at("a", 0), [at("b", 0), at("c", hourMs), at("d", hourMs)]), { kind: "unclear" });
   });
 
-  it("names who is off and by how much, and forgets a worker that is silent", () => {
+  it("reports which clocks are off and by how much, and forgets a silent worker", () => {
     const clock = new ManualClock({ wallMs: 100 * hourMs });
     const clusterMs = 100 * hourMs;
     const clocks = new MachineClocks({

@@ -30,7 +30,7 @@ function mountsOf({ orders }: FakeWorker): Extract<WorkerOrder, { kind: "mounts"
   return orders.findLast((order) => order.kind === "mounts")?.mounts ?? [];
 }
 
-test("with a key the journal keeps the secrets of mounts sealed, and who opens the store gets them open", async () => {
+test("with a key, mount secrets are encrypted in the journal and decrypted to open the store", async () => {
   const opened: Readonly<Record<string, string>>[] = [];
   const secrets = new SecretKeys([newSecretKey()]);
   const openUnderStore = async (_uri: string, options: Readonly<Record<string, string>>) => {
@@ -64,7 +64,7 @@ test("with a key the journal keeps the secrets of mounts sealed, and who opens t
   }
 });
 
-test("without its key a sealed mount is refused with the key's name, and the others go on", async () => {
+test("without its key an encrypted mount is refused with the key's name, and other mounts work", async () => {
   const secrets = new SecretKeys([newSecretKey()]);
   const master = await TestMaster.start({ secrets });
   try {
@@ -85,7 +85,7 @@ test("without its key a sealed mount is refused with the key's name, and the oth
   }
 });
 
-test("a new key seals the secrets of mounts, access keys and webhooks again, and only then is the old one forgotten", async () => {
+test("a new key re-encrypts the secrets of mounts, access keys and webhooks before the old one is forgotten", async () => {
   const secrets = new SecretKeys([newSecretKey()]);
   const master = await TestMaster.start({ secrets });
   const step = (request: SecretKeysRequest) => master.client.call(methods.secretKeys, request);
@@ -121,7 +121,7 @@ test("a new key seals the secrets of mounts, access keys and webhooks again, and
   }
 });
 
-test("the first key seals nothing before it is used: the other masters do not have it yet", async () => {
+test("the first key encrypts nothing before it is activated, because the other masters lack it", async () => {
   const secrets = new SecretKeys([]);
   const master = await TestMaster.start({ secrets });
   try {

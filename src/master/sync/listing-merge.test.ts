@@ -48,7 +48,7 @@ describe("listing merge", () => {
     assert.deepEqual(merge.rest(10), []);
   });
 
-  it("tells new, changed and gone apart", () => {
+  it("distinguishes new, changed and removed entries", () => {
     const merge = new ListingMerge(sourceOf([known("changed", "file"), known("gone", "file"), known("same", "file")]));
     const page = merge.page([file("changed", "e2"), file("new"), file("same")]);
     assert.deepEqual(
@@ -69,7 +69,7 @@ describe("listing merge", () => {
     assert.deepEqual(merge.rest(10), []);
   });
 
-  it("a file that became a directory is a new row, and its old self is gone by the same name", () => {
+  it("a file that became a directory is a new row, and its old entry is removed", () => {
     const merge = new ListingMerge(sourceOf([known("x", "file")]));
     const page = merge.page([directory("x")]);
     assert.deepEqual(

@@ -63,14 +63,14 @@ describe("block map", () => {
     assert.deepEqual(map.coverage(w(1), five, 1), { blocks: 2, last: true, complete: false });
   });
 
-  it("a full set of blocks without the worker's word for it is not complete", () => {
+  it("a full set of blocks is not complete until the worker reports it complete", () => {
     const map = mapOf(1);
     map.report(w(1), holding("5-1", 2, [0, 1], { complete: false }));
     assert.equal(map.isComplete(w(1), five, 1), false);
     assert.equal(map.cachedBytes(five, 1, 15, 10), 15);
   });
 
-  it("what a full report does not mention is gone when it ends, and not before", () => {
+  it("files missing from a full report are removed when the report ends, and not before", () => {
     const map = mapOf(1);
     map.report(w(1), holding("5-1", 2, [0, 1]));
     map.report(w(1), holding("6-1", 2, [0]));
@@ -83,7 +83,7 @@ describe("block map", () => {
     assert.equal(map.heldCount(w(1)), 1);
   });
 
-  it("a removed worker leaves nothing behind, and its place can be used again", () => {
+  it("a removed worker leaves nothing behind, and its slot can be reused", () => {
     const map = mapOf(2);
     for (let inode = 1; inode <= 50; inode++) map.report(w(1), holding(`${inode}-1`, 2, [0]));
     map.report(w(2), holding("7-1", 2, [0, 1]));

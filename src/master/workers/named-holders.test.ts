@@ -7,7 +7,7 @@ const domainOf = (worker: WorkerId): string => worker.slice(0, 2);
 const workers = (domain: string, count: number): WorkerId[] =>
   Array.from({ length: count }, (_, i) => `${domain}-${i}` as WorkerId);
 
-test("of many holders each region has some in every answer, and all have their turn", () => {
+test("every response names holders in each region, and rotates through all of them", () => {
   const holders = [...workers("us", 300), ...workers("eu", 50), ...workers("ap", 2)];
   const seen = new Set<WorkerId>();
   for (let turn = 0; turn < 300; turn += 25) {

@@ -91,7 +91,7 @@ describe("worker registry", () => {
     assert.ok(registry.list.version - first > 1_000_000);
   });
 
-  it("a worker is lost some time after its stream has broken, and what it held is forgotten", () => {
+  it("a worker is lost some time after its stream has broken, and its blocks are forgotten", () => {
     const { clock, map, registry, events } = setUp();
     const sink = new Sink();
     registry.attach(attachOf("w1"), sink, welcome);
@@ -122,7 +122,7 @@ describe("worker registry", () => {
     assert.equal(registry.get("w1" as WorkerId)?.state, "live");
   });
 
-  it("a worker that comes back in time keeps what it holds; a new life of it starts from nothing", () => {
+  it("a worker that returns in time keeps its blocks, and a new incarnation starts with none", () => {
     const { map, registry, events } = setUp();
     const first = new Sink();
     registry.attach(attachOf("w1"), first, welcome);
@@ -159,7 +159,7 @@ describe("worker registry", () => {
     assert.equal(registry.get("w1" as WorkerId)?.address.data, "h2:2");
   });
 
-  it("a gap in the reports is answered by one order to report all, and what is known stays meanwhile", () => {
+  it("a gap in the reports causes one order for a full report, and known blocks stay meanwhile", () => {
     const { map, registry } = setUp();
     const sink = new Sink();
     registry.attach(attachOf("w1"), sink, welcome);

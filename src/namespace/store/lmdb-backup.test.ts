@@ -48,7 +48,7 @@ async function backedUp(path: string, t: TestContext): Promise<LmdbStore> {
   return LmdbStore.open({ directory, disk });
 }
 
-test("a backup holds every row of one commit, whatever is written meanwhile, and leaves out what is free", async (t) => {
+test("a backup holds every row of one commit, whatever is written meanwhile, and omits free pages", async (t) => {
   const seed = Date.now() & 0xffff;
   t.diagnostic(`seed ${seed}`);
   const random = new Random(seed);
@@ -139,7 +139,7 @@ test("a backup holds nothing of rows that are gone or were written over", async 
   await store.close();
 });
 
-test("a state takes the place of another at the copier's pace, and is continued", async (t) => {
+test("a state replaces another at the copier's rate, and can be continued", async (t) => {
   const path = join(await temporaryDirectory(t), "copy");
   const paced = copier(48 * 1024 * KiB);
   const first = await LmdbStore.open({ directory: await temporaryDirectory(t), disk, copier: paced });
@@ -165,7 +165,7 @@ test("a state takes the place of another at the copier's pace, and is continued"
   await second.close();
 });
 
-test("a checkpoint made by the copier is of one index, although applies go on, and can be continued", async (t) => {
+test("a checkpoint made by the copier is of one index, although applies continue, and can be continued", async (t) => {
   const directory = await temporaryDirectory(t);
   const store = await LmdbStore.open({ directory, disk, copier: copier(4 * 1024 * KiB) });
   const limits = { flush: { rowsTarget: 50, delayMs: 1, sliceRows: 10, rowsMax: 100_000, retryMs: 1 } };

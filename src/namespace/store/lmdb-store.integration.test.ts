@@ -91,7 +91,7 @@ test("a checkpoint that is missing or damaged leaves the state as it was", async
   await again.close();
 });
 
-test("a checkpoint is of one index, although applies go on while it is written", async (t) => {
+test("a checkpoint is of one index, although applies continue while it is written", async (t) => {
   const directory = await temporaryDirectory(t);
   const store = await LmdbStore.open({ directory, disk });
   const limits = { flush: { rowsTarget: 50, delayMs: 1, sliceRows: 10, rowsMax: 100_000, retryMs: 1 } };
@@ -234,7 +234,7 @@ test("a process killed at any moment leaves a whole batch behind, which can be c
   assert.ok(last > 100, `only ${last} entries ever reached the store`);
 });
 
-test("the cache lets clean inodes go, and finds them in the store again", async () => {
+test("the cache evicts clean inodes, and reloads them from the store", async () => {
   const harness = await NamespaceHarness.open("lmdb", {
     limits: { cachedInodesMax: 100, cachedNamesMax: 100, cachedDirectoriesMax: 100, cachedRowsBytesMax: 20_000 },
   });

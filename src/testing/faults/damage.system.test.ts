@@ -109,7 +109,7 @@ const masterCases: readonly MasterCase[] = [
   },
 ];
 
-test("damage in a master's files is named with file and place, says what to do, and loses nothing", {
+test("damage in a master's files is named with file, offset and remedy, and loses nothing", {
   timeout: 180_000,
 }, async (t) => {
   await withCluster(0, async (cluster) => {

@@ -30,7 +30,7 @@ async function settledSpace(disk: string): Promise<{ readonly bavail: number; re
   return last;
 }
 
-test("a master whose disk is full answers no-space, goes on being read, and takes changes again when there is space", {
+test("a master whose disk is full returns no-space, still serves reads, and accepts changes again when there is space", {
   timeout: 120_000,
   skip,
 }, async () => {
@@ -91,7 +91,7 @@ test("a master whose disk is full answers no-space, goes on being read, and take
   });
 });
 
-test("a worker promises no more than its disk has, yields when others fill it, and takes files again when there is space", {
+test("a worker reserves no more than its disk has, evicts when others fill it, and caches again when there is space", {
   timeout: 180_000,
   skip,
 }, async () => {

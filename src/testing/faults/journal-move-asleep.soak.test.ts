@@ -74,7 +74,7 @@ class Mover {
   }
 }
 
-test("a master that sleeps through a move from Raft to ZooKeeper, and one through the way back, wake up and catch up", {
+test("masters that are paused during a move from Raft to ZooKeeper, or back, catch up when they resume", {
   timeout: 280_000,
   skip,
 }, async () => {

@@ -32,7 +32,7 @@ async function said({ child, output }: Driver, text: RegExp): Promise<void> {
   }
 }
 
-test("a move whose driver dies is taken back or gone on with; a leader that dies meanwhile holds up nothing", {
+test("a move whose driver dies is rolled back or resumed, and the leader's death does not block it", {
   timeout: 300_000,
 }, async () => {
   await withMasters(3, async ({ masters }) => {

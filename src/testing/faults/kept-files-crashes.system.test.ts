@@ -84,7 +84,7 @@ async function check(client: HeadpondClient, fates: Fates): Promise<void> {
   }
 }
 
-test("workers are killed in turn while files are written that are nowhere else", { timeout: 590_000 }, async () => {
+test("workers are killed in turn while workers:// files are written", { timeout: 590_000 }, async () => {
   await withCluster(4, async (cluster) => {
     await using client = connect({ masters: cluster.masterAddress });
     await client.mount("/runs", "workers://");

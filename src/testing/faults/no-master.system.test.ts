@@ -17,7 +17,7 @@ import { polling } from "../until.ts";
 
 const until = polling({ timeoutMs: 90_000, intervalMs: 200 });
 
-test("without a master workers serve what they hold and finish what runs; when it is back, all is as it should be", {
+test("without a master, workers serve cached files and finish running work, and the cluster recovers when it returns", {
   timeout: 200_000,
 }, async () => {
   const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);

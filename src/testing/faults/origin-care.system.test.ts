@@ -18,7 +18,7 @@ const blockBytes = 4 * MiB;
 /** A machine that runs much else stops processes for longer than an owner is waited for: so many blocks may get another one. */
 const startledBlocksMax = 2;
 
-test("all workers together keep to a mount's budget, and a store's complaint to one of them makes all of them pause", {
+test("all workers together keep to a mount's rate limit, and all pause when the store throttles one", {
   timeout: 180_000,
 }, async () => {
   const [budgeted, complaining] = await Promise.all([FaultOrigin.start(), FaultOrigin.start()]);
@@ -34,7 +34,7 @@ test("all workers together keep to a mount's budget, and a store's complaint to 
   }
 });
 
-test("a store that gives little on each connection is asked on more of them", { timeout: 180_000 }, async () => {
+test("a store with low throughput per connection is read over more connections", { timeout: 180_000 }, async () => {
   const [port = 0] = await freePorts(1);
   const origin = await ShapedOrigin.start({ address: "127.0.0.1", port, prefix: [], fileBytes: [480 * MiB] });
   try {

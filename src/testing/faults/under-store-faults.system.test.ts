@@ -80,7 +80,7 @@ async function readWhole(client: HeadpondClient, path: string): Promise<Buffer> 
   return Buffer.concat(parts);
 }
 
-test("readers of a store that is down, silent, broken, lying or throttling get clear errors in time, and what is held goes on", {
+test("readers of a store that is down, silent, broken, lying or throttling get clear errors in time, and cached files are still served", {
   timeout: 290_000,
   // Each fault is waited for until patience ends: side by side.
   concurrency: true,
@@ -133,7 +133,7 @@ test("readers of a store that is down, silent, broken, lying or throttling get c
         assert.ok(bySdk.retryable, `${bySdk.code}: ${bySdk.message}`);
         assert.match(bySdk.message, /\.safetensors|127\.0\.0\.1/);
       };
-      await t.test("a store that answers less than it was asked for is asked until the file is whole", async () => {
+      await t.test("a store that returns short ranges is asked again until the file is complete", async () => {
         origin.faults.set("repo/short-range.safetensors", "short-range");
         assert.equal(sha256(await readWhole(client, "/models/org/repo/short-range.safetensors")), sha256(cold));
       });
@@ -150,7 +150,7 @@ test("readers of a store that is down, silent, broken, lying or throttling get c
       };
       // A store that hangs does not keep others from being read: the one that is down is asked beside it.
       await Promise.all([t.test("down", down), ...faults.map((fault) => t.test(fault, () => check(fault, fault)))]);
-      await t.test("and once it is well again the bytes come, whole", async () => {
+      await t.test("and the complete file arrives once the store recovers", async () => {
         for (const { store } of stores) store.faults.clear();
         for (const name of [...faults, "down"]) {
           await eventuallyReads(client, `/models/${name}/repo/${name}.safetensors`, cold);

@@ -19,7 +19,7 @@ const allowed: Readonly<Record<FleetTrouble, { blocks: number; mean: number; sti
 };
 
 for (const [trouble, { blocks, mean, stillMs }] of Object.entries(allowed)) {
-  test(`a load always ends, and what leaves the origin twice is little: ${trouble} (seeds from ${first})`, async () => {
+  test(`a load always ends, with few duplicate origin reads: ${trouble} (seeds from ${first})`, async () => {
     let sum = 0;
     for (let seed = first; seed < first + roundsEach; seed++) {
       // Every third case has the same bytes in several files, and every fourth has readers instead of a load.

@@ -21,7 +21,7 @@ const allowed: Readonly<Record<RegionTrouble, { into: number; origin: number; me
 };
 
 for (const [trouble, { into, origin, mean, stillMs }] of Object.entries(allowed)) {
-  test(`regions that load together always get there: ${trouble} (seeds from ${first})`, async () => {
+  test(`regions that load together always finish: ${trouble} (seeds from ${first})`, async () => {
     let sum = 0;
     for (let seed = first; seed < first + roundsEach; seed++) {
       const fleet = randomRegions(seed, trouble as RegionTrouble);
@@ -37,7 +37,7 @@ for (const [trouble, { into, origin, mean, stillMs }] of Object.entries(allowed)
   });
 }
 
-test("three regions have a cold file within 1.05 of what their links allow, and the origin gives each byte once", async () => {
+test("three regions have a cold file within 1.05 of what their links allow, and the origin sends each byte once", async () => {
   const outcome = await new FleetSimulator(threeRegions).run();
   const slowestMs = Math.max(...outcome.doneMs.map((ms) => ms ?? Number.POSITIVE_INFINITY));
   assert.ok(slowestMs <= 1.05 * boundMs(threeRegions), `${slowestMs} ms of ${boundMs(threeRegions)}`);

@@ -28,7 +28,7 @@ for (const [workers, least] of [
   [16, 0.9],
   [32, 0.9],
 ] as const) {
-  test(`${workers} workers have a cold file in ${least} of the bound or better, and each byte leaves the origin once`, async () => {
+  test(`${workers} workers load a cold file at an efficiency of ${least} or better, and each byte leaves the origin once`, async () => {
     const rate = (160 * MB) / workers;
     const fleet = {
       ...eight,
@@ -43,7 +43,7 @@ for (const [workers, least] of [
   });
 }
 
-test("what was written through a worker goes from there to all others in 1.2 times the bound, and the origin gives nothing", async () => {
+test("a file written through one worker reaches all others in 1.2 times the minimum load time, without origin reads", async () => {
   const fleet = { ...eight, fileBytes: 500 * MB, writer: 3 };
   const outcome = await new FleetSimulator(fleet).run();
   assert.ok(efficiency(fleet, outcome, [3]) >= 1 / 1.2, `${efficiency(fleet, outcome, [3])}`);
@@ -57,7 +57,7 @@ test("a slow origin is busy all the time, and a fast one delays no worker", asyn
   assert.ok(efficiency(fast, await new FleetSimulator(fast).run()) >= 0.9);
 });
 
-test("an object store that gives little on each connection is asked on as many as it takes", async () => {
+test("an object store with low throughput per connection is read over enough connections", async () => {
   const store = {
     ...eight,
     fileBytes: 4000 * MiB,
@@ -95,7 +95,7 @@ test("two regions read the origin once each, and nothing else crosses the link b
   assert.ok(Math.abs(outcome.crossRegionBytes / fleet.fileBytes - 1) < 1e-6);
 });
 
-test("a worker whose bytes stop is passed over within a second", async () => {
+test("a worker that stops sending is skipped within a second", async () => {
   for (const worker of [0, 3, 6]) {
     const fleet = { ...eight, stall: [{ worker, atMs: 4000, forMs: 60_000 }] };
     const outcome = await new FleetSimulator(fleet).run();
@@ -119,7 +119,7 @@ test("when any worker is killed, the others finish soon and its partial blocks a
   }
 });
 
-test("a fleet that is killed, stalled and slowed at random always gets there, and fetches little twice", async () => {
+test("a fleet that is killed, stalled and slowed at random always finishes, and fetches little twice", async () => {
   const seed = Math.floor(Math.random() * 2 ** 31);
   const random = new Random(seed);
   for (let round = 0; round < 15; round++) {
@@ -214,7 +214,7 @@ test("readers without a load each take hardly longer than their link needs, howe
   }
 });
 
-test("a slow worker that starts first, or in the middle of the tail, does not set the pace of the others", async () => {
+test("a slow worker that starts first, or in the middle of the tail, does not slow the others", async () => {
   // With this seed the workers start in the order 0, 4, 3, 1, 5, 7, 6, 2.
   for (const slow of [0, 3]) {
     const fleet = { ...eight, isSettled: true, startWithinMs: 2000, slow: new Map([[slow, 4 * MB]]) };

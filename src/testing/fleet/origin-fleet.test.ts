@@ -14,7 +14,7 @@ function burstBytes(workers: number): number {
   return 0.4 * rate + workers * (64 * 1024 + 8 * chunkBytes);
 }
 
-test("all workers together keep to the rate of a budget, and use it up", async () => {
+test("all workers together keep to a rate limit, and use all of it", async () => {
   const fleet = new OriginFleet({
     random: new Random(seed),
     workers: 6,
@@ -33,7 +33,7 @@ test("all workers together keep to the rate of a budget, and use it up", async (
   await fleet.close();
 });
 
-test("a budget goes to where something is wanted, and is divided again when that changes", async () => {
+test("a rate limit is divided by demand, and again when the demand changes", async () => {
   const fleet = new OriginFleet({
     random: new Random(seed),
     workers: 8,
@@ -58,7 +58,7 @@ test("a budget goes to where something is wanted, and is divided again when that
   await fleet.close();
 });
 
-test("requests under way and requests per second keep to the budget, also when there are fewer than workers", async () => {
+test("limits on concurrency and request rate hold, also when they are below the number of workers", async () => {
   for (const requests of [3, 10, 20]) {
     const fleet = new OriginFleet({
       random: new Random(seed + requests),
@@ -80,7 +80,7 @@ test("requests under way and requests per second keep to the budget, also when t
   }
 });
 
-test("losses, cut off workers and changes of leaders never make the sum more than the budget and what is set aside", async () => {
+test("lost messages, partitions and leader changes never raise the total above the limit plus the fallback quotas", async () => {
   for (let round = 0; round < 4; round++) {
     const isLedByOne = round < 2;
     const random = new Random(seed + 100 + round);
@@ -131,7 +131,7 @@ test("losses, cut off workers and changes of leaders never make the sum more tha
   }
 });
 
-test("workers that reach no leader go on with their floors", async () => {
+test("workers that reach no leader continue on their fallback quotas", async () => {
   const fleet = new OriginFleet({
     random: new Random(seed),
     workers: 4,
@@ -150,7 +150,7 @@ test("workers that reach no leader go on with their floors", async () => {
   await fleet.close();
 });
 
-test("a store that throttles one worker is asked for less by all, and for more again when it bears it", async () => {
+test("when a store throttles one worker all slow down, and speed up again when it recovers", async () => {
   const fleet = new OriginFleet({
     random: new Random(seed),
     workers: 5,

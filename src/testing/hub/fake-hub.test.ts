@@ -75,7 +75,7 @@ test("fake hub: small files are known by their Git id, large ones by their SHA-2
   assert.equal((await fetch(url)).status, 403);
 });
 
-test("fake hub: who may read what, in the words of the Hub", async (context) => {
+test("fake hub: access rules and error messages match the Hub's", async (context) => {
   const hub = await start(context);
   for (const name of ["org/open", "org/gated", "org/private"]) hub.addCommit(name, files);
   hub.setTraits("org/gated", { gated: "auto" });
@@ -137,7 +137,7 @@ test("fake hub: a moved repository is found by its old names, on the API and on 
   assert.equal(await location("/New/M/resolve/main/config.json"), "/new/m/resolve/main/config.json");
 });
 
-test("fake hub: a budget runs out for one caller, and is whole again", async (context) => {
+test("fake hub: one caller's rate limit runs out, and resets", async (context) => {
   const hub = await start(context);
   hub.addCommit("org/m", files);
   hub.budget.limits = { api: 2, resolvers: 1, windowSeconds: 3600 };
@@ -155,7 +155,7 @@ test("fake hub: a budget runs out for one caller, and is whole again", async (co
   assert.equal(await statusOf("/api/models/org/m"), 200);
 });
 
-test("fake hub: each fault is the one that it is called, and over when it was had", async (context) => {
+test("fake hub: each fault has its named effect, and ends after it has occurred", async (context) => {
   const hub = await start(context);
   hub.addCommit("org/m", { ...files, "huge.gguf": { hugeBytes: 464e9 } });
   const path = "/org/m/resolve/main/model.safetensors";

@@ -159,7 +159,7 @@ function findsAll<Input, Output>(
 }
 
 for (const corruption of pathCorruptions) {
-  test(`found out whenever ${corruption.name}`, (t) => {
+  test(`detected whenever ${corruption.name}`, (t) => {
     const applied = findsAll(
       corruption,
       (options) => pathHistory(options).operations,
@@ -171,7 +171,7 @@ for (const corruption of pathCorruptions) {
 }
 
 for (const corruption of countCorruptions) {
-  test(`found out whenever ${corruption.name}`, (t) => {
+  test(`detected whenever ${corruption.name}`, (t) => {
     const applied = findsAll(
       corruption,
       (options) => countHistory(options).operations,

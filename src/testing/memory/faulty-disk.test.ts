@@ -33,7 +33,7 @@ test("a full disk refuses both forms of write until it is healed", async () => {
   await file.write(Buffer.from("a"), 0);
 });
 
-test("an error after the deed leaves the deed done", async () => {
+test("an error after an operation leaves its effect in place", async () => {
   const { disk } = make();
   disk.inject({ operation: "rename", path: /^\/a$/, times: 1, effect: { kind: "error-after", code: "EIO" } });
   await disk.open("/a", "create");

@@ -21,7 +21,7 @@ test("timers fire by due time, then in the order in which they were set, and see
   assert.equal(clock.pendingCount, 0);
 });
 
-test("a loop of sleeps gets every turn that is due while time advances", async () => {
+test("a loop of sleeps runs every iteration that is due while time advances", async () => {
   const clock = new ManualClock();
   const abort = new AbortController();
   let turns = 0;

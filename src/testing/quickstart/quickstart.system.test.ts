@@ -29,7 +29,7 @@ async function quickstart(
   return new Promise((done) => child.once("close", (code) => done({ code, text })));
 }
 
-test("a model out of the Hub's cache, which is nothing but links, goes all the way, and no model is no success", {
+test("the quickstart works with a model of links from the Hub's cache, and fails without a model", {
   timeout: 180_000,
 }, async () => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-own-"));

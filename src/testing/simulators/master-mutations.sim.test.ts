@@ -8,7 +8,7 @@ const ticks = 3000;
 const seedsMax = 48;
 
 for (const mutation of masterMutations) {
-  test(`the simulator of masters finds out when ${mutation.name}`, async (t) => {
+  test(`the master simulator detects when ${mutation.name}`, async (t) => {
     const parts = await plantInMasters(mutation);
     const { firstSeed = 1 } = mutation;
     for (let seed = firstSeed; seed < firstSeed + seedsMax; seed++) {

@@ -16,7 +16,7 @@ async function runSeeds(first: number, count: number): Promise<MasterSimulationR
   return results;
 }
 
-test("no history of 40 fixed seeds breaks a promise of the masters", async (t) => {
+test("40 fixed seeds violate no invariant of the masters", async (t) => {
   const results = await runSeeds(1, 40);
   const sum = (what: string): number => results.reduce((total, { counts }) => total + (counts[what] ?? 0), 0);
   const counted = [
@@ -38,13 +38,13 @@ test("no history of 40 fixed seeds breaks a promise of the masters", async (t) =
   }
 });
 
-test("no history of 12 random seeds does either", async (t) => {
+test("12 random seeds violate no invariant of the masters", async (t) => {
   const first = randomInt(1_000_000, 1_000_000_000);
   t.diagnostic(`seeds ${first}-${first + 11}`);
   await runSeeds(first, 12);
 });
 
-test("masters that fall over, and lose disks, in the second in which they found a cluster come up all the same", async () => {
+test("masters that crash and lose disks while they bootstrap a cluster still come up", async () => {
   const troubled = { killMs: 200, wipeMs: 100, resetMs: 100, cutMs: 100, pauseMs: 1000, comesBackUnderItsName: 1 };
   // Histories in which a founder that is gone must not be waited for.
   const known = [
@@ -68,7 +68,7 @@ test("masters that fall over, and lose disks, in the second in which they found 
   }
 });
 
-test("one seed is one history: its transcripts are the same to the byte", async () => {
+test("a seed determines the history: its transcripts are identical", async () => {
   for (const seed of [3, 4, 12]) {
     const [once, again] = [await simulateMasters({ seed, ticks: 4000 }), await simulateMasters({ seed, ticks: 4000 })];
     assert.deepEqual(once, again);

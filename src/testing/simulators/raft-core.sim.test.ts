@@ -15,7 +15,7 @@ function runSeeds(first: number, count: number): SimulationResult[] {
   });
 }
 
-test("no history of 200 fixed seeds breaks a promise of the consensus core", (t) => {
+test("200 fixed seeds violate no invariant of the consensus core", (t) => {
   const results = runSeeds(1, 200);
   const sum = (of: (result: SimulationResult) => number): number => results.reduce((total, r) => total + of(r), 0);
   const elections = sum(({ leaders }) => leaders);
@@ -28,20 +28,20 @@ test("no history of 200 fixed seeds breaks a promise of the consensus core", (t)
   }
 });
 
-test("no history of 150 random seeds does either", (t) => {
+test("150 random seeds violate no invariant of the consensus core", (t) => {
   const first = randomInt(1_000_000, 1_000_000_000);
   t.diagnostic(`seeds ${first}-${first + 149}`);
   runSeeds(first, 150);
 });
 
-test("one seed is one history", () => {
+test("a seed determines the history", () => {
   assert.deepEqual(simulate({ seed: 7, ticks }), simulate({ seed: 7, ticks }));
 });
 
 const seedsMax = 300;
 
 for (const mutation of mutations) {
-  test(`the simulator finds out when ${mutation.name}`, async (t) => {
+  test(`the simulator detects when ${mutation.name}`, async (t) => {
     const Raft = await plant(mutation);
     const { profile } = mutation;
     for (let seed = 1; seed <= seedsMax; seed++) {

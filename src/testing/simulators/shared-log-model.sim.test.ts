@@ -6,7 +6,7 @@ import { exploreSharedLog, type LeftOut, type ModelBounds } from "./shared-log-m
 const pipelined: ModelBounds = { writers: 2, values: 2, epochs: 2, window: 2 };
 const successions: ModelBounds = { writers: 2, values: 1, epochs: 3, window: 1 };
 
-test("no order of steps loses what was acknowledged, doubles anything, or shows anybody another log", (t) => {
+test("no interleaving loses an acknowledged command, duplicates one, or shows masters different logs", (t) => {
   for (const bounds of [pipelined, successions]) {
     const { states, violation } = exploreSharedLog(bounds, "none");
     assert.equal(
@@ -26,7 +26,7 @@ const rules: readonly (readonly [Exclude<LeftOut, "none">, ModelBounds])[] = [
 ];
 
 for (const [rule, bounds] of rules) {
-  test(`without the rule of the ${rule} the model finds what goes wrong`, (t) => {
+  test(`without the rule of the ${rule} the model finds a violation`, (t) => {
     const { states, violation } = exploreSharedLog(bounds, rule);
     assert.ok(violation, `nothing was found in ${states} states`);
     t.diagnostic(`${states} states: ${violation.what}; ${violation.steps.join("; ")}`);

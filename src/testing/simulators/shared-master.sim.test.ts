@@ -16,7 +16,7 @@ async function runSeeds(first: number, count: number): Promise<MasterSimulationR
   return results;
 }
 
-test("no history of 12 fixed seeds breaks a promise of masters over shared storage", async (t) => {
+test("12 fixed seeds violate no invariant of masters over shared storage", async (t) => {
   const results = await runSeeds(1, 12);
   const sum = (what: string): number => results.reduce((total, { counts }) => total + (counts[what] ?? 0), 0);
   const counted = ["returned", "unknown", "standbyReads", "elections", "kills", "powerLosses", "outages", "wipes"];
@@ -28,13 +28,13 @@ test("no history of 12 fixed seeds breaks a promise of masters over shared stora
   }
 });
 
-test("no history of 4 random seeds does either", async (t) => {
+test("4 random seeds violate no invariant of masters over shared storage", async (t) => {
   const first = randomInt(1_000_000, 1_000_000_000);
   t.diagnostic(`seeds ${first}-${first + 3}`);
   await runSeeds(first, 4);
 });
 
-test("one seed of masters over shared storage is one history", async () => {
+test("a seed determines the history of masters over shared storage", async () => {
   const run = (): Promise<MasterSimulationResult> => simulateMasters({ seed: 5, ticks: 1500, journal: "shared" });
   assert.deepEqual(await run(), await run());
 });

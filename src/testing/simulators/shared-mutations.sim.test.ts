@@ -7,7 +7,7 @@ const ticks = 4000;
 const seedsMax = 12;
 
 for (const mutation of sharedMutations) {
-  test(`the simulator of shared journals finds out when one ${mutation.name}`, async (t) => {
+  test(`the simulator of shared journals detects when one ${mutation.name}`, async (t) => {
     const parts = await plantInShared(mutation);
     for (let seed = 1; seed <= seedsMax; seed++) {
       const options: SharedSimulationOptions = { seed, ticks, profile: mutation.profile };

@@ -16,7 +16,7 @@ async function runSeeds(first: number, count: number): Promise<SharedSimulationR
   return results;
 }
 
-test("no history of 24 fixed seeds breaks a promise of the shared journal", async (t) => {
+test("24 fixed seeds violate no invariant of the shared journal", async (t) => {
   const results = await runSeeds(1, 24);
   const sum = (what: string): number => results.reduce((total, { counts }) => total + (counts[what] ?? 0), 0);
   const counted = ["acknowledged", "unknown", "reads", "standbyReads", "reigns", "kills", "pauses", "rebuilds"];
@@ -28,13 +28,13 @@ test("no history of 24 fixed seeds breaks a promise of the shared journal", asyn
   }
 });
 
-test("no history of 8 random seeds does either", async (t) => {
+test("8 random seeds violate no invariant of the shared journal", async (t) => {
   const first = randomInt(1_000_000, 1_000_000_000);
   t.diagnostic(`seeds ${first}-${first + 7}`);
   await runSeeds(first, 8);
 });
 
-test("one seed of shared journals is one history: its transcripts are the same to the byte", async () => {
+test("a seed determines the history of shared journals: its transcripts are identical", async () => {
   for (const seed of [3, 5]) {
     const [once, again] = [await simulateShared({ seed, ticks: 1500 }), await simulateShared({ seed, ticks: 1500 })];
     assert.deepEqual(once, again);

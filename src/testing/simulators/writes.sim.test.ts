@@ -24,7 +24,7 @@ test("a seed always gives the same history of writes", async () => {
 });
 
 for (const mutation of writeMutations) {
-  test(`the write simulator finds out when ${mutation.name}`, async (t) => {
+  test(`the write simulator detects when ${mutation.name}`, async (t) => {
     const parts = await plantInWrites(mutation);
     const { profile } = mutation;
     for (let seed = 1; seed <= 40; seed++) {

@@ -42,7 +42,7 @@ test("faulty: bytes and requests are counted, by key and in all", async () => {
   assert.deepEqual([store.originBytes(), store.requests("read")], [0, 0]);
 });
 
-test("faulty: a rule harms the calls it names, as often as it says", async () => {
+test("faulty: a rule affects the calls that it names, the configured number of times", async () => {
   const { store, inner } = openFaulty();
   inner.put("a", bytesOf("x"));
   store.inject({ operation: "head", key: "a", skip: 1, times: 2, fault: { kind: "throttle", retryAfterMs: 70 } });

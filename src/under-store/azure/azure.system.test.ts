@@ -82,7 +82,7 @@ function holdsAgainst(server: AzureServer): void {
     await store.close();
   });
 
-  test("az: a signature lets in as far as it goes, also where the store copies by itself", async () => {
+  test("az: a SAS grants exactly its permissions, also for server-side copies", async () => {
     const container = await newContainer();
     /** "Create a service SAS" in Azure's documentation. */
     const signatureFor = (permissions: string): string => {

@@ -49,7 +49,7 @@ async function withServer(body: (server: AnsweringServer) => Promise<void>): Pro
   }
 }
 
-test("az: a container is named as other programs name it, and written in one way", () => {
+test("az: the container names that other programs use are accepted and normalized", () => {
   const whole = "az://models@acme.blob.core.windows.net/a/b";
   for (const [uri, normal] of [
     ["az://models/a/b/", "az://models/a/b"],
@@ -64,7 +64,7 @@ test("az: a container is named as other programs name it, and written in one way
   }
 });
 
-test("az: what names no container or account, or more than one, is refused with what is right", async () => {
+test("az: a missing or ambiguous container or account is refused with the correct form", async () => {
   const cases: readonly [uri: string, options: UnderStoreOptions, message: RegExp][] = [
     ["az://models", {}, /option accountName/],
     ["az://Models", { accountName: "acme" }, /write az:\/\/container/],
@@ -120,7 +120,7 @@ test("az: keys and signatures come from options, or from the variables of Azure'
     }
   }));
 
-test("az: a signature that is replaced in its file is used from then on, and the old one as long as there is none", () =>
+test("az: a SAS that is replaced in its file is used from then on, and the old one while the file has none", () =>
   withServer(async (server) => {
     const directory = fs.mkdtempSync(path.join(os.tmpdir(), "headpond-azure-"));
     const file = path.join(directory, "sas");
@@ -190,7 +190,7 @@ test("az: a machine in Azure authenticates with its own identity, with one token
   assert.match(question, /client_id=11111111-/);
 });
 
-test("az: a token that is still good is used when there is no new one", async () => {
+test("az: an unexpired token is used when no new one is available", async () => {
   const asked = await inCloud(async () => {
     // So soon before its end it is renewed.
     cloud.answer(tokenFor(200), listing, { status: 400 }, listing);

@@ -150,7 +150,7 @@ test("a holder that has dropped the block costs one request, and the owner sends
   });
 });
 
-test("workers that name each other the owner, or have no space, are left: the block comes in another way", async () => {
+test("workers that redirect to each other, or have no space, are skipped, and the block comes another way", async () => {
   for (const answer of [refuses(409, "already-exists"), refuses(507, "no-space")]) {
     await withWorkers({ "near/z/w1": answer }, async ({ read }) => {
       assert.equal(await read(), "not in this way");

@@ -6,7 +6,7 @@ import { HttpClient } from "../../io/http/client.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { HeadpondContents, type HeadpondContentsParts } from "./contents.ts";
 
-test("headpond contents: a block that is gone half-way goes on with the checksum of all of it", async () => {
+test("headpond contents: a block that disappears midway resumes with the checksum of the whole block", async () => {
   const clock = new NodeClock();
   const http = new HttpClient({ clock });
   const path = parsePath("/a");

@@ -55,7 +55,7 @@ function holdsAgainst(server: GoogleServer): void {
     await store.close();
   });
 
-  test("gs: a bucket that is not there is called by its name", async () => {
+  test("gs: a missing bucket is named in the error", async () => {
     const store = await open("gs://no-such-bucket");
     const write = (): Promise<unknown> => store.write("x", { body: bodyOf("x") });
     for (const call of [() => store.head(""), () => store.list(""), () => store.head("x"), write]) {

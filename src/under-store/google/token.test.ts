@@ -106,7 +106,7 @@ test("gs: a federated identity from AWS signs with the machine's role, and one t
     assert.match(error.message, /names a program/);
   }));
 
-test("gs: credentials that are none are refused without being repeated", () =>
+test("gs: invalid credentials are refused without being quoted", () =>
   inCloudOf(async (server) => {
     const error = await rejectsWith("invalid", open(server, { credentials: "{ hidden" }));
     assert.match(error.message, /option credentials.*file:/);

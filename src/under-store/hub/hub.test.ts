@@ -156,7 +156,7 @@ test("hub: a revision is a file with its commit, whatever it is called", async (
   await rejectsWith("version-mismatch", readBytes(store, "refs/main", range));
 });
 
-test("hub: however many ask at once, the Hub is asked once for a revision, a list of files and the place of a file", async (context) => {
+test("hub: concurrent callers cause one request for a revision, a file list and a file's location", async (context) => {
   const { hub, store, commit } = await start(context);
   const release = hub.hold();
   const key = `snapshots/${commit}/onnx/model.onnx`;
@@ -188,7 +188,7 @@ test("hub: the token goes to the Hub and to no redirect target", async (context)
   assert.ok(hub.requests.every(({ headers }) => headers["if-match"] === undefined));
 });
 
-test("hub: an address that expires in the middle of a file is renewed, and the read goes on at the same byte", async (context) => {
+test("hub: a URL that expires in the middle of a file is renewed, and the read resumes at the same byte", async (context) => {
   const { hub, store, commit } = await start(context);
   const key = `snapshots/${commit}/onnx/model.onnx`;
   const { etag } = await fileAt(store, key);
@@ -326,7 +326,7 @@ test("hub: a repository that may not be seen any more does not look empty", asyn
   assert.equal(await whole.head("models--org--m"), undefined);
 });
 
-test("hub: a budget that has run out says for how long, and leaves the bytes of known files alone", async (context) => {
+test("hub: an exhausted rate limit reports its duration, and does not affect reads of known files", async (context) => {
   const { hub, store, commit } = await start(context);
   const key = `snapshots/${commit}/onnx/model.onnx`;
   const { etag } = await fileAt(store, key);
@@ -353,7 +353,7 @@ test("hub: short pauses are waited for, and an account's used-up allowance ends 
   assert.equal(hub.requests.length, before + 1);
 });
 
-test("hub: while it is away, lists of known commits are there, and what must be asked fails for now", async (context) => {
+test("hub: while the Hub is down, lists of known commits are served, and other requests fail as retryable", async (context) => {
   const { hub, store, commit } = await start(context);
   const { key, etag } = await fileAt(store, `snapshots/${commit}/config.json`);
   const back = await hub.away();
@@ -399,7 +399,7 @@ test("hub: an aborted caller fails at once, and its request ends", async (contex
   assert.equal((await fileAt(store, key)).etag, etag);
 });
 
-test("hub: a token that has been replaced in its file is taken without a new mount", async (context) => {
+test("hub: a token that has been replaced in its file is used without a new mount", async (context) => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-hub-"));
   context.after(() => rm(directory, { recursive: true }));
   const file = join(directory, "token");
@@ -412,7 +412,7 @@ test("hub: a token that has been replaced in its file is taken without a new mou
   assert.equal((await readAll(store, `snapshots/${commit}/onnx/model.onnx`)).length, weights.length);
 });
 
-test("hub: datasets and spaces are had as models are", async (context) => {
+test("hub: datasets and spaces are read like models", async (context) => {
   const { hub } = await start(context);
   for (const kind of ["dataset", "space"] as const) {
     const commit = hub.addCommit("org/same", { "small.txt": kind, "large.parquet": `large ${kind}` }, { kind });
@@ -517,7 +517,7 @@ test("hub: a mount is refused where there is no Hub, or with a token that it doe
   }
 });
 
-test("hub: places of files are asked for each hour, lists of files once, and those made without access again", async (context) => {
+test("hub: file locations are refreshed hourly, and file lists only if they were fetched without access", async (context) => {
   const { hub, commit } = await start(context);
   const clock = new JumpingClock();
   const store = await open(hub, "hf://org/m", {}, clock);
@@ -547,7 +547,7 @@ test("hub: places of files are asked for each hour, lists of files once, and tho
   assert.equal(await listed(), 1);
 });
 
-test("hub: a right that was withdrawn, and a model that is not public any more, are so within minutes", async (context) => {
+test("hub: withdrawn access, and a model that is no longer public, take effect within minutes", async (context) => {
   const { hub } = await start(context);
   hub.addCommit("org/gated", files);
   hub.setTraits("org/gated", { gated: "manual" });

@@ -18,7 +18,7 @@ import { HubTreeBuilder, treeEntryAt, treePage } from "./tree.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
 
-test("hub names: a URI is written in one way, as the Hub's own clients read it", () => {
+test("hub names: a URI is normalized as the Hub's own clients read it", () => {
   for (const [uri, normal = uri] of [
     ["hf://"],
     ["hf://org/name"],
@@ -35,7 +35,7 @@ test("hub names: a URI is written in one way, as the Hub's own clients read it",
   }
 });
 
-test("hub names: what names no repository is refused with what to write, and without what may be secret", () => {
+test("hub names: an invalid name is refused with the correct form, and without possible secrets", () => {
   for (const [uri, remedy] of [
     ["hf://gpt2", /hf:\/\/organisation\/gpt2/],
     ["hf://datasets/squad", /without its organisation/],
@@ -76,7 +76,7 @@ test("hub names: directories are those of a client's cache", () => {
   }
 });
 
-test("hub names: random URIs never do anything but parse or be invalid", () => {
+test("hub names: random URIs parse or are refused as invalid", () => {
   console.log(`seed ${seed}`);
   const random = new Random(seed);
   const pieces = [
@@ -149,7 +149,7 @@ test("hub lists: random trees in random pages are the same files, level by level
   }
 });
 
-test("hub lists: names that no path can spell are left out and counted, and what is no list is an error", () => {
+test("hub lists: names that are not valid paths are skipped and counted, and a malformed list is an error", () => {
   const file = (path: string, more: object = {}): object => ({
     type: "file",
     path,
@@ -177,7 +177,7 @@ test("hub lists: names that no path can spell are left out and counted, and what
   assert.throws(() => new HubTreeBuilder().add(hidden), { code: "denied" });
 });
 
-test("hub headers: pauses, next pages and lives of addresses are read, and nonsense is not", () => {
+test("hub headers: retry delays, next pages and URL lifetimes are parsed, and malformed values are ignored", () => {
   assert.equal(rateLimitPauseMs({ ratelimit: '"api";r=0;t=55' }), 55_000);
   assert.equal(rateLimitPauseMs({ ratelimit: '"api";r=0;t=5, "resolvers";r=0;t=9, "pages";r=3;t=99' }), 9000);
   for (const ratelimit of ["", '"api";r=10;t=55', '"api";r=0', "r=0,t=5", ";;;"]) {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { retryAfterMs } from "./http-headers.ts";
 
-test("a date to try again is taken by the clock of the server that names it", () => {
+test("a Retry-After date is interpreted by the sending server's clock", () => {
   const headers = { "retry-after": "Fri, 01 Jan 2027 10:00:30 GMT", date: "Fri, 01 Jan 2027 10:00:00 GMT" };
   const hoursBehind = Date.UTC(2027, 0, 1, 5);
   assert.equal(retryAfterMs(headers, hoursBehind), 30_000);

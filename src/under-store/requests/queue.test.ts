@@ -32,7 +32,7 @@ function ask(gate: RequestGate, count: number): { readonly begun: () => number; 
   return { begun: () => begun, end };
 }
 
-test("stores of one place have their requests under way together, and the lowest limit counts", async () => {
+test("stores at one endpoint share a concurrency limit, and the lowest one applies", async () => {
   const [all, prod, other] = [gateOf("s3://b", "b", 8), gateOf("s3://b/prod", "b", 4), gateOf("s3://c", "c", 8)];
   const requests = [ask(all, 3), ask(prod, 3), ask(other, 8)];
   await clock.advance(1);
@@ -63,7 +63,7 @@ test("a pause that one store demanded applies to all stores at its endpoint, and
   await throttled;
 });
 
-test("a store whose requests hang leaves a slot to another store of its place", async () => {
+test("a store whose requests hang leaves a slot to another store at its endpoint", async () => {
   const [hanging, healthy] = [gateOf("s3://d/old", "d", 8), gateOf("s3://d/new", "d", 8)];
   const requests = [ask(hanging, 20), ask(healthy, 5)];
   await clock.advance(1);

@@ -81,7 +81,7 @@ test("a store that refuses its own multipart ETag for a copy still renames, unle
   assert.deepEqual(deletes(), [etag]);
 });
 
-test("a directory rename goes on when an earlier attempt has moved a listed object", async (context) => {
+test("a directory rename continues when an earlier attempt has moved a listed object", async (context) => {
   const { server, store } = await open(context);
   const listing = (...keys: readonly string[]): ScriptedAnswer => {
     const fields = `<Size>3</Size><ETag>${ifEtag}</ETag><LastModified>2026-01-01T00:00:00Z</LastModified>`;

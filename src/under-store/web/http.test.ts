@@ -163,7 +163,7 @@ test("http: a body that is encoded unasked is refused", async () => {
   });
 });
 
-test("http: links that lead up, away, or sort are no entries, and hostile ones do no harm", () => {
+test("http: parent, external and sorting links are not entries, and hostile ones are harmless", () => {
   const html = `
     <a href="?C=N;O=D">Name</a><a href="/up/">up</a><a href="../">..</a><a href="http://other.example/x">x</a>
     <a href='single.bin'>s</a><a href=bare.bin>b</a><a class="c" href="&#x61;&amp;b">e</a><a href="dir/">d</a>
@@ -195,7 +195,7 @@ test("http: hostile names in a listing are skipped and counted", async () => {
   });
 });
 
-test("http: a reader that takes the response itself gets a new one from where the first broke", async () => {
+test("http: a reader that consumes the response itself gets a new one from where the first broke", async () => {
   await withServer(async (server, store) => {
     const bytes = Buffer.from(Array.from({ length: 8000 }, (_, i) => i % 251));
     server.put("/m/model", bytes);

@@ -52,7 +52,7 @@ function assertNothingInvented(state: IndexState | undefined, checksums: Uint8Ar
   }
 }
 
-test("what was written is read back", () => {
+test("a written index is read back", () => {
   const { bytes, checksums } = sampleIndex(new Random(seed));
   const { state, validBytes, finding } = decodeIndex(bytes);
   assert.equal(finding, undefined);
@@ -84,7 +84,7 @@ test("an index cut at any length trusts only whole records", () => {
   }
 });
 
-test("a record that moved, or came from another index, ends what is trusted", () => {
+test("an index is trusted only up to a misplaced or foreign record", () => {
   const encoder = new IndexEncoder();
   const whole = encoder.whole(emptyIndexState(descriptor(20)));
   const sums = new Uint8Array(8);

@@ -133,7 +133,7 @@ async function assertSetAside(disk: Disk): Promise<void> {
   }
 }
 
-test("a restored cluster goes on with what it knows of the caches, and sets aside what may be nowhere else", async () => {
+test("a restored cluster keeps the cached files that it knows, and sets aside possible last copies", async () => {
   const disk = await cacheOfFirst();
   const { cache, logger } = await open(disk);
   await assert.rejects(bind(cache, restored, "away"), (error) => isHeadpondError(error, "unavailable"));
@@ -166,7 +166,7 @@ test("a restored cluster goes on with what it knows of the caches, and sets asid
   await astray.cache.close();
 });
 
-test("a power failure while the caches are sorted out leaves none of the other cluster's files behind", async () => {
+test("a power failure while the caches are reconciled leaves none of the other cluster's files behind", async () => {
   for (let seed = 1; seed <= 12; seed++) {
     const disk = await cacheOfFirst();
     const { cache } = await open(disk);
@@ -183,7 +183,7 @@ test("a power failure while the caches are sorted out leaves none of the other c
   }
 });
 
-test("after a power failure, right after the caches were sorted out, nothing that has gone is back", async () => {
+test("a power failure right after the caches were reconciled revives no removed file", async () => {
   for (let seed = 1; seed <= 6; seed++) {
     const disk = await cacheOfFirst();
     const { cache } = await open(disk);
@@ -233,7 +233,7 @@ test("a cache directory that was offline restores no content whose id has change
   }
 });
 
-test("whatever its name has become, a file is set aside", async () => {
+test("a file is set aside whatever its name has become", async () => {
   const disk = new MemoryDisk();
   const { cache } = await open(disk);
   await cache.bindCluster(first, askNobody);
@@ -255,7 +255,7 @@ test("whatever its name has become, a file is set aside", async () => {
   await joined.cache.close();
 });
 
-test("a file is set aside also where the disk has no second names", async () => {
+test("a file is set aside also where the disk has no hard links", async () => {
   const memory = await cacheOfFirst();
   const disk = new FaultyDisk({ disk: memory, clock });
   disk.inject({ operation: "link", effect: { kind: "error", code: "EPERM" } });

@@ -63,7 +63,7 @@ test("a cancelled load releases the space of the blocks that have not arrived", 
   });
 });
 
-test("of all that waits for an under store a reader goes first, then urgent loads, then others, then the scrub", async () => {
+test("origin reads are ordered: readers, urgent loads, other loads, then the scrub", async () => {
   await withCluster(async (cluster) => {
     const one = { ...testLimits.fetcher, originReadsMax: 1 };
     const worker = await cluster.addWorker("w1", { limits: { fetcher: one } });
@@ -103,7 +103,7 @@ test("of all that waits for an under store a reader goes first, then urgent load
   });
 });
 
-test("an urgent load does not wait for files of others to be whole", async () => {
+test("an urgent load does not wait for other loads' files to complete", async () => {
   await withCluster(async (cluster) => {
     await cluster.addWorker("w1");
     const large = Array.from({ length: testLimits.loads.filesMax }, () => cluster.addFile(100 * testBlockBytes).file);

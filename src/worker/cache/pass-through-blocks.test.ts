@@ -92,7 +92,7 @@ test("stalled readers lose their slots to a waiting one", async () => {
   assert.ok((await readers.finish([readers.read("f", 0, 20, 5)])) < 2 * limits.passThroughStallMs);
 });
 
-test("readers that crawl cannot keep all slots for ever", async () => {
+test("very slow readers cannot keep all slots forever", async () => {
   const readers = new Readers();
   for (let n = 0; n < limits.passThroughBlocksMax; n++) void readers.read(`slow${n}`, 0, 1, 1e6);
   assert.ok((await readers.finish([readers.read("f", 0, 1, 5)])) < 2 * limits.passThroughWaitMsMax);

@@ -36,7 +36,7 @@ test("64 readers of a pass-through file share each fetch, and get the right byte
   });
 });
 
-test("a file that passes with the wrong digest keeps its last block back", async () => {
+test("a pass-through file with the wrong digest withholds its last block", async () => {
   await withCluster(async (cluster) => {
     const worker = await fullWorker(cluster, "w1");
     const { file, bytes } = cluster.addFile(5 * testBlockBytes, { digest: true });

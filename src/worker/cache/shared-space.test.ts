@@ -102,7 +102,7 @@ test("worker.reserve keeps a share or a size of the disk free, also beside a con
   assert.throws(() => loadConfig({ flags: { "worker.reserve": "120%" } }), /a percentage below 100/);
 });
 
-test("caches of one disk promise no more together than it has, and a restart finds what they hold", async () => {
+test("caches on one disk together reserve no more than it has, and find their files after a restart", async () => {
   const machine = new Machine();
   await machine.write("/others", 2 * MiB);
   let caches = [await machine.cache("a"), await machine.cache("b")];

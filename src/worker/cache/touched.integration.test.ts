@@ -51,7 +51,7 @@ test("a foreign write into a cached file through a link is never served, and is 
   });
 });
 
-test("what is written into one block while another is being repaired is found, too", async () => {
+test("a foreign write into one block during the repair of another is detected too", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { limits: { scrub } });
     const { file, bytes } = cluster.addFile(sizeBytes);

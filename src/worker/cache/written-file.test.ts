@@ -71,7 +71,7 @@ async function follow(file: WrittenFile, random: Random): Promise<Buffer> {
   }
 }
 
-test(`others follow a file while it arrives, at any pace, also when the cache has it already (SEED=${seed})`, async () => {
+test(`peers follow an arriving file at any speed, also when the cache has it already (SEED=${seed})`, async () => {
   const random = new Random(seed);
   for (let round = 0; round < 5; round++) {
     const cache = await open();
@@ -94,7 +94,7 @@ test(`others follow a file while it arrives, at any pace, also when the cache ha
   }
 });
 
-test("of a copy counts what its source has, too, and the rest is missing", async () => {
+test("a copy counts only the blocks that its source also has", async () => {
   const cache = await open();
   const source = await open();
   const bytes = new Random(seed).bytes(sizeBytes);

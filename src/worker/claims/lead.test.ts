@@ -7,7 +7,7 @@ import { newParticipant, noteProgress, type Participant } from "./participant.ts
 const workers = (count: number): Participant[] =>
   Array.from({ length: count }, (_, i) => newParticipant(`w${i}` as WorkerId, `${i}`, 100, 0));
 
-test("blocks are begun while the workers keep up, however many are on their way for a short time", () => {
+test("blocks are claimed while the workers keep up, however many are briefly in flight", () => {
   const lead = new ClaimLead();
   const all = workers(3);
   for (let ms = 0; ms <= 2000; ms += 50) {
@@ -33,7 +33,7 @@ test("no block is claimed while the median worker is far behind, and one slow wo
   assert.equal(lead.isFar(40, 9), true);
 });
 
-test("in long rows the worker in the middle is behind without being slow", () => {
+test("in long chains the median worker lags without being slow", () => {
   for (const [count, isFar] of [
     [3, true],
     [4000, false],

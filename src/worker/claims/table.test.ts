@@ -74,7 +74,7 @@ test("a worker that only queries is no participant, and removes none when it end
   assert.deepEqual(claimsOf(claims, a), before);
 });
 
-test("what another region waits for is claimed at once, however many claims there are, also after it was lost", () => {
+test("a block that another region awaits is claimed at once, regardless of the claim limit, also after it was lost", () => {
   const claims = table(2);
   claims.report(report(a), 0);
   claims.report(report(b), 0);
@@ -89,7 +89,7 @@ test("what another region waits for is claimed at once, however many claims ther
   assert.ok(waited.every((block) => claims.claimant(block) === a));
 });
 
-test("nothing is claimed before all that are expected have come, or a while has passed", () => {
+test("nothing is claimed until all expected workers have joined, or a timeout has passed", () => {
   const claims = table();
   claims.report(report(a), 0);
   claims.report(report(b), 10);
@@ -196,7 +196,7 @@ test("a coordinator that was starved of CPU blames no worker for the silence", (
   assert.deepEqual(claims.workersToProbe(), []);
 });
 
-test("where reports are late as a rule, one more that is late means nothing", () => {
+test("where reports are usually late, one more late report is ignored", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   const lateMs = claimLimits.quietMs + 500;
@@ -211,7 +211,7 @@ test("where reports are late as a rule, one more that is late means nothing", ()
   assert.ok(claims.plan.ring.includes(a));
 });
 
-test("complaints about a living owner count when they last, and the next claimant waits until the old one reads no more", () => {
+test("persistent complaints about a live claimant reassign its block, once it has stopped reading", () => {
   const claims = table();
   for (const worker of [a, b, c]) claims.report(report(worker), 0);
   const { claimsVersion } = claims.update(0);
@@ -375,7 +375,7 @@ test("workers that join after the first claims feed each other behind the ring",
   assert.deepEqual(view.route(0), [c, b]);
 });
 
-test("a report that was overtaken takes nothing away", () => {
+test("an out-of-order report removes nothing", () => {
   const claims = table();
   const old = report(a);
   for (const worker of [a, b, c]) claims.report(report(worker), 0);

@@ -31,7 +31,7 @@ function enter(allowances: Allowances, read: object, bytes: number): Promise<() 
 
 const file = { mountId: 1 as MountId, path: "/m/a" as Path };
 
-test("what was reserved for a read that broke off is free at once, also while others of its file go on", async () => {
+test("the reservation of a failed read is released at once, also while other reads of its file continue", async () => {
   const { allowances } = begin();
   allowances.allowed([{ budget: "all", amount: 100, untilMs: Number.MAX_SAFE_INTEGER }]);
   await enter(allowances, {}, 40);
@@ -49,7 +49,7 @@ test("what was reserved for a read that broke off is free at once, also while ot
   await tooMuch;
 });
 
-test("a read that is whole leaves what others of its file have reserved", async () => {
+test("a completed read leaves the reservations of other reads of its file", async () => {
   const { allowances } = begin();
   allowances.allowed([{ budget: "all", amount: 100, untilMs: Number.MAX_SAFE_INTEGER }]);
   await enter(allowances, {}, 40);

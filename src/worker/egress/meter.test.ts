@@ -57,7 +57,7 @@ function bytesIn(report: EgressReport | undefined): number {
   return (report?.counts ?? []).reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
-test("a report says what moved where, by the price of the time, and is the same until it was taken", async () => {
+test("a report has the transfers at the prices of their time, and does not change until it is acknowledged", async () => {
   const { meter } = await Life.begin(new MemoryDisk());
   const file = fileAt("/m/model/a.safetensors");
   for (let i = 0; i < 1000; i++) meter.moved({ file, from: store, store: true, bytes: 1_000_000 });
@@ -176,7 +176,7 @@ test("bytes that a killed process had requested count as transferred, but not th
   assert.ok(leftBytes >= 0 && leftBytes <= meterLimits.aheadBytesMin, `${leftBytes} bytes beside what was asked for`);
 });
 
-test("what was reported stays reported when the power fails", async () => {
+test("reported transfers are not reported again after a power failure", async () => {
   const disk = new MemoryDisk();
   const random = new Random(5);
   const first = await Life.begin(disk);
@@ -188,7 +188,7 @@ test("what was reported stays reported when the power fails", async () => {
   assert.deepEqual(await second.meter.report(), report);
 });
 
-test("rows are few whatever is read, also while no master takes a report for days", async () => {
+test("the number of rows is bounded, also while no master accepts a report for days", async () => {
   const { meter } = await Life.begin(new MemoryDisk());
   const startMs = Life.wallMs;
   for (let i = 0; i < 2000; i++) {

@@ -52,7 +52,7 @@ test("a free under store is the only source, and no holder is queried", async ()
   assert.equal(requests(), 0);
 });
 
-test("a region that holds the block comes before the under store if it is no dearer, the cheapest first", async () => {
+test("a region that holds the block comes before the under store if it costs no more, the cheapest first", async () => {
   const links = [between("store/s", "*", 0.05), between("aws/b", "*", 0.01), between("gcp/c", "*", 0.05)];
   const { of } = sources(links, { holders: ["gcp/c", "aws/b"] });
   assert.deepEqual(await of(0), ["aws/b", "gcp/c", "origin"]);
@@ -61,7 +61,7 @@ test("a region that holds the block comes before the under store if it is no dea
   assert.deepEqual(await sources(dear, { holders: ["aws/b"] }).of(0), ["origin"]);
 });
 
-test("regions that load together are all behind the under store, should that not give the block", async () => {
+test("regions that load together are all fallbacks for the under store", async () => {
   const { of } = sources([between("*", "*", 0.02)], { loading: ["aws/a", "aws/b", "gcp/c"] });
   for (let block = 0; block < 8; block++) {
     assert.deepEqual([...(await of(block))].sort(), ["aws/b", "gcp/c", "origin"]);

@@ -32,7 +32,7 @@ async function outcome(reading: Promise<Buffer>): Promise<Buffer | undefined> {
 }
 
 for (const told of [true, false]) {
-  test(`a killed owner costs no more than its blocks under way (the list ${told ? "tells" : "does not tell"})`, async () => {
+  test(`a killed owner costs no more than its blocks in flight (the list ${told ? "tells" : "does not tell"})`, async () => {
     await withCluster(async (cluster) => {
       const workers = await cluster.addWorkers(4, { limits: { closeGraceMs: 0 } });
       const { file, bytes } = cluster.addFile(24 * 1024 * 1024 + 77);
@@ -98,7 +98,7 @@ test("a peer that sends wrong bytes is caught by the checksum, and the block com
   });
 });
 
-test("a content that changes in the middle is never mixed: what is held is served, the rest is gone", async () => {
+test("a content that changes midway is never mixed: cached blocks are served, and the rest is gone", async () => {
   await withCluster(async (cluster) => {
     const logger = new RecordingLogger();
     const [worker] = await cluster.addWorkers(1, { logger });
@@ -146,7 +146,7 @@ test("a stale file is readable again when the origin restores it", async () => {
   });
 });
 
-test("an origin that breaks off goes on where it stopped; one that throttles is waited for, within bounds", async () => {
+test("a broken origin read resumes where it stopped, and a throttling origin is awaited within bounds", async () => {
   await withCluster(async (cluster) => {
     const [worker] = await cluster.addWorkers(1);
     assert.ok(worker);
@@ -165,7 +165,7 @@ test("an origin that breaks off goes on where it stopped; one that throttles is 
   });
 });
 
-test("without a master a worker serves what it holds, finishes what runs, and says that it cannot know the rest", async () => {
+test("without a master a worker serves cached files, finishes running work, and reports that other files are unknown", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(2);
     const [first, second] = workers as [Worker, Worker];
@@ -199,7 +199,7 @@ test("each egress domain has its own owner", async () => {
   });
 });
 
-test("a worker that is not the owner refuses, and serves what it holds whatever the list says", async () => {
+test("a worker that is not the owner refuses, and serves its cached blocks whatever the list says", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(3);
     const { file, bytes } = cluster.addFile(testBlockBytes);
@@ -228,7 +228,7 @@ test("a worker that is not the owner refuses, and serves what it holds whatever 
   });
 });
 
-test("a new owner takes what others hold before it asks the origin", async () => {
+test("a new owner fetches from holders before it reads the origin", async () => {
   await withCluster(async (cluster) => {
     const [first] = await cluster.addWorkers(1);
     assert.ok(first);
@@ -244,7 +244,7 @@ test("a new owner takes what others hold before it asks the origin", async () =>
   });
 });
 
-test("an owner that takes connections and says nothing is passed over", async () => {
+test("an owner that accepts connections but stays silent is skipped", async () => {
   await withCluster(async (cluster) => {
     const { file, bytes } = cluster.addFile(12 * testBlockBytes);
     const worker = await cluster.addWorker("w1");
@@ -266,7 +266,7 @@ test("an owner that takes connections and says nothing is passed over", async ()
   });
 });
 
-test("an owner that waits for a slow origin is waited for: the slower the origin, the fewer must ask it", async () => {
+test("an owner that waits for a slow origin is awaited, so that the origin gets no extra requests", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(3);
     const { file, bytes } = cluster.addFile(6 * testBlockBytes);

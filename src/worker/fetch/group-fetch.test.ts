@@ -60,7 +60,7 @@ test("small files of a load leave the under store once, and no master is asked a
   });
 });
 
-test("what one worker holds is taken from there, not read again", async () => {
+test("files that one worker caches are fetched from it, not read again", async () => {
   await withCluster(async (cluster) => {
     const [a = assert.fail(), b = assert.fail()] = await cluster.addWorkers(2);
     const added = addFiles(cluster, 50);
@@ -118,7 +118,7 @@ test("a reader of a small file that a load is fetching causes no second read", a
   });
 });
 
-test("a group is a list of versions, of which what is not held is left out", async () => {
+test("a group request lists versions, and the response omits those that are not cached", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     for (const body of ["{}", "[1]", '["x"]', JSON.stringify(Array(257).fill("1-1"))]) {

@@ -6,7 +6,7 @@ import { testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/
 const limits = { ...testLimits, origin: { ...testLimits.origin, stallTimeoutMs: 3_600_000, restartsMax: 2 } };
 
 for (const before of [0, testBlockBytes / 2]) {
-  test(`a block of which ${before} bytes come, and then no more, is requested again: nothing comes twice`, async () => {
+  test(`a block that stalls after ${before} bytes is requested again, and no byte comes twice`, async () => {
     await withCluster(async (cluster) => {
       const worker = await cluster.addWorker("w1", { limits });
       await cluster.until("attached", () => worker.members.version > 0);

@@ -174,7 +174,7 @@ test("a run ends where the claimant changes, and owners get one block each", asy
   assert.deepEqual([owned.attempts, owned.deferred], [["a 0"], [1, 2]]);
 });
 
-test("when a run breaks, its first missing block goes on alone, and skips only a neighbour that stalled", async () => {
+test("when a run breaks, its first missing block continues alone, and skips only a neighbour that stalled", async () => {
   const load = { owners: ["a", "b", "self"], claimants: ["a", "a", "a", "a"], blocks: 4 };
   const short = await fetched({ ...load, respond: (_, attempt) => (attempt === 0 ? 1 : undefined) });
   assert.deepEqual(
@@ -214,7 +214,7 @@ test("a holder in another region that has dropped a block does not rule out the 
   assert.deepEqual([attempts, isEastAway], [["h1 0", "h2 0"], false]);
 });
 
-test("a region is not passed over because a budget has refused a read from it", async () => {
+test("a region is not skipped because a budget has refused a read from it", async () => {
   const spent = new HeadpondError("denied", "the budget is spent", { details: { budget: "all" } });
   const { attempts, isEastAway, error } = await fetched({ owners: ["self"], outside, respond: () => spent });
   assert.deepEqual([attempts, isEastAway], [["h1 0", "origin 0"], false]);

@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 
-test("a block that does not match what its store says of it is read again, and nothing of it was served", async () => {
+test("a block that does not match its store's checksum is read again, and none of it is served", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const { file, bytes } = cluster.addFile(3 * testBlockBytes + 5);

@@ -61,7 +61,7 @@ test("among many models, a new one is exported without the list of all", async (
   });
 });
 
-test("what is freed leaves the disk at once, with all names that it had", async () => {
+test("freed files leave the disk at once, with all their links", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);
     const catalogue = new Catalogue();
@@ -89,7 +89,7 @@ function filesBelow(directory: string): string[] {
     .map(({ name }) => name);
 }
 
-test("what a program has open is neither evicted nor freed, and goes when it is closed", needsLeases, async () => {
+test("a file that a program has open is neither evicted nor freed until it is closed", needsLeases, async () => {
   await withCluster(async (cluster) => {
     const capacityBytes = 2 * modelBytes;
     const directories = [{ path: `${cluster.directory}/w1`, capacityBytes }];
@@ -123,7 +123,7 @@ test("what a program has open is neither evicted nor freed, and goes when it is 
   });
 });
 
-test("space that others hold by links of their own is not counted on", async () => {
+test("space that foreign hard links hold does not count as reclaimable", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);
     const catalogue = new Catalogue();
@@ -145,7 +145,7 @@ test("space that others hold by links of their own is not counted on", async () 
   });
 });
 
-test("who has resolved the name reads one commit to its end while the name moves on", async () => {
+test("a reader that has resolved the name reads one commit to its end while the name moves on", async () => {
   await withCluster(async (cluster) => {
     const limits = { files: { ...modelFilesLimits, settleMs: 1, checkMs: 5, followMs: 0, replacedKeptMs: 60_000 } };
     const worker = await cluster.addWorker("w1", { ...quick, limits });
@@ -170,7 +170,7 @@ test("who has resolved the name reads one commit to its end while the name moves
   });
 });
 
-test("a commit that was replaced keeps its name until the next one is whole, and then goes", async () => {
+test("a commit that was replaced keeps its name until the next one is complete, and is then removed", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);
     const catalogue = new Catalogue();
@@ -234,7 +234,7 @@ test("versions and aliases have names of their own, and an alias leads to its ve
   });
 });
 
-test("after a restart everything is there before any master answers, and what is not right has gone", async () => {
+test("after a restart all models are exported before any master responds, and wrong ones are removed", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);
     const catalogue = new Catalogue();
@@ -269,7 +269,7 @@ test("after a restart everything is there before any master answers, and what is
   });
 });
 
-test("a repository of the Hub has the name org/name when main is whole, and every commit its own directory", async () => {
+test("a repository of the Hub has the name org/name when main is complete, and every commit its own directory", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", quick);
     const catalogue = new Catalogue();
@@ -293,7 +293,7 @@ test("a repository of the Hub has the name org/name when main is whole, and ever
   });
 });
 
-test("the files of a repository go to one cache directory, however much room the others have", async () => {
+test("the files of a repository go to one cache directory, however much space the others have", async () => {
   await withCluster(async (cluster) => {
     const directories = ["a", "b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes: 2 ** 30 }));
     const worker = await cluster.addWorker("w1", { ...quick, directories });
@@ -313,7 +313,7 @@ test("the files of a repository go to one cache directory, however much room the
   });
 });
 
-test("a commit that was replaced stays for who has begun to read it, but not when its room is needed", async () => {
+test("a replaced commit stays for readers that have begun, unless its space is needed", async () => {
   await withCluster(async (cluster) => {
     const limits = { files: { ...modelFilesLimits, settleMs: 1, checkMs: 20, followMs: 0 } };
     const directories = [{ path: `${cluster.directory}/w1`, capacityBytes: modelBytes }];
@@ -344,7 +344,7 @@ class LinksOfTwoDisks extends NodeLinks {
   }
 }
 
-test("a model that is larger than one disk is one directory all the same, whole or not there", async () => {
+test("a model that is larger than one disk is still one directory, complete or absent", async () => {
   await withCluster(async (cluster) => {
     const capacityBytes = 2 * largeBytes;
     const directories = ["disk-a", "disk-b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes }));

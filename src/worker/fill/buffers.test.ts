@@ -19,7 +19,7 @@ async function warmFill(buffers: FillBuffers, block: number): Promise<Fill> {
   return fill;
 }
 
-test("a lent buffer is not given to anybody else before its last loan is given back", async () => {
+test("a lent buffer is not reused before its last loan is returned", async () => {
   const buffers = new FillBuffers({ bufferBytes, countMax: 2, lentMax: 1 });
   const lent = await warmFill(buffers, 1);
   const first = buffers.lend(lent, 100, 1000) ?? assert.fail();

@@ -83,7 +83,7 @@ test("a worker that joins a load late gets everything from the others", async ()
 });
 
 for (const who of ["a worker", "the coordinator"] as const) {
-  test(`${who} dies in the middle of a load: the others go on and end with the right bytes`, async () => {
+  test(`${who} dies in the middle of a load: the others continue and end with the right bytes`, async () => {
     await withCluster(async (cluster) => {
       const workers = await cluster.addWorkers(5, { limits: { ...limits, closeGraceMs: 0 } });
       const { file, bytes } = cluster.addFile(100 * testBlockBytes);

@@ -11,7 +11,7 @@ const budget: EgressBudget = {
   ...{ hard: true, readers: "refuse" },
 };
 
-test("files whose budget is spent hold up no others, and come as soon as it is raised", async () => {
+test("files whose budget is spent block no others, and load as soon as it is raised", async () => {
   await withCluster(async (cluster) => {
     const allowances = { ...testLimits.allowances, patienceMs: 20 };
     const loads = { ...testLimits.loads, budgetRetryMs: 50 };

@@ -174,7 +174,7 @@ test("a worker that knows one master links to all, and reports everything to eac
   assert.equal(worker.links.inCharge()?.master.name, "m1:7070");
 });
 
-test("only the leader's word takes a master away; its link is closed", async () => {
+test("only the leader can remove a master from the list, and its link is then closed", async () => {
   await using worker = new TestWorker(["m1:7070", "m2:7070", "m3:7070"]);
   worker.master("m1:7070").welcome(true, 4);
   worker.tell("m1", "m1", 4, ["m1", "m2", "m3"]);
@@ -187,7 +187,7 @@ test("only the leader's word takes a master away; its link is closed", async () 
   assert.equal(worker.master("m3:7070").closed, true);
 });
 
-test("orders of a standby are not obeyed, nor those of an old leader once its successor is known", async () => {
+test("orders from a standby are ignored, as are those of an old leader once its successor is known", async () => {
   await using worker = new TestWorker(["m1:7070", "m2:7070"]);
   const [old, standby] = [worker.master("m1:7070"), worker.master("m2:7070")];
   old.welcome(true, 4);
@@ -210,7 +210,7 @@ test("orders of a standby are not obeyed, nor those of an old leader once its su
   assert.deepEqual(worker.obeyed, ["load", "free"]);
 });
 
-test("of two that say that they lead, the one of the later term is obeyed", async () => {
+test("of two masters that claim to lead, the one with the later term is followed", async () => {
   await using worker = new TestWorker(["m1:7070", "m2:7070"]);
   worker.master("m2:7070").welcome(true, 6);
   worker.master("m1:7070").welcome(true, 5);
@@ -301,7 +301,7 @@ test("an eviction is reported to every master before the bytes are deleted; a si
   late.resolve();
 });
 
-test("what happens during a whole report is not slept through: another one is wanted, or the worker stops", async () => {
+test("a request for another full report, or a stop, during a full report is not missed", async () => {
   await using worker = new TestWorker(["m1:7070"]);
   const master = worker.master("m1:7070");
   const first = Promise.withResolvers<void>();

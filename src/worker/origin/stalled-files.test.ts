@@ -5,7 +5,7 @@ import { testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/
 
 const limits = { ...testLimits, origin: { ...testLimits.origin, quietMs: 20, stallTimeoutMs: 3_600_000 } };
 
-test("files that hang do not hold up the others of their mount, and are read once the store gives them", async () => {
+test("files that hang do not hold up the others of their mount, and are read once the store delivers them", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { limits });
     await cluster.until("attached", () => worker.members.version > 0);

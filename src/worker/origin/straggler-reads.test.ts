@@ -21,7 +21,7 @@ test("a read that takes far longer than the others is late", () => {
   assert.equal(lateAtMs(usually()), 2000);
 });
 
-test("where reads take long, late is later", () => {
+test("the straggler threshold grows with the usual read time", () => {
   const reads = new StragglerReads();
   for (let i = 0; i < 8; i++) reads.end(reads.begin(0), true, 500);
   assert.equal(lateAtMs(reads), 4000);
@@ -38,7 +38,7 @@ test("if all reads are late the store is slow, and none is restarted", () => {
   assert.equal(lateAtMs(usually(), 0, 40), undefined);
 });
 
-test("time in which this process stood still is not counted", () => {
+test("time in which this process was paused is not counted", () => {
   const reads = usually();
   const read = reads.begin(1000);
   assert.equal(reads.isLate(read, 0, 9000), false);
@@ -46,7 +46,7 @@ test("time in which this process stood still is not counted", () => {
   assert.equal(reads.isLate(read, 0, 11_000), true);
 });
 
-test("time in which a read was held back is not counted, and not taken off twice", () => {
+test("time in which a read was held back is subtracted exactly once", () => {
   const reads = usually();
   const read = reads.begin(1000);
   reads.hold(read, 1000);

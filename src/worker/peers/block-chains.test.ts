@@ -8,7 +8,7 @@ const block = 3 as BlockIndex;
 const worker = (index: number): WorkerId => `w${index}` as WorkerId;
 const requester = (index: number, isSlow = false): Requester => ({ worker: worker(index), isSlow });
 
-test("the first gets a block from its owner, each other from the one before", () => {
+test("the first requester gets a block from its owner, and each other from the previous requester", () => {
   const chains = new BlockChains(() => 0);
   const froms = [1, 2, 3, 4].map((index) => chains.join(file, block, requester(index), true).from);
   assert.deepEqual(froms, [undefined, "w1", "w2", "w3"]);

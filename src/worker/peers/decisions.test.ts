@@ -53,7 +53,7 @@ test("a waiting reader goes before load jobs, urgent ones before others, equals 
   assert.equal(slots.takenCount, 0);
 });
 
-test("changes of a version are one entry, and what was added and removed again is removed", () => {
+test("changes of a version are merged into one entry, and a block that was added and removed is reported removed", () => {
   const id = "5-1" as FileVersionId;
   let held: Holding | undefined = {
     id,

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { DomainWaits } from "./domain-waits.ts";
 
-test("of two domains that ask each other for a block one goes elsewhere", () => {
+test("when two domains ask each other for a block, one uses another source", () => {
   const left: string[] = [];
   const [a, b] = [new DomainWaits(), new DomainWaits()];
   a.begin("b", () => left.push("a"));

@@ -41,7 +41,7 @@ test("an owner that was paused queries the holders of its blocks again", async (
   assert.deepEqual(await find(4), [peer]);
 });
 
-test("of all regions that hold a file some workers are asked, and each worker that asks has others", async () => {
+test("some holders of every region are asked, and different requesters ask different ones", async () => {
   const regions = Array.from({ length: 10 }, (_, region) =>
     Array.from({ length: 20 }, (_, i) => `r${region}-${i}` as WorkerId),
   );

@@ -19,7 +19,7 @@ function signs(): { readonly clock: ManualClock; readonly see: (life: Life) => P
   };
 }
 
-test("a refused connection is death at once, an answer is life whatever was before", async () => {
+test("a refused connection means dead at once, and a response means alive regardless of earlier probes", async () => {
   const { see } = signs();
   assert.equal(await see("refuses"), "gone");
   for (let i = 1; i < livenessLimits.silentMax; i++) assert.equal(await see("silent"), "silent");

@@ -62,7 +62,7 @@ test("an owner that hands a block over while it looks for holders does not read 
   });
 });
 
-test("slow workers get what they alone want from each other, and from the under store once", async () => {
+test("slow workers fetch blocks that only they need from each other, and from the under store once", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(4);
     const { file, bytes } = cluster.addFile(60 * testBlockBytes + 77);
@@ -74,7 +74,7 @@ test("slow workers get what they alone want from each other, and from the under 
   });
 });
 
-test("what others load is not read for readers, too, when its owners outside of the load are slow", async () => {
+test("blocks that others load are not read again for readers when their owners outside the load are slow", async () => {
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(5);
     const { file, bytes } = cluster.addFile(100 * testBlockBytes);

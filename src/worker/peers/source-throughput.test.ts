@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SourceThroughput } from "./source-throughput.ts";
 
-test("a source is slow if another one gives blocks ten times as fast, and not because one block was", () => {
+test("a source is slow if another one is ten times as fast, but not because of a single block", () => {
   const pace = new SourceThroughput();
   pace.record("fast", 1000);
   assert.equal(pace.isSlow("slow", 50, ["fast"]), false);

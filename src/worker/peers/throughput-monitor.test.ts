@@ -66,7 +66,7 @@ test("one that waits for others is not slow: its best second counts", async () =
   end();
 });
 
-test("a reader that takes its time does not make its worker slow, nor do too few others", async () => {
+test("a slow reader does not mark its worker as slow, nor does a comparison with too few peers", async () => {
   const idle = setUp([20 * MB, 20 * MB, 20 * MB]);
   for (let i = 0; i < 20; i++) {
     const end = idle.pace.wait(file);

@@ -8,7 +8,7 @@ import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { RecordingLogger, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import { indexMagic } from "../cache/block-index.ts";
 
-test("a block index of another version of the format is named, not read as one of ours, and its file comes again", async () => {
+test("a block index of another format version is reported and not parsed, and its file is fetched again", async () => {
   await withCluster(async (cluster) => {
     const first = await cluster.startWorker("w1");
     const { file, bytes } = cluster.addFile(5 * testBlockBytes);
@@ -32,7 +32,7 @@ test("a block index of another version of the format is named, not read as one o
   });
 });
 
-test("hostile ranges get the bytes that they name, all of them, or a refusal; the worker goes on", async () => {
+test("hostile ranges get the named bytes, the whole file or a refusal, and the worker keeps serving", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const { file, bytes } = cluster.addFile(3 * testBlockBytes + 17);

@@ -52,7 +52,7 @@ async function settle(cluster: TestCluster, worker: Worker, id: string): Promise
   for (let block = 0 as BlockIndex; block < file.blockCount; block++) assert.ok(file.isChecked(block));
 }
 
-test("a held file leaves by descriptor, whole and in parts, byte for byte; a pending digest keeps its last block", {
+test("a cached file is sent with sendfile, whole and in ranges, and a pending digest withholds its last block", {
   skip,
 }, async (context) => {
   await withCluster(async (cluster) => {
@@ -77,7 +77,7 @@ test("a held file leaves by descriptor, whole and in parts, byte for byte; a pen
   });
 });
 
-test("peers take held blocks by descriptor, with their checksums", { skip }, async (context) => {
+test("peers get cached blocks by sendfile, with their checksums", { skip }, async (context) => {
   await withCluster(async (cluster) => {
     const { sender, sentBytes } = await countingSender(context);
     const first = await cluster.addWorker("w1", { sender, limits });
@@ -92,7 +92,7 @@ test("peers take held blocks by descriptor, with their checksums", { skip }, asy
   });
 });
 
-test("a data file that was cut short under us: what is missing is fetched again, and the reader gets the right bytes", {
+test("the missing part of an externally truncated data file is fetched again, and the reader gets the right bytes", {
   skip,
 }, async (context) => {
   await withCluster(async (cluster) => {
@@ -106,7 +106,9 @@ test("a data file that was cut short under us: what is missing is fetched again,
   });
 });
 
-test("I/O threads send a reader what has just come, and check what is read back", { skip }, async (context) => {
+test("I/O threads send a reader newly arrived blocks, and verify blocks that are read back", {
+  skip,
+}, async (context) => {
   await withCluster(async (cluster) => {
     const { sender, threads } = await countingSender(context);
     const run = context.mock.method(threads, "run");

@@ -192,7 +192,7 @@ test("an outcome that a master did not accept is reported again, without any oth
   });
 });
 
-test("a cancelled load stops, and what came in stays", async () => {
+test("a cancelled load stops, and its fetched blocks stay", async () => {
   await withCluster(async (cluster) => {
     const worker = await oneWorker(cluster);
     const { file } = cluster.addFile(200 * testBlockBytes);
@@ -207,7 +207,7 @@ test("a cancelled load stops, and what came in stays", async () => {
   });
 });
 
-test("blocks that rot on disk between two lives are refetched, counted and named, never served", async () => {
+test("blocks that rot on disk between two runs are refetched, counted and named, never served", async () => {
   await withCluster(async (cluster) => {
     const first = await cluster.startWorker("w1");
     const { file, bytes } = cluster.addFile(12 * testBlockBytes + 9);
@@ -409,7 +409,7 @@ test("health, readiness, metrics and status are answered on the http port", asyn
   });
 });
 
-test("what was fetched for a reader counts as missed, also what was fetched ahead of it", async () => {
+test("bytes fetched for a reader count as misses, including read-ahead", async () => {
   await withCluster(async (cluster) => {
     const worker = await oneWorker(cluster);
     const { file } = cluster.addFile(40 * testBlockBytes);

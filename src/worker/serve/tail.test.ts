@@ -60,7 +60,7 @@ test("an arriving block is sent with its length and a trailing checksum, or chun
   });
 });
 
-test("a peer's block with its checksum behind it is taken", async () => {
+test("a peer's block with a trailing checksum is accepted", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const right = (bytes: Uint8Array): HttpHandler => tailed(Buffer.concat([bytes, xxh64(bytes)]));

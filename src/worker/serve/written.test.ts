@@ -54,7 +54,7 @@ async function versionsOf(cluster: TestCluster, name: string): Promise<readonly 
   return new NodeDisk().list(`${cluster.directory}/${name}/versions`);
 }
 
-test("what is written through a worker stays there, and the under store sends nothing of it to anybody", async () => {
+test("a file written through a worker stays cached there, and is never read from the under store", async () => {
   await withCluster(async (cluster) => {
     const [writer, ...others] = await cluster.addWorkers(3);
     assert.ok(writer !== undefined);
@@ -137,7 +137,7 @@ test("a linked file whose sync fails is written, but not cached", async () => {
   });
 });
 
-test("of two writers of one file, each worker keeps what the masters say that it has", async () => {
+test("with two writers of one file, each worker keeps only the content that the masters confirm", async () => {
   await withCluster(async (cluster) => {
     const [first, second] = await cluster.addWorkers(2);
     assert.ok(first !== undefined && second !== undefined);

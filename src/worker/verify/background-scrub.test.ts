@@ -105,7 +105,7 @@ test("damage between two runs is found, never served, fetched again at the lowes
   await cache.close();
 });
 
-test("nothing is read back while other bytes are on their way, and what was filled in this life not before its time", async () => {
+test("the scrub reads nothing during transfers, and no newly filled block before it is due", async () => {
   const cache = await damagedCache();
   const fetcher = { activeFills: 1, start: () => ({ stored: Promise.resolve() }) };
   const scrub = new BackgroundScrub({ cache, buffers, fetcher: fetcher as never, clock, logger: silentLogger, limits });

@@ -193,7 +193,7 @@ test("a worker drops its unused share of a file that has failed its digest on a 
   });
 });
 
-test("a held file gives the block that completes it only after the digest has matched", async () => {
+test("a cached file serves its final block only after the digest has matched", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const { file } = damagedOnce(cluster);

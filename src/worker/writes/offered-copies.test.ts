@@ -171,7 +171,7 @@ test("workers replicate a file while it is written, and serve it only once it is
   });
 });
 
-test("a write that fails leaves nothing anywhere: by its writer, its under store or its worker", async () => {
+test("a write leaves nothing behind whether its writer, its under store or its worker fails", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail(), ...others] = await cluster.addWorkers(3);
     copyEverywhere(cluster);
@@ -227,7 +227,7 @@ test("blocks that are missing when a file is complete are loaded, and the replic
   });
 });
 
-test("workers that are dead, too old or full are passed over, and one that dies in the middle", async () => {
+test("workers that are dead, too old or full are skipped, as is one that dies midway", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail(), dying = assert.fail()] = await cluster.addWorkers(2);
     await cluster.addWorker("full", { capacityBytes: 10 * testBlockBytes });
@@ -271,7 +271,7 @@ test("of two writes of one version, no byte of the uncompleted one is served", a
   });
 });
 
-test("offers that are none, too large, or broken off leave nothing; the worker goes on", async () => {
+test("invalid, oversized and interrupted offers leave nothing, and the worker keeps serving", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1");
     const offer = { path: key, sizeBytes, from: ["w9"] };

@@ -130,7 +130,7 @@ test("a write is acknowledged when enough workers have stored the file durably, 
   });
 });
 
-test("bodies of unknown length, and empty ones, are kept as others", async () => {
+test("bodies of unknown length and empty bodies are stored like others", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail()] = await cluster.addWorkers(2);
     keep(cluster, ["w2"], 1);
@@ -211,7 +211,7 @@ test("a write with too few replicas fails, names the workers, and releases all s
   });
 });
 
-test("a write ends when one copy of several cannot be made, and when a worker hangs that makes one", async () => {
+test("a write ends when one of several replicas fails, or its worker hangs", async () => {
   await withCluster(async (cluster) => {
     const limits = { ...testLimits, keepHelpAfterMs: 50 };
     const writer = await cluster.addWorker("w1", { limits });
@@ -247,7 +247,7 @@ test("a worker whose own disk is full keeps nothing, and says so", async () => {
   });
 });
 
-test("a worker of an older release, which promises nothing, does not count", async () => {
+test("a worker of an older release, which guarantees no durability, does not count", async () => {
   await withCluster(async (cluster) => {
     const [writer = assert.fail()] = await cluster.addWorkers(2);
     const old = createServer((request, response) => {
@@ -281,7 +281,7 @@ test("a damaged block comes from another worker that keeps the file, and loads t
   });
 });
 
-test("more writers than there are buffers wait for their turn", async () => {
+test("writers wait when there are more of them than buffers", async () => {
   await withCluster(async (cluster) => {
     const limits = { ...testLimits, cache: { ...testLimits.cache, keptAtOnceMax: 2 } };
     const workers = await cluster.addWorkers(3, { limits });
@@ -299,7 +299,7 @@ test("more writers than there are buffers wait for their turn", async () => {
   });
 });
 
-test("readers and loads in another region take a file from where it is kept, small ones, too", async () => {
+test("readers and loads in another region fetch a file from its replicas, including small files", async () => {
   await withCluster(async (cluster) => {
     cluster.master.prices = { version: 1, links: [{ from: "aws/east", to: "*", dollarsPerGb: 0.02 }] };
     const writer = await cluster.addWorker("w1", { place: "aws/east/a/h1" as Place });
@@ -327,7 +327,7 @@ test("readers and loads in another region take a file from where it is kept, sma
   });
 });
 
-test("readers wait for workers that keep a file and have too much to do", async () => {
+test("readers wait for overloaded workers that have a file's replicas", async () => {
   await withCluster(async (cluster) => {
     const limits = { ...testLimits, peerStreamsMax: 1 };
     const writer = await cluster.addWorker("w1", { limits });
@@ -341,7 +341,7 @@ test("readers wait for workers that keep a file and have too much to do", async 
   });
 });
 
-test("a file that the worker may not open any more stays on its disk, and is there again when it may", async () => {
+test("a file that the worker can no longer open stays on its disk, and is served again when it can", async () => {
   await withCluster(async (cluster) => {
     const bytes = new Random(8).bytes(sizeBytes);
     const restart = async (disk?: FaultyDisk): Promise<Worker> => {

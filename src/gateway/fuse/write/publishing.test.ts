@@ -163,7 +163,7 @@ test("a publish keeps the mode that another node has set since the open", () =>
     assert.equal(namespace.inodes.get("/log")?.mode, 0o600);
   }));
 
-test("a reader goes on following a file whose directory is renamed through its mount", () =>
+test("a reader keeps following a file whose directory is renamed through its mount", () =>
   play(async ({ vfs, clock, put }) => {
     await vfs.mkdir(child, "run");
     put("run/log", "1");

@@ -121,7 +121,7 @@ async function refused(sent: Sent, options: Parameters<typeof check>[1] = {}): P
   return error.code;
 }
 
-test("whatever the signature covers cannot be changed", async () => {
+test("no signed part of a request can be changed", async () => {
   const { headers = {} } = getObject;
   assert.equal(await refused({ ...getObject, target: "/test.txt2" }), "SignatureDoesNotMatch");
   assert.equal(await refused({ ...getObject, method: "DELETE" }), "SignatureDoesNotMatch");
@@ -143,7 +143,7 @@ test("headers that change a request cannot be added unsigned", async () => {
   assert.equal(await refused({ target: "/", headers: { ...amz, authorization: unsignedHost } }), "AccessDenied");
 });
 
-test("signatures hold for their time only", async () => {
+test("signatures expire", async () => {
   assert.equal(await refused(getObject, { now: "2013-05-24T00:16:00Z" }), "RequestTimeTooSkewed");
   assert.equal(await refused(getObject, { now: "2013-05-23T23:44:00Z" }), "RequestTimeTooSkewed");
   assert.equal((await check({ target: presigned }, { now: "2013-05-24T23:59:59Z" })).caller.name, accessKeyId);
@@ -151,7 +151,7 @@ test("signatures hold for their time only", async () => {
   assert.equal(await refused({ target: presigned }, { now: "2013-05-23T23:44:00Z" }), "AccessDenied");
 });
 
-test("what is no signature of version 4 is refused by name", async () => {
+test("anything but a version 4 signature is refused with a specific error", async () => {
   const codes = async (text: string): Promise<string> =>
     refused({ target: "/", headers: { ...amz, authorization: text } });
   assert.equal(await codes("AWS AKIA:abc="), "InvalidRequest");
@@ -168,7 +168,7 @@ test("what is no signature of version 4 is refused by name", async () => {
   );
 });
 
-test("without a signature only who is let in gets in", async () => {
+test("unsigned requests are accepted only if anonymous access is allowed", async () => {
   assert.equal(await refused({ target: "/test.txt" }), "AccessDenied");
   assert.equal((await check({ target: "/test.txt" }, { anonymous: "read" })).caller.mayWrite, false);
   assert.equal((await check({ target: "/test.txt" }, { anonymous: "write" })).caller.mayWrite, true);
@@ -225,7 +225,7 @@ test("a Signature Version 2 URL allows only the request that was signed, until i
   await refuses({ target: `${download}&x-amz-meta-a=1%0Ax-amz-meta-b:2` }, "InvalidArgument");
 });
 
-test("a credential that is cached from a valid request excuses nothing in the next one", async () => {
+test("a credential that is cached from a valid request skips no check of the next one", async () => {
   let secretAccessKey = secret;
   const keys = {
     find: () => ({ secretAccessKey, caller: { name: "a", mayWrite: true } }),

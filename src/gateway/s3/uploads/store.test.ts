@@ -32,7 +32,7 @@ async function read(store: UploadStore, id: string, parts: readonly UploadPart[]
   return text;
 }
 
-test("uploads are taken up again after a restart, with the last of each part", async () => {
+test("uploads resume after a restart, with the latest version of each part", async () => {
   const before = await open();
   await before.create("u.1", about);
   await before.writePart("u.1", 2, pieces("wo", "rld"), { checksum: () => "AAA/AA==" });
