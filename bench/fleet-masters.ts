@@ -14,7 +14,7 @@ import { fileURLToPath } from "node:url";
 import type { MasterNode } from "../src/testing/processes/master-group.ts";
 import { ServerProcess } from "../src/testing/processes/role-process.ts";
 import { type Benchmark, type BenchmarkContext, bySize, round, runOutstanding } from "./lib/benchmark.ts";
-import type { Told } from "./lib/fleet-workers.ts";
+import type { FleetReport } from "./lib/fleet-workers.ts";
 import { HeadpondMasters } from "./lib/headpond-masters.ts";
 import { sentFrom } from "./lib/process-bytes.ts";
 import { cpuSeconds, withDirectory } from "./lib/processes.ts";
@@ -28,7 +28,7 @@ const filesEach = 500;
  */
 const restMs = 10_000;
 const patienceMs = 900_000;
-const smokePatienceMs = 120_000;
+const smokeTimeoutMs = 120_000;
 const pollMs = 50;
 
 export const fleetMasters: Benchmark = {
@@ -59,7 +59,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string, co
     const files = join(directory, "files.json");
     await writeFile(files, JSON.stringify(await makeFiles(masters, size === "smoke" ? filesEach : filesInAll)));
     note(`${count} workers: starting`);
-    fleet = new Fleet(count, group.addresses, files, size === "smoke" ? smokePatienceMs : patienceMs);
+    fleet = new Fleet(count, group.addresses, files, size === "smoke" ? smokeTimeoutMs : patienceMs);
     const { seconds } = await fleet.there(group.nodes, performance.now());
     note(`${count} workers: started in ${seconds.toFixed(0)} s`);
     if (size !== "smoke") await sleep(restMs);
@@ -109,7 +109,7 @@ function spentBy({ role, rpc }: MasterNode): Spent {
 export class Fleet {
   readonly #count: number;
   readonly #patienceMs: number;
-  readonly #processes: { readonly running: ServerProcess; told: Told }[] = [];
+  readonly #processes: { readonly running: ServerProcess; told: FleetReport }[] = [];
 
   constructor(count: number, masters: readonly string[], files: string, patienceMs: number) {
     this.#count = count;
@@ -119,8 +119,8 @@ export class Fleet {
       const own = Math.min(workersPerProcess, count - first);
       const words = [script, String(first), String(own), String(count), masters.join(), files];
       const running = new ServerProcess(`workers from ${first}`, process.execPath, words);
-      const entry = { running, told: { there: {} } as Told };
-      createInterface({ input: running.stdout }).on("line", (line) => (entry.told = JSON.parse(line) as Told));
+      const entry = { running, told: { there: {} } as FleetReport };
+      createInterface({ input: running.stdout }).on("line", (line) => (entry.told = JSON.parse(line) as FleetReport));
       this.#processes.push(entry);
     }
   }

@@ -25,7 +25,7 @@ const founders = 3;
 const outstanding = 256;
 const directoryCount = 1000;
 /** Creates that are under way at once; beyond, those that are due wait, and their latency shows it. */
-const underWayMax = 20_000;
+const inFlightMax = 20_000;
 const beatMs = 5;
 const joinTimeoutMs = 600_000;
 /** Of a segment of the log. */
@@ -156,7 +156,7 @@ class SteadyCreates {
   readonly #perSecond: number;
   readonly #beat: NodeJS.Timeout;
   readonly #beganMs = performance.now();
-  readonly #underWay = new Set<Promise<void>>();
+  readonly #inFlight = new Set<Promise<void>>();
   #begun = 0;
   #latencies: number[] = [];
   #sinceMs = this.#beganMs;
@@ -187,14 +187,14 @@ class SteadyCreates {
   /** Resolves when all that were begun are answered. Throws if one failed. */
   async stop(): Promise<void> {
     this.end();
-    await Promise.all(this.#underWay);
+    await Promise.all(this.#inFlight);
     if (this.#failure !== undefined) throw this.#failure;
   }
 
   #due(): void {
     const dueMs = performance.now();
     const due = Math.floor(((dueMs - this.#beganMs) / 1000) * this.#perSecond);
-    while (this.#begun < due && this.#underWay.size < underWayMax) {
+    while (this.#begun < due && this.#inFlight.size < inFlightMax) {
       const i = this.#begun++;
       const atMs = this.#beganMs + (i / this.#perSecond) * 1000;
       const create = this.#client.create(pathOf("steady", i)).then(
@@ -203,8 +203,8 @@ class SteadyCreates {
           this.#failure ??= error as Error;
         },
       );
-      const tracked = create.finally(() => this.#underWay.delete(tracked));
-      this.#underWay.add(tracked);
+      const tracked = create.finally(() => this.#inFlight.delete(tracked));
+      this.#inFlight.add(tracked);
     }
   }
 }

@@ -132,7 +132,7 @@ async function compareReads(
       }
     }
     const conditions = `one HTTPS stream, ${fileBytes / MiB} MiB in page cache, CPU time of the server`;
-    const tell = (metric: string, pick: (sample: ThreadSeconds) => number): void => {
+    const recordMetric = (metric: string, pick: (sample: ThreadSeconds) => number): void => {
       const values = new Map(servers.map(({ system, samples }) => [system, median(samples.map(pick))]));
       for (const [system, value] of values) {
         const other = system === peer ? undefined : values.get(peer);
@@ -140,8 +140,8 @@ async function compareReads(
         emit({ system, metric, value: round(value), unit: "s/GB", ...beside, runs, conditions });
       }
     };
-    tell("cpu_s_per_gb", ({ main, others }) => main + others);
-    tell("main_thread_s_per_gb", ({ main }) => main);
+    recordMetric("cpu_s_per_gb", ({ main, others }) => main + others);
+    recordMetric("main_thread_s_per_gb", ({ main }) => main);
   } finally {
     await nginx?.close();
     await Promise.all(workers.map(({ process }) => process.stop()));

@@ -43,7 +43,7 @@ export const isSmoke = process.argv.includes("--smoke");
 const smokePauseMs = 10;
 
 /** How many ask at once, where a figure needs `count`. */
-export function lanesOf(count: number): number {
+export function concurrencyOf(count: number): number {
   return isSmoke ? 1 : count;
 }
 

@@ -19,7 +19,7 @@ import { MasterLinks } from "../../src/worker/masters/master-links.ts";
 import { RpcMaster } from "../../src/worker/masters/rpc-master.ts";
 
 /** How many of this process are there, by the address of the leader that they obey. */
-export type Told = { readonly there: Readonly<Record<string, number>> };
+export type FleetReport = { readonly there: Readonly<Record<string, number>> };
 
 const filesEach = 500;
 const reportMs = 100;
@@ -95,7 +95,7 @@ let told = "";
 setInterval(() => {
   const there: Record<string, number> = {};
   for (const { leader } of workers) if (leader !== undefined) there[leader] = (there[leader] ?? 0) + 1;
-  const line = JSON.stringify({ there } satisfies Told);
+  const line = JSON.stringify({ there } satisfies FleetReport);
   if (line !== told) process.stdout.write(`${line}\n`);
   told = line;
 }, reportMs);

@@ -5,7 +5,7 @@
  */
 
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
-import { breathe, lanesOf, runOutstanding } from "./benchmark.ts";
+import { breathe, concurrencyOf, runOutstanding } from "./benchmark.ts";
 
 export type LostWrites = {
   /** Acknowledged to clients that follow, and to those that are pinned to the master that was struck. */
@@ -16,8 +16,8 @@ export type LostWrites = {
   readonly lost: number;
 };
 
-const lanes = lanesOf(8);
-const pinnedLanes = lanesOf(50);
+const lanes = concurrencyOf(8);
+const pinnedLoops = concurrencyOf(50);
 const pinnedTimeoutMs = 20_000;
 const refusedPauseMs = 10;
 const lookupsAtOnce = 64;
@@ -46,7 +46,7 @@ export class LostWriteProbe {
     await own.stat(directory);
     const probe = new LostWriteProbe(client, own, directory);
     for (let i = 0; i < lanes; i++) probe.#lanes.push(probe.#write(client, false));
-    for (let i = 0; i < pinnedLanes; i++) probe.#lanes.push(probe.#write(own, true));
+    for (let i = 0; i < pinnedLoops; i++) probe.#lanes.push(probe.#write(own, true));
     return probe;
   }
 

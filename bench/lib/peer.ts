@@ -1,7 +1,7 @@
 /** The interface of a compared metadata service (a "peer"): small durable writes, linearizable reads and failover. */
 
 import type { ServerProcess } from "../../src/testing/processes/role-process.ts";
-import { breathe, isSmoke, lanesOf, median, percentile } from "./benchmark.ts";
+import { breathe, concurrencyOf, isSmoke, median, percentile } from "./benchmark.ts";
 import { cpuSeconds } from "./processes.ts";
 
 export type LoadResult = {
@@ -83,7 +83,12 @@ export type FailoverLoad = {
 const pacedMax = 4000;
 const failedPauseMs = 20;
 
-export const usualFailoverLoad = { lanes: lanesOf(16), everyMs: isSmoke ? 50 : 5, settleMs: 700, timeoutMs: 90_000 };
+export const usualFailoverLoad = {
+  lanes: concurrencyOf(16),
+  everyMs: isSmoke ? 50 : 5,
+  settleMs: 700,
+  timeoutMs: 90_000,
+};
 
 /**
  * Runs the load, strikes once, and resolves when a write that began after the blow is acknowledged. The time counts from the

@@ -72,7 +72,7 @@ export async function publish(
     if (file === undefined) throw new Error("the origin has no file");
     await origin.hide(file.name, false);
     made = { beganMs: Date.now(), path: `${mountPath}/${file.name}`, sha256: file.sha256 };
-    if (publisher === "hook") await tell((await client.serverInfo()).http, made.path);
+    if (publisher === "hook") await notify((await client.serverInfo()).http, made.path);
   } else {
     const [writer = ""] = workerNames;
     made = await writeOn(cluster, writer, sizeBytes, writerBytesPerSecond);
@@ -111,7 +111,7 @@ async function copiesOf(
   return readyMs;
 }
 
-async function tell(http: string, path: string): Promise<void> {
+async function notify(http: string, path: string): Promise<void> {
   const answer = await fetch(`http://${http}/hooks/${hook.name}`, {
     method: "POST",
     headers: { "content-type": "application/json", "x-webhook-secret": hook.secret },

@@ -275,9 +275,9 @@ class TorrentNode {
     createInterface({ input: this.process.stdout })
       .on("line", (line) => {
         this.#events.push(JSON.parse(line) as TorrentEvent);
-        this.#tell();
+        this.#notify();
       })
-      .on("close", () => this.#tell());
+      .on("close", () => this.#notify());
   }
 
   go(): void {
@@ -298,7 +298,7 @@ class TorrentNode {
     }
   }
 
-  #tell(): void {
+  #notify(): void {
     this.#wake.resolve();
     this.#wake = Promise.withResolvers();
   }

@@ -5,7 +5,7 @@
  */
 
 import { connect, type HeadpondClient } from "../../src/client/connect.ts";
-import { breathe, lanesOf } from "./benchmark.ts";
+import { breathe, concurrencyOf } from "./benchmark.ts";
 
 export type StaleReads = {
   /** Questions that the pinned master answered with a value. */
@@ -18,8 +18,8 @@ export type StaleReads = {
   readonly acknowledged: number;
 };
 
-const readers = lanesOf(8);
-const followers = lanesOf(4);
+const readers = concurrencyOf(8);
+const followers = concurrencyOf(4);
 const readTimeoutMs = 20_000;
 /** Pause before a reader retries a refused request. */
 const refusedPauseMs = 10;

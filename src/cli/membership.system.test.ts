@@ -131,8 +131,8 @@ test("a join that is killed at any moment resumes when the command is repeated",
         () => false,
       );
       // From the first instant of the process to well after the join.
-      const patience = sleep(500 + random.float() * 2500).then(() => false);
-      if (await Promise.race([started, patience])) {
+      const deadline = sleep(500 + random.float() * 2500).then(() => false);
+      if (await Promise.race([started, deadline])) {
         await node.kill();
         continue;
       }

@@ -271,7 +271,7 @@ type ClientEnvironment = {
 
 function clientParts(
   options: Omit<ConnectOptions, "masters">,
-  mastersIn: (surroundings: ClientEnvironment) => MasterCalls,
+  mastersIn: (context: ClientEnvironment) => MasterCalls,
 ): ClientParts {
   const clock = options.clock ?? new NodeClock();
   const logger = options.logger ?? silentLogger;

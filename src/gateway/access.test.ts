@@ -137,19 +137,19 @@ test("Hub: ranges of a cached, pinned file cost the masters no request", async (
   const { sha } = (await (await get(`${world.hub}/api/models/acme/open`, reader)).json()) as { sha: string };
   const url = `${world.hub}/acme/open/resolve/${sha}/model.safetensors`;
   assert.equal((await (await get(url, reader)).arrayBuffer()).byteLength, 100_000);
-  const questions = async (): Promise<number> => {
+  const requestCount = async (): Promise<number> => {
     const text = await (await fetch(`${world.cluster.master.http}/metrics`)).text();
     const counts = text.matchAll(
       /^headpond_rpc_requests_total\{.*method="(?!heartbeat|lease|keep|report)[a-zA-Z]+".*\} ([0-9]+)$/gm,
     );
     return [...counts].reduce((sum, [, count]) => sum + Number(count), 0);
   };
-  const before = await questions();
+  const before = await requestCount();
   for (let i = 0; i < 20; i++) {
     const part = await get(url, reader, { range: `bytes=${i * 100}-${i * 100 + 99}` });
     assert.deepEqual([part.status, (await part.arrayBuffer()).byteLength], [206, 100]);
   }
-  assert.equal(await questions(), before);
+  assert.equal(await requestCount(), before);
 });
 
 test("both Hub and cluster permissions apply on every gateway", async () => {

@@ -108,7 +108,7 @@ export type MasterOptions = {
 };
 
 /** The master's lifecycle state, for its components. */
-export type MasterLife = {
+export type MasterLifecycle = {
   /** True while it leads and has caught up with all acknowledged changes. */
   readonly isLeading: () => boolean;
   /** The reason why it cannot serve, if any. */
@@ -120,4 +120,4 @@ export type MasterLife = {
   readonly closing: AbortSignal;
 };
 
-export type MasterContext = MasterOptions & { readonly limits: MasterLimits; readonly life: MasterLife };
+export type MasterContext = MasterOptions & { readonly limits: MasterLimits; readonly life: MasterLifecycle };

@@ -145,12 +145,12 @@ test("cancelling reaches the handler, and the caller does not wait for it", asyn
   await client.call(echo, { text: "connect" });
   const controller = new AbortController();
   const call = client.call(wait, { text: "" }, { signal: controller.signal });
-  await until(() => server.server.requestsUnderWay === 1, "the handler runs");
+  await until(() => server.server.requestsInFlight === 1, "the handler runs");
   controller.abort();
   await assert.rejects(call, { code: "cancelled", outcome: "unknown" });
   await until(() => reasons.length === 1, "the handler heard of it");
   assert.equal((reasons[0] as HeadpondError).code, "cancelled");
-  await until(() => server.server.requestsUnderWay === 0, "it no longer counts");
+  await until(() => server.server.requestsInFlight === 0, "it no longer counts");
   await assert.rejects(client.call(wait, { text: "" }, { signal: controller.signal }), {
     code: "cancelled",
     outcome: "none",
@@ -175,7 +175,7 @@ test("the deadline ends the call at the client and fires the handler's signal at
   await using client = startClient(server.address, { network: silentable });
   await client.call(echo, { text: "connect" });
   const call = client.call(wait, { text: "" }, { timeoutMs: 60 });
-  await until(() => server.server.requestsUnderWay === 1, "the handler runs");
+  await until(() => server.server.requestsInFlight === 1, "the handler runs");
   silentable.silent = true;
   await assert.rejects(call, { code: "timeout", outcome: "unknown" });
   await until(() => received.length === 1, "the handler heard of it");
@@ -207,7 +207,7 @@ test("when the connection breaks, sent requests have an unknown outcome, and uns
   await using client = startClient(proxy.address);
   const calls = Array.from({ length: 4 }, () => client.call(wait, { text: "" }));
   const results = Promise.allSettled(calls);
-  await until(() => server.server.requestsUnderWay === 2, "two are with the server, two wait for room");
+  await until(() => server.server.requestsInFlight === 2, "two are with the server, two wait for room");
   for (const socket of sockets) socket.destroy();
   sockets = [];
   const outcomes = (await results).map((result) => {
@@ -226,7 +226,7 @@ test("a half-open connection is found by its silence, idle or with a call under 
   await using client = startClient(server.address, { network, limits });
   await client.call(echo, { text: "first" });
   const call = client.call(wait, { text: "" });
-  await until(() => server.server.requestsUnderWay === 1, "the handler runs");
+  await until(() => server.server.requestsInFlight === 1, "the handler runs");
   // As long as the server answers pings, a slow handler is no reason to give up.
   await clock.sleep(200);
   assert.equal(client.connected, true);
@@ -325,7 +325,7 @@ test("leaving a stream early ends the handler, and an error ends the loop after 
   });
   await using client = startClient(server.address);
   for await (const { count: n } of client.openStream(count, { until: -1 })) if (n === 50) break;
-  await until(() => ended === 1 && server.server.requestsUnderWay === 0, "the handler has ended");
+  await until(() => ended === 1 && server.server.requestsInFlight === 0, "the handler has ended");
   const items: number[] = [];
   const loop = async (): Promise<void> => {
     for await (const item of client.openStream(count, { until: 5 })) items.push(item.count);

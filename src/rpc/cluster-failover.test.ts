@@ -8,7 +8,7 @@ import type { ClusterClient } from "./cluster-client.ts";
 const { put, who } = ledgerService.methods;
 const roundTripMs = 2 * latencyMs;
 /** A push of the news, then one round trip; and a connection that may have to be made for it. */
-const afterNewsMs = latencyMs + 2 * roundTripMs;
+const afterUpdateMs = latencyMs + 2 * roundTripMs;
 const quietMs = 300;
 
 /** A change with session and sequence, as far as these masters know of such things. */
@@ -31,7 +31,7 @@ test("after a kill the next change is acknowledged a round trip after the electi
   const next = change(client, "next");
   await ledger.clock.advance(450);
   ledger.elect(ledger.master(3));
-  assert.ok((await ledger.settle(next, 1000)) <= afterNewsMs);
+  assert.ok((await ledger.settle(next, 1000)) <= afterUpdateMs);
   assert.deepEqual(ledger.log, ["first", "next"]);
 });
 
@@ -49,7 +49,7 @@ test("a leader that takes long to take over is asked again the moment it has, an
   assert.ok(asked <= 12, `asked ${asked} times`);
   elected.takesOver = false;
   elected.changed();
-  assert.ok((await ledger.settle(next, 1000)) <= afterNewsMs);
+  assert.ok((await ledger.settle(next, 1000)) <= afterUpdateMs);
 });
 
 test("a hung leader delays no caller once another one leads, though its connections stay", async () => {
@@ -59,7 +59,7 @@ test("a hung leader delays no caller once another one leads, though its connecti
   const next = change(client, "next");
   await ledger.clock.advance(450);
   ledger.elect(ledger.master(2));
-  assert.ok((await ledger.settle(next, 1000)) <= afterNewsMs);
+  assert.ok((await ledger.settle(next, 1000)) <= afterUpdateMs);
   // What was on its way to the old leader arrives when it thaws, and changes nothing.
   ledger.network.heal();
   await ledger.clock.advance(1000);
@@ -168,7 +168,7 @@ test("an old leader that is cut off from the others is left, although it answers
   const next = change(client, "next");
   await ledger.clock.advance(100);
   ledger.elect(ledger.master(2), [ledger.master(2), ledger.master(3)]);
-  assert.ok((await ledger.settle(next, 100)) <= afterNewsMs);
+  assert.ok((await ledger.settle(next, 100)) <= afterUpdateMs);
   ledger.master(1).onApplied = () => {};
   const { asked } = ledger.master(1);
   for (let n = 0; n < 5; n++) await ledger.settle(change(client, `more${n}`), 100);
@@ -205,9 +205,9 @@ test("a master that still names the old leader is not believed", async () => {
 test("masters that name each other are asked with waits between, until the deadline", async () => {
   await using ledger = await Ledger.start(3);
   const [first, second, third] = [ledger.master(1), ledger.master(2), ledger.master(3)];
-  first.hear(second, 5);
-  second.hear(third, 5);
-  third.hear(first, 5);
+  first.learn(second, 5);
+  second.learn(third, 5);
+  third.learn(first, 5);
   const client = ledger.client();
   const call = client.call(put, { text: "x" }, { timeoutMs: 5000 });
   const rejects = assert.rejects(call, { code: "not-leader", outcome: "none" });
@@ -240,7 +240,7 @@ test("leader changes lose and repeat nothing", async (t) => {
       ledger.masters.filter(() => random.float() < 0.5),
     );
     await ledger.clock.advance(Math.floor(random.float() * 40));
-    for (const master of ledger.masters) if (random.float() < 0.7) master.hear(leader, ledger.term);
+    for (const master of ledger.masters) if (random.float() < 0.7) master.learn(leader, ledger.term);
   }
   const last = ledger.master(1);
   ledger.elect(last, ledger.masters);
@@ -300,7 +300,7 @@ test("a master that joined is known, and followed when it leads; one that was re
   await using ledger = await Ledger.start(3);
   const client = await warm(ledger);
   const joined = await ledger.add("m4");
-  joined.hear(ledger.master(1), ledger.term);
+  joined.learn(ledger.master(1), ledger.term);
   await ledger.clock.advance(100);
   await ledger.master(1).kill();
   ledger.members = ledger.members.filter((member) => member !== ledger.master(1));

@@ -56,7 +56,7 @@ test("a server that vanished is noticed within the ping's limits, and found agai
   await Promise.all([client.call(echo, { text: "a" }), pass(50)]);
   const call = record(client.call(wait, { text: "" }));
   await pass(20);
-  assert.equal(server.requestsUnderWay, 1);
+  assert.equal(server.requestsInFlight, 1);
   network.vanish("m1");
   await pass(2_500, 50);
   assert.equal(call.result, "pending");
@@ -80,7 +80,7 @@ test("a client that vanished is forgotten by the server, and its handlers are ab
   });
   void record(client.call(wait, { text: "" }, { timeoutMs: Number.POSITIVE_INFINITY }));
   await pass(50);
-  assert.equal(server.requestsUnderWay, 1);
+  assert.equal(server.requestsInFlight, 1);
   network.vanish("c1");
   await pass(58_000, 500);
   assert.equal(server.connectionCount, 1);

@@ -44,8 +44,8 @@ export class ServerConnection {
   /** From a trace frame, until the next request. */
   #trace: { readonly id: number; readonly parent: SpanContext | undefined } | undefined;
   /** Running handlers, including those of cancelled requests. */
-  #requestsUnderWay = 0;
-  #streamsUnderWay = 0;
+  #requestsInFlight = 0;
+  #openStreams = 0;
   #stopped = false;
   #closed = false;
   #received = false;
@@ -195,7 +195,7 @@ export class ServerConnection {
     }
     if (timed !== undefined) result.then(timed, timed);
     this.#requests.set(id, call);
-    this.#requestsUnderWay++;
+    this.#requestsInFlight++;
     this.#deadlines.expect(call.deadlineMs);
     result.then(
       (reply: unknown) => {
@@ -218,7 +218,7 @@ export class ServerConnection {
 
   /** Called when a handler settles. Returns whether the client still waits; if not, tells it that the slot is free. */
   #forget(call: ServerCall): boolean {
-    this.#requestsUnderWay--;
+    this.#requestsInFlight--;
     this.#host.release("unary");
     if (this.#closed) return false;
     if (this.#requests.get(call.id) !== call) {
@@ -236,7 +236,7 @@ export class ServerConnection {
     try {
       const request = this.#readRequest(method, buffer, start + openHeadBytes, end);
       const max = this.#host.limits.streamsPerConnectionMax;
-      if (this.#streamsUnderWay >= max) {
+      if (this.#openStreams >= max) {
         throw new HeadpondError(
           "overloaded",
           `${method.name}: this connection has its ${max} streams already: close some`,
@@ -249,7 +249,7 @@ export class ServerConnection {
       const stream = new ServerStream(call, sink, buffer.readUInt32BE(start + 6), buffer.readUInt32BE(start + 10));
       const items = method.handler(request, call) as AsyncIterable<unknown>;
       this.#streams.set(id, stream);
-      this.#streamsUnderWay++;
+      this.#openStreams++;
       this.#deadlines.expect(call.deadlineMs);
       stream.run(items).then(
         () => this.#streamSettled(stream, method, call.abortedWith),
@@ -263,7 +263,7 @@ export class ServerConnection {
 
   #streamSettled(stream: ServerStream, method: ServerMethod, error: unknown): void {
     const { id } = stream.call;
-    this.#streamsUnderWay--;
+    this.#openStreams--;
     this.#host.release("stream");
     if (this.#closed) return;
     if (this.#streams.get(id) !== stream) {
@@ -396,7 +396,7 @@ export class ServerConnection {
   #mustStop(): boolean {
     const { limits } = this.#host;
     const stop =
-      this.#requestsUnderWay > limits.requestsPerConnectionMax ||
+      this.#requestsInFlight > limits.requestsPerConnectionMax ||
       (this.#outbox.full && this.#outbox.queuedBytes >= limits.queuedBytesMax);
     if (stop && !this.#stopped) {
       this.#stopped = true;

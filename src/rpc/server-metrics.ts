@@ -6,7 +6,7 @@
 import { getOrCreate } from "../base/maps.ts";
 import type { Metrics } from "../io/metrics.ts";
 
-type Observed = { readonly connectionCount: number; readonly requestsUnderWay: number };
+type Observed = { readonly connectionCount: number; readonly requestsInFlight: number };
 
 const registered = new WeakMap<Metrics, RpcServerMetrics>();
 
@@ -31,7 +31,7 @@ export class RpcServerMetrics {
       this.#servers.map(({ service, server }) => ({ labels: { service }, value: server.connectionCount })),
     );
     metrics.gaugeVector("headpond_rpc_requests_under_way", "RPC requests whose handlers run", ["service"], () =>
-      this.#servers.map(({ service, server }) => ({ labels: { service }, value: server.requestsUnderWay })),
+      this.#servers.map(({ service, server }) => ({ labels: { service }, value: server.requestsInFlight })),
     );
     metrics.totalVector(
       "headpond_rpc_requests_total",

@@ -160,7 +160,7 @@ test("a protocol violation closes the connection and is logged with its reason, 
   }
   await using client = startClient(server.address);
   assert.deepEqual(await client.call(echo, { text: "alive" }), { text: "alive" });
-  assert.equal(server.server.requestsUnderWay, 0);
+  assert.equal(server.server.requestsInFlight, 0);
 });
 
 test("random and damaged bytes never stop the server", async () => {
@@ -182,7 +182,7 @@ test("random and damaged bytes never stop the server", async () => {
     client.connection.destroy();
   }
   await until(() => server.server.connectionCount === 0, "all connections are gone");
-  assert.equal(server.server.requestsUnderWay, 0);
+  assert.equal(server.server.requestsInFlight, 0);
   await using client = startClient(server.address);
   assert.deepEqual(await client.call(echo, { text: "alive" }), { text: "alive" });
 });
@@ -248,15 +248,15 @@ test("a client that does not read stops being read, then is cut, and others are 
 });
 
 test("requests beyond a connection's limit are not read until others are done, and none is lost", async () => {
-  let underWay = 0;
+  let inFlight = 0;
   let most = 0;
   const release: (() => void)[] = [];
   await using server = await startServer(
     {
       wait: async ({ text }) => {
-        most = Math.max(most, ++underWay);
+        most = Math.max(most, ++inFlight);
         await new Promise<void>((resolve) => release.push(resolve));
-        underWay--;
+        inFlight--;
         return { text };
       },
     },
@@ -265,7 +265,7 @@ test("requests beyond a connection's limit are not read until others are done, a
   const client = await RawClient.connect(server.address);
   client.hello();
   for (let id = 1; id <= 100; id++) sendRequest(client, id, numbers.wait, () => client.raw(0x91, 0xa1, 0x78));
-  await until(() => underWay >= 8, "the limit is reached");
+  await until(() => inFlight >= 8, "the limit is reached");
   const releasing = setInterval(() => release.shift()?.(), 1);
   await until(() => client.frames.length === 101, "all are answered");
   clearInterval(releasing);
@@ -276,13 +276,13 @@ test("requests beyond a connection's limit are not read until others are done, a
 
 test("a client of ours keeps to the limit that the server's hello names, so that pings are answered", async () => {
   let most = 0;
-  let underWay = 0;
+  let inFlight = 0;
   await using server = await startServer(
     {
       wait: async ({ text }) => {
-        most = Math.max(most, ++underWay);
+        most = Math.max(most, ++inFlight);
         await clock.sleep(3);
-        underWay--;
+        inFlight--;
         return { text };
       },
     },
@@ -367,7 +367,7 @@ test("closing finishes running requests, refuses new ones, and aborts those that
   const stuck = assert.rejects(client.call(wait, { text: "stuck" }), { code: "unavailable", outcome: "unknown" });
   const raw = await RawClient.connect(server.address);
   raw.hello();
-  await until(() => server.server.requestsUnderWay === 2 && raw.frames.length === 1, "both are under way");
+  await until(() => server.server.requestsInFlight === 2 && raw.frames.length === 1, "both are under way");
   const closed = server.server.close();
   await until(() => raw.frames.length === 2, "farewell is said");
   assert.equal(raw.frames[1]?.kind, frameKinds.farewell);
@@ -392,9 +392,9 @@ test("the loss of a connection reaches its handlers", async () => {
   const client = await RawClient.connect(server.address);
   client.hello();
   for (let id = 1; id <= 3; id++) sendRequest(client, id, numbers.wait, () => client.raw(0x91, 0xa1, 0x78));
-  await until(() => server.server.requestsUnderWay === 3, "all are under way");
+  await until(() => server.server.requestsInFlight === 3, "all are under way");
   client.connection.destroy();
-  await until(() => aborted === 3 && server.server.requestsUnderWay === 0, "all handlers heard of it");
+  await until(() => aborted === 3 && server.server.requestsInFlight === 0, "all handlers heard of it");
 });
 
 test("an unexpected exception in a handler is returned as internal, and logged", async () => {
@@ -412,7 +412,7 @@ test("an unexpected exception in a handler is returned as internal, and logged",
   await assert.rejects(client.call(echo, { text: "" }), { code: "internal" });
   await assert.rejects(client.call(wait, { text: "" }), { code: "internal" });
   assert.equal(lines.length, 2);
-  assert.equal(server.server.requestsUnderWay, 0);
+  assert.equal(server.server.requestsInFlight, 0);
 });
 
 test("the first byte tells this protocol from HTTP and TLS", () => {

@@ -85,7 +85,7 @@ export class RpcServer<M extends Methods = Methods> {
   readonly #connections = new Set<ServerConnection>();
   readonly #listeners: Listener[] = [];
   readonly #numbers: Readonly<Record<string, number>>;
-  readonly #underWay = { unary: 0, stream: 0 };
+  readonly #inFlight = { unary: 0, stream: 0 };
   #sweep: Timer | undefined;
   #closing: Promise<void> | undefined;
   #onIdle: (() => void) | undefined;
@@ -129,8 +129,8 @@ export class RpcServer<M extends Methods = Methods> {
   }
 
   /** Requests and streams with a running handler. */
-  get requestsUnderWay(): number {
-    return this.#underWay.unary + this.#underWay.stream;
+  get requestsInFlight(): number {
+    return this.#inFlight.unary + this.#inFlight.stream;
   }
 
   /** Listens until `close`. Returns the address, with the actual port if 0 was requested. */
@@ -161,7 +161,7 @@ export class RpcServer<M extends Methods = Methods> {
   async #close(): Promise<void> {
     await Promise.all(this.#listeners.map((listener) => listener.close()));
     for (const connection of this.#connections) connection.sendFarewell();
-    if (this.requestsUnderWay > 0) {
+    if (this.requestsInFlight > 0) {
       const grace = new AbortController();
       const idle = new Promise<void>((resolve) => (this.#onIdle = resolve));
       const waited = this.#clock.sleep(this.#limits.closeGraceMs, grace.signal).catch(() => {});
@@ -201,7 +201,7 @@ export class RpcServer<M extends Methods = Methods> {
     }
     const { requestsMax, streamsMax, retryAfterMs } = this.#limits;
     const max = kind === "unary" ? requestsMax : streamsMax;
-    if (this.#underWay[kind] >= max) {
+    if (this.#inFlight[kind] >= max) {
       const what = kind === "unary" ? "requests" : "streams";
       throw new HeadpondError(
         "overloaded",
@@ -209,11 +209,11 @@ export class RpcServer<M extends Methods = Methods> {
         { details: { retryAfterMs } },
       );
     }
-    this.#underWay[kind]++;
+    this.#inFlight[kind]++;
   }
 
   #release(kind: ServerMethod["kind"]): void {
-    this.#underWay[kind]--;
-    if (this.requestsUnderWay === 0) this.#onIdle?.();
+    this.#inFlight[kind]--;
+    if (this.requestsInFlight === 0) this.#onIdle?.();
   }
 }

@@ -18,9 +18,9 @@ function busyCluster(clock: RunningClock, behindMs: number): Membership {
 
 async function isLevelWithin(timeMs: number, behindMs: number): Promise<boolean> {
   const clock = new RunningClock();
-  const patience = new AbortController();
-  void clock.sleep(timeMs).then(() => patience.abort(new Error("patience is over")));
-  const parts = { membership: busyCluster(clock, behindMs), clock, signal: patience.signal, note: () => {} };
+  const deadline = new AbortController();
+  void clock.sleep(timeMs).then(() => deadline.abort(new Error("patience is over")));
+  const parts = { membership: busyCluster(clock, behindMs), clock, signal: deadline.signal, note: () => {} };
   try {
     await waitUntilLevel(parts, "m4" as MasterId);
     return true;

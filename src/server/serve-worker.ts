@@ -205,7 +205,7 @@ async function startWorker(
     advertisedHost: parts.host,
     peerRate: config["worker.peerRate"],
     encoding: config["worker.encoding"],
-    cardHosts: config["worker.cards"],
+    interfaceHosts: config["worker.cards"],
     gateways: parts.gateways,
     callerOf: parts.callerOf,
     onDirectoryEmptied: () => rememberTls(config, "worker"),

@@ -19,12 +19,12 @@ console.log(`seed ${seed}`);
 const name = "acme/live/model.safetensors";
 const sizeBytes = 9 * MiB + 5;
 
-type Door = { readonly name: string; readonly read: () => Promise<Uint8Array> };
+type Gateway = { readonly name: string; readonly read: () => Promise<Uint8Array> };
 
 /** Of each worker: the SDK on its host, S3, plain files and the Hub mirror. */
-function doorsOf({ workers, masterAddress }: TestCluster, clients: readonly HeadpondClient[]): Door[] {
+function gatewaysOf({ workers, masterAddress }: TestCluster, clients: readonly HeadpondClient[]): Gateway[] {
   assert.ok(masterAddress !== "");
-  return workers.flatMap(({ ready: { endpoints } }, index): Door[] => [
+  return workers.flatMap(({ ready: { endpoints } }, index): Gateway[] => [
     {
       name: `SDK ${index}`,
       read: async () => {
@@ -37,20 +37,20 @@ function doorsOf({ workers, masterAddress }: TestCluster, clients: readonly Head
     {
       name: `S3 ${index}`,
       read: async () => {
-        const { status, body } = await sendSigned(`http://${door(endpoints, "s3")}`, "GET", `/models/${name}`);
+        const { status, body } = await sendSigned(`http://${gateway(endpoints, "s3")}`, "GET", `/models/${name}`);
         assert.equal(status, 200, String(body).slice(0, 500));
         return body;
       },
     },
-    { name: `files ${index}`, read: () => get(`http://${door(endpoints, "files")}/models/${name}`) },
+    { name: `files ${index}`, read: () => get(`http://${gateway(endpoints, "files")}/models/${name}`) },
     {
       name: `Hub ${index}`,
-      read: () => get(`http://${door(endpoints, "hf")}/acme/live/resolve/main/model.safetensors`),
+      read: () => get(`http://${gateway(endpoints, "hf")}/acme/live/resolve/main/model.safetensors`),
     },
   ]);
 }
 
-function door(endpoints: Readonly<Record<string, string>>, kind: string): string {
+function gateway(endpoints: Readonly<Record<string, string>>, kind: string): string {
   return (endpoints[kind] ?? assert.fail(`no ${kind}`)).replace(/^http:\/\//, "").replace(/\/$/, "");
 }
 
@@ -64,7 +64,7 @@ async function get(url: string): Promise<Uint8Array> {
 async function originBytes({ workers }: TestCluster): Promise<number> {
   let sum = 0;
   for (const { ready } of workers) {
-    const text = String(await get(`http://${door(ready.endpoints, "http")}/metrics`));
+    const text = String(await get(`http://${gateway(ready.endpoints, "http")}/metrics`));
     for (const [, bytes] of text.matchAll(/headpond_worker_origin_bytes_total\{[^}]*\} ([0-9.e+]+)/g))
       sum += Number(bytes);
   }
@@ -75,7 +75,7 @@ type Status = { readonly peerReceivedBytes: number; readonly reservedBytes: numb
 
 async function statusOf({ workers }: TestCluster, index: number): Promise<Status> {
   const { endpoints = {} } = workers[index]?.ready ?? {};
-  return JSON.parse(String(await get(`http://${door(endpoints, "http")}/v1/status`))) as Status;
+  return JSON.parse(String(await get(`http://${gateway(endpoints, "http")}/v1/status`))) as Status;
 }
 
 test("a publish is seen at once at every gateway of every worker, and outlives its worker", {
@@ -92,7 +92,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
       );
       const [client = assert.fail()] = clients;
       await client.mount("/models", `file://${store}`);
-      const everybodyReads = async (bytes: Uint8Array, runtime = doorsOf(cluster, clients)): Promise<void> => {
+      const everybodyReads = async (bytes: Uint8Array, runtime = gatewaysOf(cluster, clients)): Promise<void> => {
         await Promise.all(
           runtime.map(async (each) =>
             assert.ok(Buffer.compare(await each.read(), bytes) === 0, `${each.name} has other bytes`),
@@ -107,7 +107,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
           await everybodyReads(bytes);
         }
         const bytes = random.bytes(sizeBytes);
-        const s3 = `http://${door(cluster.workers[1]?.ready.endpoints ?? {}, "s3")}`;
+        const s3 = `http://${gateway(cluster.workers[1]?.ready.endpoints ?? {}, "s3")}`;
         const { status, body } = await sendSigned(s3, "PUT", `/models/${name}`, { body: bytes });
         assert.equal(status, 200, String(body));
         await everybodyReads(bytes);
@@ -128,7 +128,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
         const bytes = random.bytes(sizeBytes);
         await clients[2]?.write(`/models/${name}`, bytes);
         await cluster.workers[2]?.process.stop("SIGKILL");
-        await everybodyReads(bytes, doorsOf(cluster, clients).slice(0, 8));
+        await everybodyReads(bytes, gatewaysOf(cluster, clients).slice(0, 8));
         await cluster.restartWorker(2);
         await everybodyReads(bytes);
       });
@@ -137,7 +137,7 @@ test("a publish is seen at once at every gateway of every worker, and outlives i
         await client.replicas("/models/acme/live", { min: 3, max: 3 });
         const copyBytes = 4 * sizeBytes;
         const someRead = (bytes: Uint8Array): Promise<void> =>
-          everybodyReads(bytes, doorsOf(cluster, clients).slice(4, 8));
+          everybodyReads(bytes, gatewaysOf(cluster, clients).slice(4, 8));
         /** The rest follows when others have most of it. */
         const awaited = async function* (bytes: Uint8Array, then: () => Promise<void>): AsyncGenerator<Uint8Array> {
           const before = await Promise.all([1, 2].map((index) => statusOf(cluster, index)));

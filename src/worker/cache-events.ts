@@ -48,12 +48,12 @@ export function listenToCache(
       metrics.damaged("disk");
       damage.note(file, block);
       repairs.noteSuspect(file);
-      links.hurry();
+      links.reportNow();
     },
     onTouched: (file) => {
       metrics.changedOnDisk("modified");
       repairs.noteSuspect(file);
-      links.hurry();
+      links.reportNow();
     },
     onLost: (file) => {
       metrics.changedOnDisk("lost");

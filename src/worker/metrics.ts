@@ -9,7 +9,7 @@ import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { MasterLinks } from "./masters/master-links.ts";
 import { RateMeter } from "./origin/rate-meter.ts";
-import type { Pace } from "./peers/throughput-monitor.ts";
+import type { ThroughputMonitor } from "./peers/throughput-monitor.ts";
 import type { DataServer } from "./serve/data-server.ts";
 
 export class WorkerMetrics {
@@ -182,12 +182,12 @@ export type MeasuredParts = {
   readonly files: ModelFiles | undefined;
   readonly server: DataServer;
   readonly fetcher: Fetcher;
-  readonly pace: Pace;
+  readonly throughput: ThroughputMonitor;
   readonly links: MasterLinks;
 };
 
 export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
-  const { cache, files, server, fetcher, pace, links, threads } = parts;
+  const { cache, files, server, fetcher, throughput, links, threads } = parts;
   metrics.gauge(name("used_bytes"), "Bytes cached.", () => cache.usage().usedBytes);
   metrics.gauge(
     name("capacity_bytes"),
@@ -250,7 +250,7 @@ export function addWorkerGauges(metrics: Metrics, parts: MeasuredParts): void {
   metrics.gauge(
     name("slow"),
     "1 while this worker receives blocks much more slowly than its peers, which then bypass it.",
-    () => Number(pace.isSlow),
+    () => Number(throughput.isSlow),
   );
   metrics.gauge(name("access_on"), "1 while this worker enforces access control.", () => Number(parts.access.isOn));
   metrics.gauge(name("masters_attached"), "Masters that this worker is attached to.", () => links.attached().length);

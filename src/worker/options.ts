@@ -73,7 +73,7 @@ export type WorkerOptions = {
   /** The host that others reach this worker by. Absent: that of the data port. */
   readonly advertisedHost?: string;
   /** Hosts of additional network interfaces on which peers may fetch blocks. */
-  readonly cardHosts?: readonly string[];
+  readonly interfaceHosts?: readonly string[];
   /** `host:port` of the gateways that run beside this worker. */
   readonly gateways?: () => Readonly<Record<string, string>>;
   /** Authenticates a request for the status or the metrics. */

@@ -22,7 +22,7 @@ import type { MasterLinks } from "./masters/master-links.ts";
 import type { WorkerMetrics } from "./metrics.ts";
 import type { OriginShares } from "./origin/shares.ts";
 import type { Members } from "./peers/members.ts";
-import type { Pace } from "./peers/throughput-monitor.ts";
+import type { ThroughputMonitor } from "./peers/throughput-monitor.ts";
 import type { DataServer } from "./serve/data-server.ts";
 import type { DamageLog } from "./verify/damage-log.ts";
 import type { FileRepairs } from "./verify/file-repairs.ts";
@@ -70,7 +70,7 @@ export type WorkerStatusDependencies = {
   readonly links: MasterLinks;
   readonly prices: PriceView;
   readonly members: Members;
-  readonly pace: Pace;
+  readonly throughput: ThroughputMonitor;
   readonly fetcher: Fetcher;
   readonly guard: Pick<ReadGuard, "isReady">;
   readonly repairs: Pick<FileRepairs, "problems">;
@@ -214,7 +214,7 @@ export class WorkerStatus implements WorkerView {
   }
 
   #problems(): readonly string[] {
-    const { cache, files, damage, repairs, pace, tls } = this.#deps;
+    const { cache, files, damage, repairs, throughput, tls } = this.#deps;
     const certificate = tls?.problem();
     return [
       ...(certificate === undefined ? [] : [certificate]),
@@ -222,7 +222,7 @@ export class WorkerStatus implements WorkerView {
       ...(files?.problems() ?? []),
       ...repairs.problems(),
       ...damage.problems(),
-      ...pace.problems(),
+      ...throughput.problems(),
     ];
   }
 }

@@ -52,7 +52,7 @@ export function makeWorker(opened: OpenedWorker) {
   const waiting = makeWaits(context, peering, origin, fetching, verification, loading, failures);
   const parts = { masters, peering, origin, fetching, verification, loading, writing, waiting };
   const serving = makeServing(context, parts);
-  const { members, pace } = peering;
+  const { members, throughput } = peering;
   const { fetcher } = fetching;
   const { guard, repairs } = verification;
   const digests: FileDigests = verification.digests;
@@ -71,7 +71,7 @@ export function makeWorker(opened: OpenedWorker) {
     links,
     prices,
     members,
-    pace,
+    throughput,
     fetcher,
     guard,
     repairs,
@@ -114,7 +114,7 @@ export function makeWorker(opened: OpenedWorker) {
     history,
   });
   files?.guardWith(guard);
-  addWorkerGauges(opened.metrics, { cache, files, server, fetcher, pace, links, threads, access: opened.access });
+  addWorkerGauges(opened.metrics, { cache, files, server, fetcher, throughput, links, threads, access: opened.access });
   addStateGauges(opened.metrics, {
     cache,
     unevictableBytes: () => cache.keptBytes((file) => loads.isLoading(file)),

@@ -24,7 +24,7 @@ import type { MasterConnection } from "./masters/master-link.ts";
 import type { Order } from "./masters/master-links.ts";
 import type { WorkerOptions } from "./options.ts";
 import type { Members } from "./peers/members.ts";
-import type { Pace } from "./peers/throughput-monitor.ts";
+import type { ThroughputMonitor } from "./peers/throughput-monitor.ts";
 import { AccessState } from "./serve/access-state.ts";
 import type { HeldFiles } from "./serve/held-files.ts";
 import type { ObjectRoutes } from "./serve/object-routes.ts";
@@ -44,7 +44,7 @@ export class Worker {
   readonly writer: Pick<ObjectRoutes, "put">;
   readonly waits: ReadWaits;
   readonly heldFiles: HeldFiles;
-  readonly pace: Pace;
+  readonly throughput: ThroughputMonitor;
   readonly claims: Claims;
   readonly loads: Pick<LoadRunner, "prefer">;
   readonly prices: PriceView;
@@ -89,7 +89,7 @@ export class Worker {
     this.writer = this.#parts.serving.objects;
     this.waits = this.#parts.waiting.waits;
     this.heldFiles = this.#parts.serving.heldFiles;
-    this.pace = this.#parts.peering.pace;
+    this.throughput = this.#parts.peering.throughput;
     this.loads = this.#parts.loading.loads;
     this.claims = this.#parts.loading.claims;
     this.prices = this.#parts.masters.prices;
@@ -134,7 +134,7 @@ export class Worker {
     const host = this.#options.advertisedHost;
     const at = (address: Address): string => formatAddress({ host: host ?? address.host, port: address.port });
     const { port } = this.#dataAddress;
-    const cards = (this.#options.cardHosts ?? []).map((card) => formatAddress({ host: card, port }));
+    const cards = (this.#options.interfaceHosts ?? []).map((card) => formatAddress({ host: card, port }));
     return {
       id: this.id,
       place: this.#options.place,

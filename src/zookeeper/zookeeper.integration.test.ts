@@ -134,14 +134,14 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
     using(client(), (zookeeper) =>
       using(client(), async (other) => {
         const received: string[] = [];
-        const hear =
+        const watcher =
           (name: string) =>
           ({ type, path }: { type: string; path: string }): number =>
             received.push(`${name} ${type} ${path}`);
-        await zookeeper.exists("/watched", hear("once"));
-        const stop = await zookeeper.addWatch("/watched", "persistent", hear("always"));
-        await zookeeper.addWatch("/", "recursive", hear("below"));
-        await assert.rejects(zookeeper.addWatch("/watched", "recursive", hear("twice")), { code: "invalid" });
+        await zookeeper.exists("/watched", watcher("once"));
+        const stop = await zookeeper.addWatch("/watched", "persistent", watcher("always"));
+        await zookeeper.addWatch("/", "recursive", watcher("below"));
+        await assert.rejects(zookeeper.addWatch("/watched", "recursive", watcher("twice")), { code: "invalid" });
         await other.create("/watched");
         await other.create("/watched/child");
         await other.set("/watched/child", Buffer.from("x"));

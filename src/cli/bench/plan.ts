@@ -198,9 +198,8 @@ export async function loadProblems(
   const { path, bytes } = load;
   const orSkip = "or leave out the load with --skip load";
   if (load.problems.length > 0) return load.problems;
-  const stranger = load.workers.find((id) => !workers.some((worker) => worker.id === id));
-  if (stranger !== undefined)
-    return [`the load would include worker ${stranger}, which was not measured: run it again`];
+  const unknown = load.workers.find((id) => !workers.some((worker) => worker.id === id));
+  if (unknown !== undefined) return [`the load would include worker ${unknown}, which was not measured: run it again`];
   const { cachedBytes } = await client.planLoad(path, { to: "all", signal });
   if (cachedBytes > 0) {
     return [`workers already cache ${formatBytes(cachedBytes)} of ${path}: choose another model, free it, ${orSkip}`];

@@ -32,7 +32,7 @@ test("the state of a shared log is read from its store alone, and another cluste
     await claimSharedStore(store, clusterId, 0);
     const random = new Random(1);
     const limits = defaultRetryLimits;
-    const objects = new SharedObjects({ store, clusterId, clock, random, limits, onTrouble: () => {} });
+    const objects = new SharedObjects({ store, clusterId, clock, random, limits, onStoreError: () => {} });
     const { signal } = new AbortController();
     const epoch = await claimEpoch(objects, 0, { mark: "m1.1", about: { id: "m1" } }, signal);
     const name = slotName({ epoch, slot: 1 });

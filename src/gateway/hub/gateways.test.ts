@@ -20,9 +20,14 @@ after(() => world.close());
 
 const commit = "1110a243fdf4706b3f48f1d95db1a4f5529b4d41";
 
-type Told = { readonly status: number; readonly code: string | null; readonly body: string; readonly headers: Headers };
+type HubResponse = {
+  readonly status: number;
+  readonly code: string | null;
+  readonly body: string;
+  readonly headers: Headers;
+};
 
-async function get(target: string, init: RequestInit = {}): Promise<Told> {
+async function get(target: string, init: RequestInit = {}): Promise<HubResponse> {
   const answer = await fetch(world.hub + target, init);
   const { status, headers } = answer;
   return { status, code: headers.get("x-error-code"), body: await answer.text(), headers };

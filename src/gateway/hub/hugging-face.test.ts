@@ -415,8 +415,8 @@ test("many concurrent requests for one revision share a few recent lookups", asy
   const asked = await cluster.asked("revision");
   const first = await Promise.all(Array.from({ length: 100 }, () => head("acme/crowd")));
   assert.equal(new Set(first).size, 1);
-  const questions = (await cluster.asked("revision")) - asked;
-  assert.ok(questions > 0 && questions <= 20, `${questions} questions`);
+  const requestCount = (await cluster.asked("revision")) - asked;
+  assert.ok(requestCount > 0 && requestCount <= 20, `${requestCount} questions`);
   quicken();
   // A question that began before a change may not answer one that began after it.
   for (let round = 0; round < 20; round++) {

@@ -67,7 +67,7 @@ test("a link is repointed atomically", async () => {
       await links.point(path, target, join(directory, "spare"));
       assert.equal(await links.target(path), target);
     }
-    assert.equal((await links.look(path))?.kind, "link");
-    assert.equal(await links.look(join(directory, "spare")), undefined);
+    assert.equal((await links.lstat(path))?.kind, "link");
+    assert.equal(await links.lstat(join(directory, "spare")), undefined);
   });
 });

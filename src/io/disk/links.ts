@@ -23,7 +23,7 @@ export interface Links {
   /** The unresolved target of a symbolic link; undefined if `path` is not one. */
   target(path: string): Promise<string | undefined>;
   /** Like lstat(2); undefined if `path` does not exist. */
-  look(path: string): Promise<NamedFile | undefined>;
+  lstat(path: string): Promise<NamedFile | undefined>;
   /** Whether any local process has the file open or mapped, under any name; undefined if unknown. */
   isOpen(path: string): Promise<boolean | undefined>;
   setModified(path: string, modifiedMs: number): Promise<void>;
@@ -43,7 +43,7 @@ export class NodeLinks implements Links {
     return fs.promises.readlink(path).catch(absent);
   }
 
-  async look(path: string): Promise<NamedFile | undefined> {
+  async lstat(path: string): Promise<NamedFile | undefined> {
     const stats = await fs.promises.lstat(path).catch(absent);
     if (stats === undefined) return undefined;
     const kind = stats.isSymbolicLink()

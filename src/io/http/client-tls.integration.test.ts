@@ -128,8 +128,8 @@ test("decrypted bytes reach the reader's buffer in order, however they are sent,
     into.fill(0);
     const parts = await client.request({ method: "GET", url });
     for (let at = 0; at < into.length; await pause()) {
-      const room = into.subarray(at, at + random.between(1, random.chance(0.3) ? 64 : 500_000));
-      at += random.chance(0.2) ? await parts.readSome(room) : await parts.readInto(room);
+      const target = into.subarray(at, at + random.between(1, random.chance(0.3) ? 64 : 500_000));
+      at += random.chance(0.2) ? await parts.readSome(target) : await parts.readInto(target);
     }
     assert.ok(into.equals(content));
     assert.equal(await parts.readInto(Buffer.alloc(1)), 0);

@@ -425,21 +425,21 @@ test("a body arrives in the reader's own memory, with a length, in chunks, and f
   });
   const client = makeClient(context, { connectionsPerOriginMax: 1 });
   for (const path of ["length", "chunks", "length", "chunks"]) {
-    for (const room of [content.length, content.length + 5, 1_234_567]) {
+    for (const capacity of [content.length, content.length + 5, 1_234_567]) {
       const response = await client.request({ method: "GET", url: `${url}/${path}` });
-      const into = Buffer.alloc(room);
+      const into = Buffer.alloc(capacity);
       let at = 0;
       await response.consume(
         (piece) => {
           const isInPlace = piece.buffer === into.buffer && piece.byteOffset === into.byteOffset + at;
-          assert.equal(isInPlace, at < room, `${at} of ${room}`);
+          assert.equal(isInPlace, at < capacity, `${at} of ${capacity}`);
           assert.ok(content.subarray(at, at + piece.length).equals(piece));
           at += piece.length;
         },
         { into },
       );
       assert.equal(at, content.length);
-      const expected = Buffer.alloc(room);
+      const expected = Buffer.alloc(capacity);
       content.copy(expected);
       assert.ok(into.equals(expected), "what is behind the body is untouched");
     }

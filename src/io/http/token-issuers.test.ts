@@ -19,7 +19,7 @@ let address: string;
 let first: Pair;
 let second: Pair;
 let published: JWK[];
-let questions = 0;
+let requestCount = 0;
 let isAway = false;
 let requiredLogin: string | undefined;
 const clock = new ManualClock();
@@ -37,7 +37,7 @@ before(async () => {
     clock: new NodeClock(),
     logger: silentLogger,
     handler: async (request, response) => {
-      questions++;
+      requestCount++;
       if (isAway) return response.empty(503);
       if (request.headers["authorization"] !== requiredLogin) return response.empty(401);
       response.json(
@@ -117,9 +117,9 @@ test("rotated keys are found, unknown issuers cause no requests, and known keys 
   const issuers = issuersWith();
   await issuers.check(await sign(first, "1"));
   published = [await published1(second, "2")];
-  const before = questions;
+  const before = requestCount;
   for (let i = 0; i < 5; i++) await assert.rejects(issuers.check(await sign(second, "2")), { code: "unauthenticated" });
-  assert.equal(questions, before, "the keys were asked for a moment ago");
+  assert.equal(requestCount, before, "the keys were asked for a moment ago");
   await clock.advance(30_000);
   assert.equal((await issuers.check(await sign(second, "2"))).name, "ann");
   await assert.rejects(issuers.check(await sign(first, "1")), { code: "unauthenticated" });

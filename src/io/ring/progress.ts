@@ -37,7 +37,7 @@ export class Progress {
   }
 
   /** Returns a promise to await if the step is used up. */
-  pace(): Promise<unknown> | undefined {
+  backpressure(): Promise<unknown> | undefined {
     if (this.#stepLeftBytes > 0) return undefined;
     this.#stepLeftBytes = this.#options.stepBytes ?? 0;
     return this.#call.ask(this.#take());

@@ -90,7 +90,7 @@ async function receiveBlocks(
     do {
       const free = (await writer.nextBuffer())?.subarray(0, progress.allowedBytes);
       if (free === undefined || (await source.readInto(free, onBytes)) < free.length) return "short";
-      await progress.pace();
+      await progress.backpressure();
     } while (!writer.isBlockFull);
     let expected: Uint8Array | undefined = checksums === "tail" ? new Uint8Array(checksumBytes) : undefined;
     if (expected !== undefined && (await source.readInto(expected)) < checksumBytes) return "no-checksum";

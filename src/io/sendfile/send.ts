@@ -308,7 +308,7 @@ class Send {
     this.#bytesSinceTurn += bytes;
     this.#progress.add(bytes);
     this.#signal.throwIfAborted();
-    const paced = this.#progress.pace();
+    const paced = this.#progress.backpressure();
     if (paced !== undefined || this.#bytesSinceTurn < directPieceBytes) return paced;
     this.#bytesSinceTurn = 0;
     return nextTurn();

@@ -17,7 +17,7 @@ class Stage {
   readonly hints: boolean[] = [];
   readonly accepted: Connection[] = [];
   answers = true;
-  heardBytes = 0;
+  receivedBytes = 0;
   #listener: Listener | undefined;
   probe: LeaderProbe | undefined;
 
@@ -25,7 +25,7 @@ class Stage {
     this.#listener = await this.network.at("leader").listen(address, (connection) => {
       this.accepted.push(connection);
       connection.onData = (chunk) => {
-        this.heardBytes += chunk.length;
+        this.receivedBytes += chunk.length;
         if (this.answers) connection.write(Buffer.from([1]));
       };
     });
@@ -63,7 +63,7 @@ test("a responsive leader is never suspected", async () => {
   await stage.pass(10_000);
   assert.deepEqual(stage.hints, []);
   assert.equal(stage.accepted.length, 1, "over one connection");
-  assert.ok(stage.heardBytes > 900, "it is asked");
+  assert.ok(stage.receivedBytes > 900, "it is asked");
   stage.probe?.close();
 });
 

@@ -53,7 +53,7 @@ export class SharedMoveTarget implements MoveTarget {
       clock,
       random,
       limits: defaultRetryLimits,
-      onTrouble: (error) => {
+      onStoreError: (error) => {
         this.#trouble = error?.message;
         if (error !== undefined) logger.warn("the new store does not answer", { error: error.message });
       },

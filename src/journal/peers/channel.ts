@@ -95,8 +95,8 @@ export class PeerChannel {
 
   #logEnd({ reason, wasOpen, refusal }: DialEnd): void {
     const { dial, logger } = this.#options;
-    const { to, lane } = dial;
-    const fields = { peer: to, address: formatAddress(this.#address), lane, reason };
+    const { to, channel } = dial;
+    const fields = { peer: to, address: formatAddress(this.#address), lane: channel, reason };
     if (refusal !== undefined) logger.warn("a master and a peer refuse each other", fields);
     else if (wasOpen) logger.warn("the connection to a peer broke", fields);
     else logger.info("a peer cannot be reached, and is tried again", fields);

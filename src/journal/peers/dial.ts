@@ -5,8 +5,8 @@ import { defined } from "../../base/defined.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Connection, Network } from "../../io/network.ts";
 import { PeerConnection } from "./connection.ts";
-import { frameKind, peerFrameLimits, strangerFrameLimits } from "./frame.ts";
-import { helloDocument, type LaneKind, readRefusal, readWelcome, refusalOfIdentity } from "./hello.ts";
+import { frameKind, handshakeFrameLimits, peerFrameLimits } from "./frame.ts";
+import { type ChannelKind, helloDocument, readRefusal, readWelcome, refusalOfIdentity } from "./hello.ts";
 import type { PeerIdentity } from "./peers.ts";
 
 export type DialOptions = {
@@ -15,7 +15,7 @@ export type DialOptions = {
   readonly self: PeerIdentity;
   readonly to: string;
   readonly address: Address;
-  readonly lane: LaneKind;
+  readonly channel: ChannelKind;
   /** TCP connect timeout. */
   readonly connectTimeoutMs: number;
   /** Handshake timeout, which must allow for a busy peer process. */
@@ -52,12 +52,12 @@ export async function dialPeer(options: DialOptions, signal: AbortSignal): Promi
 }
 
 function greet(options: DialOptions, stream: Connection, signal: AbortSignal): Promise<DialEnd> {
-  const { clock, self, to, lane, helloTimeoutMs, silentTicksMax } = options;
+  const { clock, self, to, channel, helloTimeoutMs, silentTicksMax } = options;
   return new Promise((resolve) => {
     const connection = new PeerConnection({
       connection: stream,
       isDialer: true,
-      limits: strangerFrameLimits,
+      limits: handshakeFrameLimits,
       silentTicksMax,
     });
     let wasOpen = false;
@@ -104,7 +104,7 @@ function greet(options: DialOptions, stream: Connection, signal: AbortSignal): P
       return;
     }
     signal.addEventListener("abort", onAbort, { once: true });
-    connection.writeJson(frameKind.hello, helloDocument(self, lane, to));
+    connection.writeJson(frameKind.hello, helloDocument(self, channel, to));
     connection.flush();
   });
 }

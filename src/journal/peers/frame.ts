@@ -35,7 +35,7 @@ export const frameHeaderBytes = 24;
 export type FrameLimits = { readonly headBytesMax: number; readonly bodyBytesMax: number };
 
 /** The limits before the handshake. */
-export const strangerFrameLimits: FrameLimits = { headBytesMax: 16 * KiB, bodyBytesMax: 0 };
+export const handshakeFrameLimits: FrameLimits = { headBytesMax: 16 * KiB, bodyBytesMax: 0 };
 /** A body holds at least the largest single entry. */
 export const peerFrameLimits: FrameLimits = { headBytesMax: 1 * MiB, bodyBytesMax: 80 * MiB };
 

@@ -16,19 +16,19 @@ export const peerProtocol = { min: 1, max: 1 } as const;
  * them; so has the transfer of a checkpoint.
  */
 export const channelKinds = ["control", "log", "snapshot"] as const;
-export type LaneKind = (typeof channelKinds)[number];
+export type ChannelKind = (typeof channelKinds)[number];
 
 export type Hello = {
   readonly peer: PeerIdentity;
   readonly protocolMin: number;
   readonly protocolMax: number;
-  readonly lane: LaneKind;
+  readonly channel: ChannelKind;
   /** The id that it expects at this address. */
   readonly to: string;
 };
 
-export function helloDocument(peer: PeerIdentity, lane: LaneKind, to: string): unknown {
-  return { protocolMin: peerProtocol.min, protocolMax: peerProtocol.max, ...peer, lane, to };
+export function helloDocument(peer: PeerIdentity, channel: ChannelKind, to: string): unknown {
+  return { protocolMin: peerProtocol.min, protocolMax: peerProtocol.max, ...peer, lane: channel, to };
 }
 
 export function welcomeDocument(peer: PeerIdentity): unknown {
@@ -38,12 +38,12 @@ export function welcomeDocument(peer: PeerIdentity): unknown {
 /** Throws `corrupt`. */
 export function readHello(head: Uint8Array): Hello {
   const value = parse(head);
-  const lane = channelKinds.find((kind) => kind === value["lane"]);
+  const channel = channelKinds.find((kind) => kind === value["lane"]);
   const protocolMin = value["protocolMin"];
   const protocolMax = value["protocolMax"];
   if (typeof protocolMin !== "number" || typeof protocolMax !== "number") throw malformed("no protocol versions");
-  if (lane === undefined) throw malformed(`lane ${JSON.stringify(value["lane"])} is not known`);
-  return { peer: identityOf(value), protocolMin, protocolMax, lane, to: textOf(value, "to") };
+  if (channel === undefined) throw malformed(`lane ${JSON.stringify(value["lane"])} is not known`);
+  return { peer: identityOf(value), protocolMin, protocolMax, channel, to: textOf(value, "to") };
 }
 
 /** Throws `corrupt`. */

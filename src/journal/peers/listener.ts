@@ -8,8 +8,8 @@ import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Connection, Listener, Network } from "../../io/network.ts";
 import { PeerConnection } from "./connection.ts";
-import { frameKind, peerFrameLimits, strangerFrameLimits } from "./frame.ts";
-import { channelKinds, type Hello, type LaneKind, readHello, refusalOfHello, welcomeDocument } from "./hello.ts";
+import { frameKind, handshakeFrameLimits, peerFrameLimits } from "./frame.ts";
+import { type ChannelKind, channelKinds, type Hello, readHello, refusalOfHello, welcomeDocument } from "./hello.ts";
 import type { PeerIdentity } from "./peers.ts";
 
 export type ListenerLimits = {
@@ -27,11 +27,11 @@ type PeerListenerOptions = {
   readonly logger: Logger;
   readonly self: PeerIdentity;
   readonly limits: ListenerLimits;
-  readonly silentTicksMax: Readonly<Record<LaneKind, number>>;
+  readonly silentTicksMax: Readonly<Record<ChannelKind, number>>;
   readonly refuses: (peer: PeerIdentity) => string | undefined;
   /** Called in the turn in which the hello came: handlers of frames are set here. */
   readonly onOpen: (connection: PeerConnection, hello: Hello) => void;
-  readonly onClosed: (id: string, lane: LaneKind) => void;
+  readonly onClosed: (id: string, channel: ChannelKind) => void;
 };
 
 export class PeerListener {
@@ -52,8 +52,8 @@ export class PeerListener {
   }
 
   /** The connection that the peer `id` has dialled for `lane`. */
-  inbound(id: string, lane: LaneKind): PeerConnection | undefined {
-    return this.#guests.get(`${lane} ${id}`);
+  inbound(id: string, channel: ChannelKind): PeerConnection | undefined {
+    return this.#guests.get(`${channel} ${id}`);
   }
 
   /** Peers that have dialled for small messages. */
@@ -67,7 +67,7 @@ export class PeerListener {
 
   /** The peer is not to be talked to any more. */
   disconnect(id: string, reason: string): void {
-    for (const lane of channelKinds) this.inbound(id, lane)?.destroy(reason);
+    for (const channel of channelKinds) this.inbound(id, channel)?.destroy(reason);
   }
 
   async close(): Promise<void> {
@@ -87,7 +87,7 @@ export class PeerListener {
     const connection = new PeerConnection({
       connection: stream,
       isDialer: false,
-      limits: strangerFrameLimits,
+      limits: handshakeFrameLimits,
       silentTicksMax: silentTicksMax.control,
     });
     const timer = clock.timer(helloTimeoutMs, () => {
@@ -109,7 +109,7 @@ export class PeerListener {
 
   #greet(connection: PeerConnection, hello: Hello): void {
     const { self, refuses, logger, silentTicksMax, onClosed, onOpen } = this.#options;
-    const { peer, lane } = hello;
+    const { peer, channel } = hello;
     const reason = refusalOfHello(self, hello) ?? refuses(peer);
     if (reason !== undefined) {
       logger.warn("a master is refused", { peer: peer.id, remote: connection.remote, reason });
@@ -119,16 +119,16 @@ export class PeerListener {
       return;
     }
     this.#forget(connection);
-    const key = `${lane} ${peer.id}`;
+    const key = `${channel} ${peer.id}`;
     this.#guests.get(key)?.destroy("it has dialled again");
     this.#guests.set(key, connection);
     connection.limits = peerFrameLimits;
-    connection.silentTicksMax = silentTicksMax[lane];
+    connection.silentTicksMax = silentTicksMax[channel];
     connection.onFrame = () => {};
     connection.onClose = () => {
       if (this.#guests.get(key) !== connection) return;
       this.#guests.delete(key);
-      if (!this.#isClosing) onClosed(peer.id, lane);
+      if (!this.#isClosing) onClosed(peer.id, channel);
     };
     connection.writeJson(frameKind.welcome, welcomeDocument(self));
     connection.flush();

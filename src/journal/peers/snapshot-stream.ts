@@ -40,7 +40,7 @@ export class SnapshotSending {
   #onDrain: (() => void) | undefined;
 
   constructor(options: {
-    readonly dial: Omit<DialOptions, "onOpen" | "lane">;
+    readonly dial: Omit<DialOptions, "onOpen" | "channel">;
     readonly disk: Disk;
     readonly throttle: Throttle;
     readonly message: SnapshotMessage;
@@ -82,11 +82,11 @@ export class SnapshotSending {
     await this.#done;
   }
 
-  async #run(dial: Omit<DialOptions, "onOpen" | "lane">): Promise<void> {
+  async #run(dial: Omit<DialOptions, "onOpen" | "channel">): Promise<void> {
     let sending: Promise<void> | undefined;
     const options: DialOptions = {
       ...dial,
-      lane: "snapshot",
+      channel: "snapshot",
       onOpen: (connection) => {
         sending = this.#send(connection).catch((error: unknown) => this.#fail((error as Error).message));
       },

@@ -345,8 +345,8 @@ describe("messages between masters", () => {
 
   it("heartbeats and votes do not wait behind entries that the peer does not take", async () => {
     const world = new World();
-    const network = changed(world.network.at("m1"), (bytes, lane) =>
-      lane === "log" && bytes.length > 100 * KiB ? undefined : bytes,
+    const network = changed(world.network.at("m1"), (bytes, channel) =>
+      channel === "log" && bytes.length > 100 * KiB ? undefined : bytes,
     );
     const m1 = await world.master("m1", { network });
     const m2 = await world.master("m2");
@@ -448,18 +448,18 @@ describe("messages between masters", () => {
 /** A network whose dialled connections show what is written to them, with what they are for; `undefined`: it gets stuck. */
 function changed(
   plain: Network,
-  change: (bytes: Uint8Array, lane: string | undefined) => Uint8Array | undefined,
+  change: (bytes: Uint8Array, channel: string | undefined) => Uint8Array | undefined,
 ): Network {
   return {
     listen: (...args) => plain.listen(...args),
     connect: async (...args) => {
       const connection = await plain.connect(...args);
       const write = connection.write.bind(connection);
-      let lane: string | undefined;
+      let channel: string | undefined;
       let isStuck = false;
       connection.write = (bytes) => {
-        lane ??= /"lane":"([a-z]+)"/.exec(Buffer.from(bytes).toString("latin1"))?.[1];
-        const instead = isStuck ? undefined : change(bytes, lane);
+        channel ??= /"lane":"([a-z]+)"/.exec(Buffer.from(bytes).toString("latin1"))?.[1];
+        const instead = isStuck ? undefined : change(bytes, channel);
         isStuck = instead === undefined;
         return instead !== undefined && write(instead);
       };

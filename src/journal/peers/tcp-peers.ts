@@ -22,7 +22,7 @@ import { decodeMessages } from "./codec.ts";
 import type { PeerConnection } from "./connection.ts";
 import type { DialEnd, DialOptions } from "./dial.ts";
 import { type Frame, frameKind, readJson } from "./frame.ts";
-import { type Hello, type LaneKind, readRefusal } from "./hello.ts";
+import { type ChannelKind, type Hello, readRefusal } from "./hello.ts";
 import { type ListenerLimits, PeerListener } from "./listener.ts";
 import type { CheckpointFile, PeerEvents, PeerIdentity, PeerReport, Peers, SnapshotMessage } from "./peers.ts";
 import { defaultSenderLimits, EntriesCache, PeerSender, type SenderLimits } from "./sender.ts";
@@ -35,7 +35,7 @@ export type TcpPeersLimits = ListenerLimits &
     readonly connectTimeoutMs: number;
     readonly keepAliveMs: number;
     /** A connection is closed after this many keep-alive ticks without a valid frame. */
-    readonly silentTicksMax: Readonly<Record<LaneKind, number>>;
+    readonly silentTicksMax: Readonly<Record<ChannelKind, number>>;
     readonly snapshotBytesPerSecond: number;
     /** A checkpoint transfer fails after this many ticks without progress. */
     readonly stalledTicksMax: number;
@@ -121,7 +121,7 @@ export class TcpPeers implements Peers {
       silentTicksMax: this.#limits.silentTicksMax,
       refuses: (peer) => events.refuses(peer),
       onOpen: (connection, hello) => this.#letIn(connection, hello),
-      onClosed: (id, lane) => this.#inboundClosed(id, lane),
+      onClosed: (id, channel) => this.#inboundClosed(id, channel),
     });
     this.#listener = listener;
     this.#receiver = new SnapshotReceiver({
@@ -227,10 +227,13 @@ export class TcpPeers implements Peers {
   }
 
   #link(id: NodeId, address: Address): Link {
-    return { address, channels: { control: this.#lane(id, address, "control"), log: this.#lane(id, address, "log") } };
+    return {
+      address,
+      channels: { control: this.#channel(id, address, "control"), log: this.#channel(id, address, "log") },
+    };
   }
 
-  #dialOptions(to: NodeId, address: Address): Omit<DialOptions, "onOpen" | "lane" | "silentTicksMax"> {
+  #dialOptions(to: NodeId, address: Address): Omit<DialOptions, "onOpen" | "channel" | "silentTicksMax"> {
     const events = present(this.#events, "started");
     return {
       network: this.#options.network,
@@ -244,16 +247,16 @@ export class TcpPeers implements Peers {
     };
   }
 
-  #lane(id: NodeId, address: Address, kind: "control" | "log"): PeerChannel {
+  #channel(id: NodeId, address: Address, kind: "control" | "log"): PeerChannel {
     const silentTicksMax = this.#limits.silentTicksMax[kind];
-    const lane: PeerChannel = new PeerChannel({
-      dial: { ...this.#dialOptions(id, address), lane: kind, silentTicksMax },
+    const channel: PeerChannel = new PeerChannel({
+      dial: { ...this.#dialOptions(id, address), channel: kind, silentTicksMax },
       backoff: this.#limits,
       random: this.#options.random,
       logger: this.#logger,
       onOpen: (connection, peer) => this.#opened(connection, peer, kind),
       onEnd: (end) => {
-        if (this.#links.get(id)?.channels[kind] === lane) this.#ended(id, kind, end);
+        if (this.#links.get(id)?.channels[kind] === channel) this.#ended(id, kind, end);
       },
       // A peer without any contact is down, and has not moved.
       elsewhere: () =>
@@ -261,7 +264,7 @@ export class TcpPeers implements Peers {
           id,
         ),
     });
-    return lane;
+    return channel;
   }
 
   #giveUp({ channels }: Link): void {
@@ -293,23 +296,23 @@ export class TcpPeers implements Peers {
     this.#events?.onUnreachable(id);
   }
 
-  #letIn(connection: PeerConnection, { peer, lane }: Hello): void {
-    if (lane === "snapshot") {
+  #letIn(connection: PeerConnection, { peer, channel }: Hello): void {
+    if (channel === "snapshot") {
       this.#receiver?.accept(connection, peer.id);
       return;
     }
     this.#serve(connection, peer.id);
-    if (lane !== "control") return;
+    if (channel !== "control") return;
     if (peer.address !== undefined) this.#reportedAddresses.set(peer.id, parseAddress(peer.address));
     const link = this.#links.get(peer.id);
     if (link === undefined) this.#sendReport(connection);
     else for (const own of Object.values(link.channels)) own.redialNow();
   }
 
-  #inboundClosed(id: NodeId, lane: LaneKind): void {
+  #inboundClosed(id: NodeId, channel: ChannelKind): void {
     // If there is an outbound connection, it reports losses: the peer's connection carried none of this side's
     // messages.
-    if (lane === "control" && this.#links.get(id)?.channels.control.connection === undefined)
+    if (channel === "control" && this.#links.get(id)?.channels.control.connection === undefined)
       this.#events?.onUnreachable(id);
   }
 
@@ -345,9 +348,9 @@ export class TcpPeers implements Peers {
   }
 
   /** By which connection `id` gets this: our own, else the one by which it has dialled us. */
-  #path(id: NodeId, lane: "control" | "log"): PeerSender | undefined {
+  #path(id: NodeId, channel: "control" | "log"): PeerSender | undefined {
     const link = this.#links.get(id);
-    let connection = link?.channels[lane].connection;
+    let connection = link?.channels[channel].connection;
     connection ??= link?.channels.control.connection === undefined ? this.#listener?.inbound(id, "control") : undefined;
     if (connection === undefined || connection.isClosed) return undefined;
     let sender = this.#senders.get(connection);
@@ -379,7 +382,7 @@ export class TcpPeers implements Peers {
       this.#plan();
       this.#listener?.tick();
       for (const { channels } of this.#links.values())
-        for (const lane of Object.values(channels)) lane.connection?.tick();
+        for (const channel of Object.values(channels)) channel.connection?.tick();
       for (const sending of this.#sendings.values()) sending.tick();
     });
   }

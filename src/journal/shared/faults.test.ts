@@ -353,7 +353,7 @@ test("two concurrent refreshes of the checkpoints count each record once", () =>
       clock: group.clock,
       random: new Random(seed),
       limits: { retryMinMs: 1, retryMaxMs: 10 },
-      onTrouble: () => {},
+      onStoreError: () => {},
     });
     const records = new SharedRecords(objects);
     const { signal } = new AbortController();

@@ -43,7 +43,7 @@ export type SharedFenceOptions = {
 export class SharedFence {
   readonly #options: SharedFenceOptions;
   #waiting: Waiter[] = [];
-  #underWay = 0;
+  #inFlight = 0;
   #isDeposed = false;
 
   constructor(options: SharedFenceOptions) {
@@ -61,10 +61,10 @@ export class SharedFence {
 
   #begin(): void {
     const { readsMax } = this.#options;
-    if (this.#waiting.length === 0 || this.#underWay >= readsMax) return;
+    if (this.#waiting.length === 0 || this.#inFlight >= readsMax) return;
     const waiters = this.#waiting;
     this.#waiting = [];
-    this.#underWay++;
+    this.#inFlight++;
     void this.#read(waiters);
   }
 
@@ -80,7 +80,7 @@ export class SharedFence {
     } catch (error) {
       for (const { reject } of waiters) reject(error);
     }
-    this.#underWay--;
+    this.#inFlight--;
     this.#begin();
   }
 }

@@ -69,7 +69,7 @@ export class SharedLeaderEpoch {
       proposals,
       fence: this.fence,
       clock,
-      limits: { ...limits, slotsUnderWayMax: Math.min(limits.slotsUnderWayMax, objects.store.parallelCalls) },
+      limits: { ...limits, slotsInFlightMax: Math.min(limits.slotsInFlightMax, objects.store.parallelCalls) },
       epoch,
       mark,
       lastIndex: follower.cursor.index,

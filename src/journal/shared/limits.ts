@@ -16,7 +16,7 @@ export type SharedJournalLimits = {
   readonly slotEntriesMax: number;
   readonly slotBytesMax: number;
   /** Maximum concurrent slot writes, capped by the store's `parallelCalls`. */
-  readonly slotsUnderWayMax: number;
+  readonly slotsInFlightMax: number;
   readonly gathering: GatheringLimits;
   /** Maximum concurrent epoch reads. */
   readonly epochReadsMax: number;
@@ -70,7 +70,7 @@ export const defaultSharedJournalLimits = {
   maxQueuedReads: 65_536,
   slotEntriesMax: 4096,
   slotBytesMax: 4 * MiB,
-  slotsUnderWayMax: 16,
+  slotsInFlightMax: 16,
   gathering: defaultGatheringLimits,
   epochReadsMax: 2,
   idleCheckMs: 500,

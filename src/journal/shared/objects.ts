@@ -27,7 +27,7 @@ export type SharedObjectsOptions = {
   readonly random: Random;
   readonly limits: RetryLimits;
   /** A call failed and is repeated; once it works again, `undefined`. */
-  readonly onTrouble: (error: HeadpondError | undefined) => void;
+  readonly onStoreError: (error: HeadpondError | undefined) => void;
 };
 
 /** Whose object has the name now: what was to be created, or another's. */
@@ -126,7 +126,7 @@ export class SharedObjects {
   #failing(error: HeadpondError | undefined): void {
     if (error === undefined && !this.#isFailing) return;
     this.#isFailing = error !== undefined;
-    this.#options.onTrouble(error);
+    this.#options.onStoreError(error);
   }
 }
 

@@ -86,7 +86,7 @@ export class SharedReads {
   }
 
   /** Store calls are retried indefinitely, but waiting reads time out. */
-  onTrouble(error: HeadpondError | undefined): void {
+  onStoreError(error: HeadpondError | undefined): void {
     const { clock, logger, timeoutMs } = this.#options;
     if (error === undefined) {
       if (this.#failingSinceMs !== undefined) logger.info("the store answers again");

@@ -129,9 +129,9 @@ export class SharedJournal<Result> implements Journal<Result> {
         isStandby: () => this.#leaderEpoch === undefined && !this.#wantsToLead,
         onJump: () => this.#onJump(),
         onDiverged: (details) => this.#onDiverged(details),
-        onTrouble: (error) => {
+        onStoreError: (error) => {
           if (isHeadpondError(error?.cause, "no-space")) this.#writeRefusals.foundFull(error.cause);
-          this.#reads.onTrouble(error);
+          this.#reads.onStoreError(error);
         },
         onFatal: (error) => this.#fail(error),
       });

@@ -81,7 +81,7 @@ export type SharedPartsOptions<Result> = {
   readonly isStandby: () => boolean;
   readonly onJump: () => void;
   readonly onDiverged: (details: string) => void;
-  readonly onTrouble: (error: HeadpondError | undefined) => void;
+  readonly onStoreError: (error: HeadpondError | undefined) => void;
   readonly onFatal: (error: HeadpondError) => void;
 };
 
@@ -120,7 +120,7 @@ export async function openSharedParts<Result>(given: SharedPartsOptions<Result>)
       clock,
       random,
       limits: limits.retry,
-      onTrouble: given.onTrouble,
+      onStoreError: given.onStoreError,
     });
     await checkCluster(objects, place.clusterId, signal);
     const records = new SharedRecords(objects);

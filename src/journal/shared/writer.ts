@@ -17,7 +17,7 @@ import type { SharedObjects } from "./objects.ts";
 export type WriterLimits = {
   readonly slotEntriesMax: number;
   readonly slotBytesMax: number;
-  readonly slotsUnderWayMax: number;
+  readonly slotsInFlightMax: number;
   readonly gathering: GatheringLimits;
   readonly noSpaceRetryMs: number;
 };
@@ -90,11 +90,11 @@ export class SharedWriter {
   pump(): void {
     const { proposals, limits, clock, signal } = this.#options;
     if (signal.aborted) return;
-    while (proposals.queued > 0 && this.#sending < limits.slotsUnderWayMax && !this.#isHeldUp) {
+    while (proposals.queued > 0 && this.#sending < limits.slotsInFlightMax && !this.#isHeldUp) {
       // Spreads the slots evenly over one write latency, so that batches are similar in size and none waits for a free
       // call.
       const nowMs = clock.monotonicMs();
-      const dueMs = this.#sentAtMs + this.#latencyMs / limits.slotsUnderWayMax - nowMs;
+      const dueMs = this.#sentAtMs + this.#latencyMs / limits.slotsInFlightMax - nowMs;
       const waitMs = this.#sending > 0 ? Math.max(dueMs, this.#gathering.holdMs(proposals, nowMs)) : 0;
       if (waitMs > 0) {
         this.#timer ??= clock.timer(Math.max(1, waitMs), () => {

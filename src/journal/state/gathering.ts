@@ -9,11 +9,11 @@ import type { Proposals } from "./proposals.ts";
 
 export type GatheringLimits = {
   /** Batches are never delayed with fewer commands in flight. */
-  readonly fromUnderWay: number;
+  readonly fromInFlight: number;
   readonly waitMs: number;
 };
 
-export const defaultGatheringLimits: GatheringLimits = { fromUnderWay: 128, waitMs: 1 };
+export const defaultGatheringLimits: GatheringLimits = { fromInFlight: 128, waitMs: 1 };
 
 export class Gathering {
   readonly #limits: GatheringLimits;
@@ -25,9 +25,9 @@ export class Gathering {
 
   /** How long the next batch waits at most; 0: it leaves. To be asked again whenever more came or something was answered. */
   holdMs({ count, queued }: Pick<Proposals<unknown>, "count" | "queued">, nowMs: number): number {
-    const { fromUnderWay, waitMs } = this.#limits;
-    const underWay = count - queued;
-    const isSmall = queued > 0 && underWay >= fromUnderWay && queued < underWay;
+    const { fromInFlight, waitMs } = this.#limits;
+    const inFlight = count - queued;
+    const isSmall = queued > 0 && inFlight >= fromInFlight && queued < inFlight;
     const untilMs = isSmall ? (this.#sinceMs ??= nowMs) + waitMs : nowMs;
     if (untilMs > nowMs) return untilMs - nowMs;
     this.#sinceMs = undefined;

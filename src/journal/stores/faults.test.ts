@@ -158,7 +158,7 @@ test("faulty shared store: under chaos a writer that reads back knows the outcom
     fail: 0.1,
     lostAnswer: 0.1,
     landsLater: 0,
-    liesExists: 0.1,
+    falseExists: 0.1,
     staleList: 0.5,
     slow: 0,
     slowMsMax: 10,

@@ -334,7 +334,7 @@ export class SharedLogAtRest {
 export function objectsAtRest(store: SharedStore, clusterId: ClusterId, clock: Clock): SharedObjects {
   // Randomness only affects retry delays here.
   const random = new Random(1);
-  return new SharedObjects({ store, clusterId, clock, random, limits: defaultRetryLimits, onTrouble: () => {} });
+  return new SharedObjects({ store, clusterId, clock, random, limits: defaultRetryLimits, onStoreError: () => {} });
 }
 
 /** In a log without checkpoints, the number of recent epochs that are searched for leftovers. */

@@ -24,7 +24,7 @@ type Bind = readonly [source: string, at: string];
 type Dependencies = {
   /** Creates files that every user can read. */
   readonly disk: Disk;
-  readonly links: Pick<Links, "look">;
+  readonly links: Pick<Links, "lstat">;
   readonly mounts: BindMounts;
   /** Absent unless lazy volumes are enabled. */
   readonly lazy: LazyMounts | undefined;
@@ -42,7 +42,7 @@ export class VolumeMounts {
 
   /** The kubelet creates the target's parent, and removes it with the pod. */
   async isWanted(target: string): Promise<boolean> {
-    return (await this.#deps.links.look(target.slice(0, target.lastIndexOf("/")) || "/")) !== undefined;
+    return (await this.#deps.links.lstat(target.slice(0, target.lastIndexOf("/")) || "/")) !== undefined;
   }
 
   /** With the model or an early mount. */
@@ -198,7 +198,7 @@ export class VolumeMounts {
   async #hasLinks(directory: string): Promise<boolean> {
     const { disk, links } = this.#deps;
     for (const name of await disk.list(directory)) {
-      const { kind } = (await links.look(`${directory}/${name}`)) ?? {};
+      const { kind } = (await links.lstat(`${directory}/${name}`)) ?? {};
       if (kind === "link" || (kind === "directory" && (await this.#hasLinks(`${directory}/${name}`)))) return true;
     }
     return false;

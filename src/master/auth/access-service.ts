@@ -32,7 +32,7 @@ const workersNamedMax = 5;
 export type AccessServiceDependencies = {
   readonly access: Access;
   readonly leadership: Leadership;
-  readonly owners: Pick<WorkerOwners, "strangers" | "older">;
+  readonly owners: Pick<WorkerOwners, "unauthenticated" | "older">;
   readonly secrets: Pick<SecretKeys, "seal">;
   readonly configured?: ConfiguredAccess | undefined;
 };
@@ -195,7 +195,7 @@ export class AccessService {
   /** Refuses to turn access control on if it would lock out a worker, or if a worker is too old to enforce it. */
   #checkWorkers(): void {
     const { owners } = this.#deps;
-    const strangers = owners.strangers();
+    const unauthenticated = owners.unauthenticated();
     const named = (ids: readonly string[]): string => ids.slice(0, workersNamedMax).join(", ");
     const older = owners.older();
     if (older.length > 0) {
@@ -204,10 +204,10 @@ export class AccessService {
         `${older.length} workers are of an older release, which does not enforce access control (${named(older)}): update them first`,
       );
     }
-    if (strangers.length === 0) return;
+    if (unauthenticated.length === 0) return;
     throw new HeadpondError(
       "invalid",
-      `${strangers.length} workers have not authenticated as nodes of this cluster (${named(strangers)}): give them certificates, or the same access.tokenFile as the masters`,
+      `${unauthenticated.length} workers have not authenticated as nodes of this cluster (${named(unauthenticated)}): give them certificates, or the same access.tokenFile as the masters`,
     );
   }
 

@@ -16,7 +16,7 @@ export class WorkerOwners {
   readonly #registry: Pick<WorkerRegistry, "get" | "all">;
   readonly #access: Pick<Access, "isPart">;
   readonly #owners = new WeakMap<RegisteredWorker, string>();
-  readonly #strangers = new WeakSet<RegisteredWorker>();
+  readonly #unauthenticated = new WeakSet<RegisteredWorker>();
   readonly #older = new WeakSet<RegisteredWorker>();
 
   constructor(parts: {
@@ -40,16 +40,16 @@ export class WorkerOwners {
   record(id: WorkerId, context: RequestContext): void {
     const worker = this.#registry.get(id);
     if (worker === undefined) return;
-    if (this.#access.isPart(context)) this.#strangers.delete(worker);
-    else this.#strangers.add(worker);
+    if (this.#access.isPart(context)) this.#unauthenticated.delete(worker);
+    else this.#unauthenticated.add(worker);
     // `takesChanges` came in the same release as tickets.
     if (worker.takesChanges) this.#older.delete(worker);
     else this.#older.add(worker);
   }
 
   /** Live workers that have not authenticated as cluster nodes. */
-  strangers(): WorkerId[] {
-    return this.#live(this.#strangers);
+  unauthenticated(): WorkerId[] {
+    return this.#live(this.#unauthenticated);
   }
 
   /** Live workers whose release does not enforce access control. */

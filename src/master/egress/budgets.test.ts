@@ -74,7 +74,7 @@ test("a report that comes while the state is being closed is refused, and nothin
     workerCount: () => 1,
     clock: new NodeClock(),
   });
-  const news = { meter: "a", demands: [] };
-  await Promise.all([1, 2].map(() => assert.rejects(recorder.take(news), /the state is closed/)));
-  await assert.rejects(recorder.take(news), /the state is closed/);
+  const update = { meter: "a", demands: [] };
+  await Promise.all([1, 2].map(() => assert.rejects(recorder.take(update), /the state is closed/)));
+  await assert.rejects(recorder.take(update), /the state is closed/);
 });

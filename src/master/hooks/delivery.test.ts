@@ -18,7 +18,7 @@ function deliver() {
   const outbox = {
     messages: () => [...kept.values()],
     deliveryState: () => reported,
-    add: async (_hook: string, mail: OutboxMessage) => void kept.set(mail.id, mail),
+    add: async (_hook: string, message: OutboxMessage) => void kept.set(message.id, message),
     remove: async (_hook: string, { id }: OutboxMessage) => void kept.delete(id),
     setDeliveryState: async (_hook: string, now: DeliveryState | undefined) => void (reported = now),
   } as unknown as Outbox;

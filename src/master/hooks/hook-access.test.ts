@@ -72,10 +72,10 @@ test("a standby asks the leader to refresh, and reports when there is none", asy
     requireLeader: () => assert.fail("the leader is known"),
   } as unknown as ConstructorParameters<typeof LeaderRefresh>[0]["leadership"];
   const self = { software: "test", role: "master", name: "m2", token: partToken };
-  const looks = {} as StoreRefresh;
+  const storeRefresh = {} as StoreRefresh;
   const standby = new LeaderRefresh({
     leadership,
-    looks,
+    storeRefresh,
     network: new TcpNetwork(),
     self,
     clock,

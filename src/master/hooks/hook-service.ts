@@ -18,7 +18,7 @@ export type HookServiceDependencies = {
   readonly store: HookStore;
   readonly leadership: Leadership;
   readonly outgoing: OutgoingHooks;
-  readonly looks: StoreRefresh;
+  readonly storeRefresh: StoreRefresh;
   /** Throws `invalid` for a malformed pattern. */
   readonly beforeReadySubscription: () => Promise<void>;
   readonly checkPattern: (text: string) => void;
@@ -71,14 +71,14 @@ export class HookService {
     if (hook.direction === "out") return outgoing.test(name, hook);
     const mounts = leadership.mountsWithin(hook.path);
     if (mounts.length === 0) return { ok: false, message: `no under store is mounted at or below ${hook.path}` };
-    await this.#deps.looks.refresh(mounts.map(({ path }) => ({ path, isTree: false })));
+    await this.#deps.storeRefresh.refresh(mounts.map(({ path }) => ({ path, isTree: false })));
     const stores = mounts.map(({ mount }) => mount.uri).join(", ");
-    const idleNote = this.#deps.looks.lastEventMs(name) !== undefined ? "" : ", from which nothing has come yet";
+    const idleNote = this.#deps.storeRefresh.lastEventMs(name) !== undefined ? "" : ", from which nothing has come yet";
     return { ok: true, message: `looks at ${stores}${idleNote}` };
   }
 
   async lookAtStores({ hook, looks }: Request<"lookAtStores">): Promise<Reply<"lookAtStores">> {
-    await this.#deps.looks.refresh(looks, hook);
+    await this.#deps.storeRefresh.refresh(looks, hook);
     return {};
   }
 
@@ -101,7 +101,7 @@ export class HookService {
   #status(name: string, hook: Hook): HookStatus {
     if (hook.direction === "in") {
       const { kind, path, direction } = hook;
-      const lastMs = this.#deps.looks.lastEventMs(name);
+      const lastMs = this.#deps.storeRefresh.lastEventMs(name);
       const last = lastMs === undefined ? {} : { lastMs, last: "ok" };
       return { name, direction, state: lastMs === undefined ? "idle" : "ok", kind, path, ...last };
     }

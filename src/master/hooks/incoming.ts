@@ -40,7 +40,7 @@ const refusalsPerSecond = 10;
 export type IncomingDependencies = SenderDependencies & {
   readonly store: HookStore;
   readonly leadership: Leadership;
-  readonly looks: LeaderRefresh;
+  readonly leaderRefresh: LeaderRefresh;
   readonly audit: Audit;
   /** Whether refusals go to the audit log. */
   readonly isAudited: () => boolean;
@@ -104,7 +104,7 @@ export class IncomingHooks {
   }
 
   async #handle(name: string, request: HttpRequest, proof: Proof, read: ReadBody): Promise<unknown> {
-    const { leadership, looks, clock } = this.#deps;
+    const { leadership, leaderRefresh, clock } = this.#deps;
     checkType(request);
     const token = /^bearer\s+(ey\S+)$/i.exec(request.headers["authorization"] ?? "")?.[1];
     const message = await this.#senders.read(proof.hook, parseBody(await read(bodyBytesMax)), token);
@@ -120,7 +120,7 @@ export class IncomingHooks {
       const late = clock.sleep(refreshTimeoutMs, timeout.signal).then(() => {
         throw new HeadpondError("timeout", `the refresh is still running after ${refreshTimeoutMs} ms`);
       });
-      await Promise.race([looks.refresh(name, found, refreshTimeoutMs), late]);
+      await Promise.race([leaderRefresh.refresh(name, found, refreshTimeoutMs), late]);
     } catch (error) {
       // No error here is the sender's fault.
       throw notNow(toHeadpondError(error));

@@ -17,7 +17,7 @@ import type { StoreRefresh } from "./store-refresh.ts";
 
 export type LeaderRefreshDependencies = {
   readonly leadership: Pick<Leadership, "leads" | "journal" | "requireLeader">;
-  readonly looks: StoreRefresh;
+  readonly storeRefresh: StoreRefresh;
   readonly network: Network;
   /** This master's identity in the RPC handshake. */
   readonly self: PeerInfo;
@@ -34,12 +34,12 @@ export class LeaderRefresh {
   }
 
   /** Resolves after the refresh. Rejects with `not-leader`, `overloaded` or `unavailable` if it cannot run now. */
-  async refresh(hook: string, looks: readonly RefreshTarget[], timeoutMs: number): Promise<void> {
+  async refresh(hook: string, targets: readonly RefreshTarget[], timeoutMs: number): Promise<void> {
     const { leadership } = this.#deps;
-    if (leadership.leads) return this.#deps.looks.refresh(looks, hook);
+    if (leadership.leads) return this.#deps.storeRefresh.refresh(targets, hook);
     const { leaderAddress } = leadership.journal;
     if (leaderAddress === undefined || leadership.journal.role === "leader") return leadership.requireLeader();
-    const request = { hook, looks: [...looks] };
+    const request = { hook, looks: [...targets] };
     await this.#client(leaderAddress).call(masterService.methods.lookAtStores, request, { timeoutMs });
   }
 

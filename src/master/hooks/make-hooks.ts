@@ -65,7 +65,7 @@ export function makeHooks(dependencies: HooksDependencies) {
     logger,
   });
   notices.listen((notice) => outgoing.enqueue(notice));
-  const leaderRefresh = new LeaderRefresh({ leadership, looks: storeRefresh, network, self, clock, logger });
+  const leaderRefresh = new LeaderRefresh({ leadership, storeRefresh, network, self, clock, logger });
   const isAudited = (): boolean => namespace.policy.isOn;
   const checkPattern = (text: string): void => void pattern(text);
   return {
@@ -75,14 +75,14 @@ export function makeHooks(dependencies: HooksDependencies) {
       store,
       leadership,
       outgoing,
-      looks: storeRefresh,
+      storeRefresh,
       checkPattern,
       beforeReadySubscription,
     }),
     incoming: new IncomingHooks({
       store,
       leadership,
-      looks: leaderRefresh,
+      leaderRefresh,
       outside,
       audit,
       isAudited,

@@ -6,7 +6,7 @@ import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { StoreRefresh, type StoreRefreshDependencies } from "./store-refresh.ts";
 
 /** A leader whose store answers when `answer` resolves. */
-function looksOver(answer: () => Promise<void>) {
+function refreshWith(answer: () => Promise<void>) {
   const clock = new ManualClock();
   const asked: string[] = [];
   const mount = { id: 1, path: "/m" };
@@ -26,15 +26,15 @@ function looksOver(answer: () => Promise<void>) {
       },
     },
   } as unknown as StoreRefreshDependencies["leadership"];
-  const looks = new StoreRefresh({ leadership, clock, logger: silentLogger });
+  const storeRefresh = new StoreRefresh({ leadership, clock, logger: silentLogger });
   const many = (from: number, count: number) =>
-    Array.from({ length: count }, (_, n) => looks.refresh([{ path: `/m/d/${from + n}`, isTree: false }]));
-  return { clock, looks, asked, many };
+    Array.from({ length: count }, (_, n) => storeRefresh.refresh([{ path: `/m/d/${from + n}`, isTree: false }]));
+  return { clock, storeRefresh, asked, many };
 }
 
 test("a thousand events for a directory cause two refreshes: one runs, and later events wait for the next", async () => {
   let release = (): void => {};
-  const { clock, asked, many } = looksOver(() => new Promise<void>((resolve) => (release = resolve)));
+  const { clock, asked, many } = refreshWith(() => new Promise<void>((resolve) => (release = resolve)));
   const first = many(0, 500);
   await clock.advance(0);
   const second = many(500, 500);
@@ -49,7 +49,7 @@ test("a thousand events for a directory cause two refreshes: one runs, and later
 });
 
 test("a directory with constant events is refreshed a few times a second", async () => {
-  const { clock, asked, many } = looksOver(async () => {});
+  const { clock, asked, many } = refreshWith(async () => {});
   const all: Promise<void>[] = [];
   for (let ms = 0; ms < 10_000; ms += 10) {
     all.push(...many(ms, 10));
@@ -62,11 +62,11 @@ test("a directory with constant events is refreshed a few times a second", async
 
 test("the caller gets a failure at once, and the refresh is retried in the background", async () => {
   let failures = 2;
-  const { clock, asked, looks } = looksOver(async () => {
+  const { clock, asked, storeRefresh } = refreshWith(async () => {
     if (failures-- > 0) throw new HeadpondError("under-store", "away");
   });
-  const look = looks.refresh([{ path: "/m/d/a", isTree: false }]);
-  const failed = assert.rejects(look, { code: "under-store" });
+  const refreshed = storeRefresh.refresh([{ path: "/m/d/a", isTree: false }]);
+  const failed = assert.rejects(refreshed, { code: "under-store" });
   await clock.advance(0);
   await failed;
   await clock.advance(60_000);
@@ -74,10 +74,10 @@ test("the caller gets a failure at once, and the refresh is retried in the backg
 });
 
 test("a deposed master fails all waiting refreshes with not-leader", async () => {
-  const { clock, looks, many } = looksOver(() => new Promise<void>(() => {}));
+  const { clock, storeRefresh, many } = refreshWith(() => new Promise<void>(() => {}));
   void many(0, 1);
   await clock.advance(0);
   const [waiting] = many(1, 1);
-  looks.close();
+  storeRefresh.close();
   await assert.rejects(waiting as Promise<void>, { code: "unavailable" });
 });

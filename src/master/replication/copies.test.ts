@@ -24,7 +24,7 @@ function plan(
   const tasks = planCopies(mergeByModel(demands), {
     workers: input.workers,
     isWhole: (id, { path }) => whole[path]?.includes(id) === true,
-    isComing: (id, { path }) => coming[path]?.includes(id) === true,
+    isBeingSent: (id, { path }) => coming[path]?.includes(id) === true,
   });
   return tasks.map(
     ({ path, workers, lacking }) => `${path} -> ${workers.join()}${lacking > 0 ? ` (${lacking} lack)` : ""}`,

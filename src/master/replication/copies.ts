@@ -14,7 +14,7 @@ export type CopyCluster = {
   readonly workers: readonly { readonly id: WorkerId; readonly place: Place; readonly availableBytes: number }[];
   readonly isWhole: (worker: WorkerId, file: FileDescriptor) => boolean;
   /** Whether a running job or write is sending the file to the worker. */
-  readonly isComing: (worker: WorkerId, file: FileDescriptor) => boolean;
+  readonly isBeingSent: (worker: WorkerId, file: FileDescriptor) => boolean;
 };
 
 /** One task per unmet demand. Earlier demands get the available space first. */
@@ -23,7 +23,8 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
   /** Per file: the workers that get it for an earlier demand, so that overlapping demands share one load. */
   const planned = new Map<FileDescriptor["id"], Set<WorkerId>>();
   const isPlanned = (id: WorkerId, file: FileDescriptor): boolean => planned.get(file.id)?.has(id) === true;
-  const isComing = (id: WorkerId, file: FileDescriptor): boolean => isPlanned(id, file) || cluster.isComing(id, file);
+  const isBeingSent = (id: WorkerId, file: FileDescriptor): boolean =>
+    isPlanned(id, file) || cluster.isBeingSent(id, file);
   const tasks: CopyTask[] = [];
   const availableBytes = new Map(all.map((worker) => [worker.id, worker.availableBytes]));
   for (const demand of demands) {
@@ -38,7 +39,7 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
     const bytes = files.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
     const held = (id: WorkerId): number => heldBytes.get(id) ?? 0;
     const counts = ({ id }: { readonly id: WorkerId }): boolean =>
-      files.every((file) => isWhole(id, file) || isComing(id, file));
+      files.every((file) => isWhole(id, file) || isBeingSent(id, file));
     const missing = copies - workers.filter(counts).length;
     if (missing <= 0) continue;
     const nearTo = (place: Place): number => (near === undefined ? 0 : Math.min(2, nearness(place, near)));
@@ -53,7 +54,7 @@ export function planCopies(demands: readonly Demand[], cluster: CopyCluster): Co
       )
       .slice(0, missing);
     for (const { id } of fit) availableBytes.set(id, (availableBytes.get(id) ?? 0) - (bytes - held(id)));
-    const absent = files.filter((file) => fit.some(({ id }) => !isWhole(id, file) && !isComing(id, file)));
+    const absent = files.filter((file) => fit.some(({ id }) => !isWhole(id, file) && !isBeingSent(id, file)));
     const [first] = absent.length > 0 ? absent : files;
     // Load a single missing file by its own path: the whole directory might not fit.
     const isSingle = demand.selection === undefined && (absent.length === 1 || files.length === 1);

@@ -29,7 +29,7 @@ export function makeReplication(
   }: {
     readonly orders: WorkerOrders;
     readonly jobs: Jobs;
-    readonly demand: NonNullable<ConstructorParameters<typeof ReplicationManager>[0]["wishes"]>;
+    readonly demand: NonNullable<ConstructorParameters<typeof ReplicationManager>[0]["demands"]>;
     readonly spreadOf: ConstructorParameters<typeof WriteTargets>[0]["spreadOf"];
   },
 ) {
@@ -38,7 +38,7 @@ export function makeReplication(
   const replication = new ReplicationManager({
     copiers: writeTargets,
     kept,
-    wishes: demand,
+    demands: demand,
     held,
     drains: new Drains({ stored: () => storedJobs(namespace), proposer }),
     jobs,

@@ -11,9 +11,9 @@ class Stage {
   readonly clock = new ManualClock();
   readonly pinned = new Set<number>([1]);
   readonly sent: string[] = [];
-  looks = 0;
+  checks = 0;
   /** While a file is looked at. */
-  onLook: () => void = () => {};
+  onCheck: () => void = () => {};
   readonly pins: PinSync;
 
   constructor() {
@@ -24,9 +24,9 @@ class Stage {
       blockMap: { heldBy: () => held },
       files: {
         current: (inodeId) => {
-          this.looks++;
+          this.checks++;
           const isPinned = this.pinned.has(inodeId);
-          this.onLook();
+          this.onCheck();
           // The third is no file's content any more.
           return inodeId === 3 ? undefined : ({ pinned: isPinned } as FileDescriptor);
         },
@@ -51,7 +51,7 @@ test("workers that return together get their pins, and each file is checked once
   const stage = new Stage();
   await stage.syncPins("w1", "w2");
   assert.deepEqual(stage.sent, ["w1 1-1 true", "w1 2-1 false", "w2 1-1 true", "w2 2-1 false"]);
-  assert.equal(stage.looks, 3);
+  assert.equal(stage.checks, 3);
 });
 
 test("a pin that changes while a worker is being synced is not undone by the older state", async () => {
@@ -59,9 +59,9 @@ test("a pin that changes while a worker is being synced is not undone by the old
   await stage.syncPins("w1");
   stage.sent.length = 0;
   await stage.clock.advance(2000);
-  stage.looks = 0;
-  stage.onLook = () => {
-    if (stage.looks !== 2) return;
+  stage.checks = 0;
+  stage.onCheck = () => {
+    if (stage.checks !== 2) return;
     stage.pinned.delete(1);
     stage.pins.noteChange();
   };

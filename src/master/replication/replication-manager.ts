@@ -82,7 +82,7 @@ export type ReplicationManagerDependencies = {
   readonly slices: TimeSlices;
   readonly orders: Pick<WorkerOrders, "settled" | "free" | "pin" | "pushListSoon">;
   readonly namespace: Pick<Namespace, "version" | "replicaRoots" | "archives">;
-  readonly wishes: PolicyDemands;
+  readonly demands: PolicyDemands;
   /** Files under `workers://` mounts. */
   readonly kept: Pick<WorkerStorageReplicas, "scan" | "forget" | "isWaiting">;
   readonly held: Pick<CachedContents, "has" | "isKnown">;
@@ -154,18 +154,18 @@ export class ReplicationManager {
     drains.load();
     registry.setDraining(drains.workers);
     this.#deps.kept.forget();
-    this.#deps.wishes.begin();
+    this.#deps.demands.begin();
     // The previous leader's last pin orders may not have arrived.
     this.resendPins();
     const { signal } = this.#stopping;
-    const roots = (): Path[] => [...this.#targetRoots, ...this.#deps.wishes.roots];
+    const roots = (): Path[] => [...this.#targetRoots, ...this.#deps.demands.roots];
     this.#loops = Promise.all([this.#run(signal), pollStores(this.#deps, roots, this.#limits.intervalMs, signal)]);
   }
 
   async stop(): Promise<void> {
     this.#stopping?.abort(new HeadpondError("cancelled", "this master is no longer the leader"));
     this.#stopping = undefined;
-    this.#deps.wishes.end();
+    this.#deps.demands.end();
     await this.#loops;
   }
 
@@ -284,7 +284,7 @@ export class ReplicationManager {
           isHealing ||
           this.#deps.copiers.isWaiting ||
           this.#deps.kept.isWaiting ||
-          this.#deps.wishes.isWaiting;
+          this.#deps.demands.isWaiting;
         if (seenChanges !== this.#changes || isWaiting || this.#targetsVersion !== this.#deps.namespace.version) {
           seenChanges = this.#changes;
           hasRun = true;
@@ -325,7 +325,7 @@ export class ReplicationManager {
   }
 
   async #applyPolicies(isHealTime: boolean, signal: AbortSignal): Promise<void> {
-    const { wishes: policies, held, jobs, clock, logger } = this.#deps;
+    const { demands: policies, held, jobs, clock, logger } = this.#deps;
     const beganMs = clock.monotonicMs();
     const wasKnown = held.isKnown;
     const { names, open, costMs } = await policies.evaluate(signal);
@@ -457,7 +457,7 @@ export class ReplicationManager {
     return planCopies(demands, {
       workers,
       isWhole: (id, { inodeId, contentVersion }) => blockMap.isComplete(id, inodeId, contentVersion),
-      isComing: (id, file) => jobs.isSendingTo(id, file.id) || copiers.isSendingTo(id, file.id),
+      isBeingSent: (id, file) => jobs.isSendingTo(id, file.id) || copiers.isSendingTo(id, file.id),
     });
   }
 
@@ -520,7 +520,7 @@ export class ReplicationManager {
   }
 
   async #reapLoads(): Promise<void> {
-    const { clock, jobs, logger, wishes: policies } = this.#deps;
+    const { clock, jobs, logger, demands: policies } = this.#deps;
     for (const [id, { keys, name, release }] of this.#jobs) {
       if (jobs.isOutdated(id)) {
         logger.info("cancelling a load whose files were replaced or removed", { jobId: id });

@@ -144,9 +144,9 @@ test("an id that another disk has, a wrong address and an unknown member are ref
 
 test("a mistyped member that never connected must be removed first, whether its id or its address was wrong", async () => {
   const { members } = service([member("m1"), member("m7", { reachable: false, awaited: true })]);
-  const cure = /`headpond cluster remove m7`, then add/;
-  await assert.rejects(members.addMember({ id: "m7", address: "h7:7072" }, signal), cure);
-  await assert.rejects(members.addMember({ id: "m4", address: "m7:7072" }, signal), cure);
+  const remedy = /`headpond cluster remove m7`, then add/;
+  await assert.rejects(members.addMember({ id: "m7", address: "h7:7072" }, signal), remedy);
+  await assert.rejects(members.addMember({ id: "m4", address: "m7:7072" }, signal), remedy);
   const row = members.members().members.find(({ id }) => id === "m7");
   assert.match(row?.problems?.join() ?? "", /never joined: .*`headpond cluster remove m7`/);
 });

@@ -45,7 +45,7 @@ export class TreeSync {
   readonly #signal: AbortSignal;
   readonly #total = { ...noCounts(), directories: 0 };
   /** Counts of the running listings. */
-  readonly #underWay = new Set<Counts>();
+  readonly #inFlight = new Set<Counts>();
   readonly #cursors: Cursor[] = [];
   #first: Directory | undefined;
   #skipped = 0;
@@ -97,7 +97,7 @@ export class TreeSync {
     for (;;) {
       const directory = this.#take();
       if (directory !== undefined) await this.#list(directory);
-      else if (this.#underWay.size === 0) return;
+      else if (this.#inFlight.size === 0) return;
       else await new Promise<void>((resolve) => this.#wakeRunners.push(resolve));
     }
   }
@@ -106,7 +106,7 @@ export class TreeSync {
     const { view, slices, directories } = this.#deps;
     const { mount, recursive, skip } = this.#tree;
     const counts = noCounts();
-    this.#underWay.add(counts);
+    this.#inFlight.add(counts);
     try {
       const known = view.inode(path);
       if (known !== undefined && skip?.(known) === true) {
@@ -124,7 +124,7 @@ export class TreeSync {
       const isWhole = synced.directories !== undefined;
       if (recursive) this.#cursors.push({ path, names, afterName: undefined, isWhole });
     } finally {
-      this.#underWay.delete(counts);
+      this.#inFlight.delete(counts);
       const waiting = this.#wakeRunners;
       this.#wakeRunners = [];
       for (const wake of waiting) wake();
@@ -173,7 +173,7 @@ export class TreeSync {
 
   #progress(done: boolean): SyncProgress {
     const sum = { ...this.#total };
-    for (const counts of this.#underWay) addCounts(sum, counts);
+    for (const counts of this.#inFlight) addCounts(sum, counts);
     return { ...sum, done };
   }
 }

@@ -24,11 +24,11 @@ export function applyMount(tree: Tree, command: CommandOf<"mount">): ResultOf<"m
   if (Buffer.byteLength(uri) + Buffer.byteLength(JSON.stringify(options)) > optionsBytesMax) {
     return fail("invalid", `URI and options of the mount have more than ${optionsBytesMax} bytes`);
   }
-  const underWay = registry.intentTouching(path);
-  if (underWay !== undefined) {
+  const inFlight = registry.intentTouching(path);
+  if (inFlight !== undefined) {
     return fail(
       "unavailable",
-      `a ${underWay.kind} of ${quote(underWay.path)} is under way: ${quote(path)} cannot be mounted until it ends`,
+      `a ${inFlight.kind} of ${quote(inFlight.path)} is under way: ${quote(path)} cannot be mounted until it ends`,
     );
   }
   const around = registry.mountHolding(path);
@@ -96,11 +96,11 @@ export function applyUnmount(
   if (backlog !== undefined) return backlog;
   const intents = registry.intents().filter((intent) => intent.mountId === mount.id);
   const writes = tree.writes.all().filter((write) => write.mountId === mount.id);
-  const underWay = intents.length + writes.filter((write) => write.state === "open").length;
-  if (underWay > 0 && !force) {
+  const inFlight = intents.length + writes.filter((write) => write.state === "open").length;
+  if (inFlight > 0 && !force) {
     return fail(
       "unavailable",
-      `${underWay} changes below ${quote(path)} are under way: try again, or force it to give them up`,
+      `${inFlight} changes below ${quote(path)} are under way: try again, or force it to give them up`,
     );
   }
   const point = state.inodes.get(mount.inodeId) as Inode;
@@ -136,8 +136,8 @@ export function applySealMount(
 ): ResultOf<"seal-mount"> {
   const mount = registry.mount(mountId);
   if (mount === undefined) return fail("not-found", `there is no mount ${mountId} any more`);
-  const stranger = Object.keys(options).find((name) => !mount.secretOptions.includes(name));
-  if (stranger !== undefined) return fail("invalid", `${quote(mount.path)} has no secret ${quote(stranger)}`);
+  const unknown = Object.keys(options).find((name) => !mount.secretOptions.includes(name));
+  if (unknown !== undefined) return fail("invalid", `${quote(mount.path)} has no secret ${quote(unknown)}`);
   registry.setMount({ ...mount, options: { ...mount.options, ...options } });
   return { ok: true };
 }
@@ -171,12 +171,12 @@ type RowOutcome = "added" | "changed" | "dropped" | "same";
 function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began: number): RowOutcome {
   const { state, registry } = tree;
   const child = state.inodes.child(directory, row.name);
-  const underWay = registry.intentAbove(path);
+  const inFlight = registry.intentAbove(path);
   // A file that is being overwritten keeps the content that its store shows. The writer may be dead, or may have
   // uploaded without completing yet.
-  const isWrittenOver = underWay?.kind === "create" && underWay.path === path && child?.complete === true;
+  const isWrittenOver = inFlight?.kind === "create" && inFlight.path === path && child?.complete === true;
   // What else is being changed right now is described by its intent, not by a listing.
-  if (underWay !== undefined && !isWrittenOver) return "dropped";
+  if (inFlight !== undefined && !isWrittenOver) return "dropped";
   if (child === undefined) {
     if (directory.childRemovedVersion > began) return "dropped";
     addRow(tree, directory, row);

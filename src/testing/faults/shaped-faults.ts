@@ -111,7 +111,7 @@ class Stage {
   }
 
   /** So much of the file has left the origin. */
-  async underWay(beforeBytes: number, share = 0.4): Promise<void> {
+  async inFlight(beforeBytes: number, share = 0.4): Promise<void> {
     await until("bytes on their way", timeoutMs, async () => {
       return (await this.cluster.origin.count()).payloadBytes >= beforeBytes + share * fileBytes;
     });
@@ -198,7 +198,7 @@ async function lateJoiner(stage: Stage, path: string): Promise<void> {
 async function killedOwner(stage: Stage, path: string): Promise<JobStatus> {
   const sentBefore = await stage.sent();
   const job = await stage.load(path);
-  await stage.underWay(sentBefore);
+  await stage.inFlight(sentBefore);
   await stage.cluster.killWorker("n2");
   const others = ["n1", "n3", "n4"];
   await until("copies on the survivors", timeoutMs, async () => {
@@ -240,7 +240,7 @@ async function partitionedMaster(stage: Stage, path: string): Promise<JobStatus>
   const job = await stage.load(path);
   const old = await group.leader();
   const leader = old.id;
-  await stage.underWay(sentBefore, 0.2);
+  await stage.inFlight(sentBefore, 0.2);
   const others = group.nodes.map(({ id }) => id).filter((id) => id !== leader);
   network.cut(...[...others, ...workerNames].map((name) => [leader, name] as const));
   const successor = await group.leader({ except: old });
@@ -284,7 +284,7 @@ async function changedObject(stage: Stage, all: readonly string[]): Promise<void
   // Reads in progress still get the old bytes, so some requests must start later.
   await origin.throttle({ status: 503, perSecond: 0.5 });
   const job = await stage.load(path);
-  await stage.underWay(sentBefore, 0.1);
+  await stage.inFlight(sentBefore, 0.1);
   await origin.replace(file.name);
   await origin.throttle(undefined);
   const failed = await job.done();

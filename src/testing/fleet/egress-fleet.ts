@@ -96,7 +96,7 @@ export class EgressFleet {
   async settle(): Promise<void> {
     this.faults = 0;
     for (const worker of this.workers) worker.isReading = false;
-    while (this.workers.some((worker) => worker.hasNews)) await this.clock.sleep(100);
+    while (this.workers.some((worker) => worker.hasUnreported)) await this.clock.sleep(100);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -159,7 +159,7 @@ export class FleetReader {
     this.#budget = budget;
   }
 
-  get hasNews(): boolean {
+  get hasUnreported(): boolean {
     return this.#life?.meter.hasUpdate ?? false;
   }
 

@@ -118,9 +118,9 @@ export function randomRegions(seed: number, trouble: RegionTrouble): FleetCase {
 
 /** Half of the workers have heard of other prices, by which other regions read the origin. */
 function otherPrices(random: Random, workers: number, regions: number): NonNullable<FleetCase["otherPrices"]> {
-  const spots = ["store/outside", ...Array.from({ length: regions }, (_, region) => `sim/r${region}`)];
-  const links = spots.flatMap((from) =>
-    spots.map((to) => ({ from, to, dollarsPerGb: random.pick([0.01, 0.02, 0.05, 0.09]) })),
+  const locations = ["store/outside", ...Array.from({ length: regions }, (_, region) => `sim/r${region}`)];
+  const links = locations.flatMap((from) =>
+    locations.map((to) => ({ from, to, dollarsPerGb: random.pick([0.01, 0.02, 0.05, 0.09]) })),
   );
   return {
     workers: Array.from({ length: workers }, (_, worker) => worker).filter(() => random.chance(0.5)),

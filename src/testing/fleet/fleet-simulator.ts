@@ -22,7 +22,7 @@ import { claimSessionLimits } from "../../worker/claims/session.ts";
 import { type ClaimLimits, claimLimits } from "../../worker/claims/table.ts";
 import type { ClaimReply, ClaimRequest } from "../../worker/claims/wire.ts";
 import { fetcherLimits } from "../../worker/fetch/fetcher.ts";
-import type { Life } from "../../worker/peers/liveness.ts";
+import type { ProbeResult } from "../../worker/peers/liveness.ts";
 import type { ConnectionPace } from "../processes/shaped-origin.ts";
 import { FairShares } from "./fair-shares.ts";
 import { FleetTime, ProcessClock } from "./fleet-time.ts";
@@ -218,7 +218,7 @@ export class FleetSimulator implements FleetNetwork {
       this.#place(number, this.files.map(begin));
     }
     this.#shares = new FairShares(this.#capacities());
-    this.#tellList();
+    this.#sendList();
     for (const worker of this.#workers) this.#begin(worker, this.#random.between(0, fleet.startWithinMs ?? 20));
     this.#plan();
   }
@@ -308,8 +308,8 @@ export class FleetSimulator implements FleetNetwork {
     });
   }
 
-  connect(from: FleetWorker, to: WorkerId): Promise<Exclude<Life, "answers">> {
-    const { promise, resolve } = Promise.withResolvers<Exclude<Life, "answers">>();
+  connect(from: FleetWorker, to: WorkerId): Promise<Exclude<ProbeResult, "answers">> {
+    const { promise, resolve } = Promise.withResolvers<Exclude<ProbeResult, "answers">>();
     const target = this.#byId.get(to);
     if (this.#vanished.has(to) || this.#healedMs(from, target) > this.#time.nowMs)
       from.clock.timer(1000, () => resolve("silent"));
@@ -319,7 +319,7 @@ export class FleetSimulator implements FleetNetwork {
 
   flow(to: FleetWorker, fill: FleetFill, source: WorkerId | undefined, signal: AbortSignal): Promise<void> {
     const { firstByteMs = 0 } = this.#case.originConnection ?? {};
-    const waitMs = source !== undefined || (fill.goesOn && fill.filledBytes === 0) ? 0 : firstByteMs;
+    const waitMs = source !== undefined || (fill.isResumed && fill.filledBytes === 0) ? 0 : firstByteMs;
     return new Promise((resolve, reject) => {
       const flow: Flow = {
         to,
@@ -479,7 +479,7 @@ export class FleetSimulator implements FleetNetwork {
     worker.clock.timer(afterMs, () => void (this.#case.readers === true ? worker.read() : worker.load()));
   }
 
-  #tellList(): void {
+  #sendList(): void {
     const list: WorkerList = {
       version: ++this.#listVersion,
       workers: [...this.#listed].map((number) => ({
@@ -515,7 +515,7 @@ export class FleetSimulator implements FleetNetwork {
     this.#time.at(this.#time.nowMs + lostMs, () => {
       if (this.#workers[number] !== worker) return;
       this.#listed.delete(number);
-      this.#tellList();
+      this.#sendList();
     });
   }
 
@@ -534,7 +534,7 @@ export class FleetSimulator implements FleetNetwork {
     });
     this.#vanished.delete(worker.id);
     this.#listed.add(number);
-    this.#tellList();
+    this.#sendList();
     this.#begin(worker, this.#random.between(listWithinMs, 3 * listWithinMs));
   }
 

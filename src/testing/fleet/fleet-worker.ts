@@ -26,7 +26,7 @@ import { Scheduler, schedulerLimits } from "../../worker/loads/scheduler.ts";
 import { originLimits } from "../../worker/origin/source.ts";
 import { sentOn } from "../../worker/peers/block-chains.ts";
 import { DomainWaits } from "../../worker/peers/domain-waits.ts";
-import { type Life, Liveness, livenessLimits } from "../../worker/peers/liveness.ts";
+import { Liveness, livenessLimits, type ProbeResult } from "../../worker/peers/liveness.ts";
 import { Members } from "../../worker/peers/members.ts";
 import { SourceThroughput } from "../../worker/peers/source-throughput.ts";
 import { loadPriority } from "../../worker/slots.ts";
@@ -62,7 +62,7 @@ export type FleetNetwork = {
   /** Bytes flow until the fill has all of the block. `source` undefined: the origin. */
   flow(to: FleetWorker, fill: FleetFill, source: WorkerId | undefined, signal: AbortSignal): Promise<void>;
   /** Whether the system of a worker's host takes a connection for it. */
-  connect(from: FleetWorker, to: WorkerId): Promise<Exclude<Life, "answers">>;
+  connect(from: FleetWorker, to: WorkerId): Promise<Exclude<ProbeResult, "answers">>;
   /** In the requester's region, or in the others. */
   holders(requester: FleetWorker, file: number, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
   /** Where the origin is, and the regions that load together. */
@@ -119,7 +119,7 @@ export class FleetFile {
     return new HeadpondError("not-found", "gone");
   }
 
-  underWay(): { block: BlockIndex; bytes: number; fromOrigin: boolean }[] {
+  inFlight(): { block: BlockIndex; bytes: number; fromOrigin: boolean }[] {
     return [...this.fills.values()]
       .filter(({ phase }) => phase === "filling")
       .map(({ block, filledBytes, readsOrigin }) => ({
@@ -145,7 +145,7 @@ export class FleetFill implements PlannedFill {
   awaitsResources = false;
   readsOrigin = false;
   /** The block before it was read just now: the origin gives both by one answer. */
-  goesOn = false;
+  isResumed = false;
   asking: WorkerId | undefined;
   #waiters: (() => void)[] = [];
 
@@ -282,7 +282,7 @@ export class FleetWorker {
       fetcher: {
         hasNoPeers: false,
         startRun: (file, blocks) => this.#startRun(file, blocks),
-        underWay: (file) => file.underWay(),
+        inFlight: (file) => file.inFlight(),
         isOriginAhead: () => undefined,
       },
     });
@@ -435,7 +435,7 @@ export class FleetWorker {
       clock: this.clock,
       logger: silentLogger,
       limits: network.limits.session,
-      underWay: () => file.underWay(),
+      inFlight: () => file.inFlight(),
       isStarted: (block) => file.fills.has(block),
       start: (blocks) => {
         network.onRun(blocks.length);
@@ -476,7 +476,7 @@ export class FleetWorker {
     let before = isNew ? this.#work(this.#network.limits.runCpuMs) : undefined;
     return blocks.map((block, at) => {
       const fill = this.#start(file, block, before);
-      fill.goesOn = at > 0;
+      fill.isResumed = at > 0;
       before = fill.ended;
       return fill;
     });
@@ -557,20 +557,20 @@ export class FleetWorker {
   #watch(fill: FleetFill, worker: WorkerId, attempt: AbortController): () => void {
     let bytes = fill.filledBytes;
     let ended = false;
-    const look = (): void => {
+    const check = (): void => {
       if (ended) return;
       if (fill.filledBytes !== bytes) {
         bytes = fill.filledBytes;
-        timer = this.clock.timer(quietMs, look);
+        timer = this.clock.timer(quietMs, check);
         return;
       }
       void this.#isAlive(worker).then((alive) => {
         if (ended) return;
-        if (alive) timer = this.clock.timer(quietMs, look);
+        if (alive) timer = this.clock.timer(quietMs, check);
         else attempt.abort(new HeadpondError("timeout", `${worker} is silent`));
       });
     };
-    let timer = this.clock.timer(quietMs, look);
+    let timer = this.clock.timer(quietMs, check);
     return () => {
       ended = true;
       timer.clear();
@@ -589,13 +589,13 @@ export class FleetWorker {
     const { fill } = resources;
     const silent = new AbortController();
     let bytes = fill.filledBytes;
-    const look = (): void => {
+    const check = (): void => {
       if (fill.filledBytes === bytes && this.#originSlots.waiterCount === 0)
         return silent.abort(new HeadpondError("under-store", "the origin is silent"));
       bytes = fill.filledBytes;
-      timer = this.clock.timer(originSilenceMs, look);
+      timer = this.clock.timer(originSilenceMs, check);
     };
-    let timer = this.clock.timer(originSilenceMs, look);
+    let timer = this.clock.timer(originSilenceMs, check);
     await this.#fromOrigin(resources, AbortSignal.any([signal, silent.signal])).finally(() => timer.clear());
   }
 

@@ -189,7 +189,7 @@ export class OriginFleet {
           }
           for (let done = 0; done < readBytes; done += chunkBytes) {
             await this.clock.sleep((chunkBytes / readRate) * 1000, signal);
-            await budget.pace(chunkBytes);
+            await budget.limitRate(chunkBytes);
             worker.bytes += chunkBytes;
             this.#count("bytes", chunkBytes);
           }

@@ -41,7 +41,7 @@ export const smallLayout: StateLayout = {
 
 const [processCount, callsPerProcess, stepsMax] = [6, 12, 20_000];
 const lastingNames = Array.from({ length: 9 }, (_, i) => `file-${i}`);
-const passingNames = lastingNames.map((name) => `${name}-passing`);
+const temporaryNames = lastingNames.map((name) => `${name}-passing`);
 const root = 1;
 
 export function memoryOf(bytes: Buffer): SharedMemory {
@@ -125,9 +125,9 @@ class MountSimulation {
 
   async #disturb(): Promise<void> {
     const random = this.#random;
-    const name = random.pick([...lastingNames, ...passingNames]);
+    const name = random.pick([...lastingNames, ...temporaryNames]);
     if (random.chance(0.3)) {
-      if (passingNames.includes(name) && this.#versions.has(name)) this.#versions.delete(name);
+      if (temporaryNames.includes(name) && this.#versions.has(name)) this.#versions.delete(name);
       else this.#versions.set(name, (this.#versions.get(name) ?? 0) + 1);
     }
     const node = this.#names.get(name)?.node ?? [...this.#lookups.keys()].at(-1);
@@ -341,7 +341,7 @@ class MountSimulation {
     }
     assert.equal(new Set(names).size, names.length, "no name is listed twice");
     assert.deepEqual(
-      names.filter((name) => !passingNames.includes(name)),
+      names.filter((name) => !temporaryNames.includes(name)),
       [".", "..", ...lastingNames],
     );
     succeeded(await kernel.call(opcodes.releasedir, root, words(handle, 0, 0)));

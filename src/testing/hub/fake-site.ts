@@ -303,10 +303,10 @@ function passes(answer: Answer, repository: FakeRepository): boolean {
   if (isOpenTo(repository, answer.request)) return true;
   const { kind, name } = repository;
   const isLoggedIn = answer.request.headers.authorization !== undefined;
-  const cure = isLoggedIn
+  const remedy = isLoggedIn
     ? "and you are not in the authorized list. Ask for access"
     : "You must have access to it and be authenticated";
-  refuse(answer, isLoggedIn ? 403 : 401, "GatedRepo", `Access to ${kind} ${name} is restricted. ${cure}.`);
+  refuse(answer, isLoggedIn ? 403 : 401, "GatedRepo", `Access to ${kind} ${name} is restricted. ${remedy}.`);
   return false;
 }
 

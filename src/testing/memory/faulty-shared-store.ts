@@ -41,7 +41,7 @@ export type StoreChaos = {
   readonly fail: number;
   readonly lostAnswer: number;
   readonly landsLater: number;
-  readonly liesExists: number;
+  readonly falseExists: number;
   readonly staleList: number;
   readonly slow: number;
   readonly slowMsMax: number;
@@ -176,14 +176,14 @@ export class FaultySharedStore implements SharedStore {
 
   #chance(operation: StoreOperation): StoreEffect | undefined {
     if (this.#chaos === undefined) return undefined;
-    const { random, fail, lostAnswer, landsLater, liesExists, staleList, slow, slowMsMax } = this.#chaos;
+    const { random, fail, lostAnswer, landsLater, falseExists, staleList, slow, slowMsMax } = this.#chaos;
     const changes = operation === "create" || operation === "upload" || operation === "remove";
     if (random.chance(fail)) return { kind: "fail" };
     if (changes && random.chance(lostAnswer)) return { kind: "lost-answer" };
     if (operation === "create" && random.chance(landsLater)) {
       return { kind: "lands-later", until: this.#clock.sleep(random.between(1, slowMsMax)) };
     }
-    if (operation === "create" && random.chance(liesExists)) return { kind: "lies-exists" };
+    if (operation === "create" && random.chance(falseExists)) return { kind: "lies-exists" };
     if (operation === "list" && random.chance(staleList)) return { kind: "stale" };
     if (random.chance(slow)) return { kind: "slow", delayMs: random.between(1, slowMsMax) };
     return undefined;

@@ -68,7 +68,7 @@ export class MemoryElections {
     }
     const candidates = this.#line;
     for (const member of this.#members.values()) {
-      member.hear({
+      member.learn({
         shouldLead: candidates[0]?.id === member.id,
         leader: this.leader,
         candidates,
@@ -124,14 +124,14 @@ export class MemoryElection implements Election {
     this.#elections.leave(this);
   }
 
-  hear(view: ElectionView): void {
+  learn(view: ElectionView): void {
     if (this.isDeaf) return;
     this.#view = view;
     for (const listener of this.#listeners) listener(view);
   }
 
   lose(): void {
-    this.hear({ ...this.#view, connected: false });
+    this.learn({ ...this.#view, connected: false });
   }
 
   /** Whatever the others are told. */

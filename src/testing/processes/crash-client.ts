@@ -25,14 +25,14 @@ export function contentOf(value: string): Uint8Array {
   return new Random(Number(seed)).bytes(Number(size));
 }
 
-const plainLanes = 6;
-const writeLanes = 2;
+const plainLoops = 6;
+const writeLoops = 2;
 
 function say(line: CrashLine): void {
   writeSync(1, `${JSON.stringify(line)}\n`);
 }
 
-class Lane {
+class Loop {
   readonly #client: HeadpondClient;
   readonly #random: Random;
   readonly #directory: string;
@@ -128,10 +128,10 @@ async function main(masters: string, life: number, seed: number): Promise<void> 
   const client = connect({ masters: masters.split(","), clientName: `life ${life}` });
   let id = 0;
   const nextId = (): number => ++id;
-  const lanes = Array.from({ length: plainLanes + writeLanes }, (_, number) => {
-    const writes = number >= plainLanes;
+  const lanes = Array.from({ length: plainLoops + writeLoops }, (_, number) => {
+    const writes = number >= plainLoops;
     const directory = `${writes ? "/models/out" : "/work"}/life-${life}-lane-${number}`;
-    return new Lane({ client, random: new Random(seed * 1000 + number), directory, writes, nextId });
+    return new Loop({ client, random: new Random(seed * 1000 + number), directory, writes, nextId });
   });
   await Promise.all(lanes.map((lane) => lane.run()));
 }

@@ -34,7 +34,7 @@ export type Throttle = {
 /** What each connection gives, and how long it takes to begin. */
 export type ConnectionPace = { readonly bytesPerSecond: number; readonly firstByteMs: number };
 
-type Question =
+type OriginCommand =
   | { readonly ask: "files" }
   | { readonly ask: "count" }
   | { readonly ask: "replace"; readonly name: string }
@@ -106,7 +106,7 @@ export class ShapedOrigin {
     return this.#process.stop("SIGKILL");
   }
 
-  #ask<T>(question: Question): Promise<T> {
+  #ask<T>(command: OriginCommand): Promise<T> {
     return new Promise((done, fail) => {
       const gone = (): void => fail(new Error(`the origin ended:\n${this.#process.log}`));
       if (this.#process.hasExited) return gone();
@@ -115,7 +115,7 @@ export class ShapedOrigin {
         this.#process.child.off("exit", gone);
         done(JSON.parse(line) as T);
       });
-      this.#process.child.stdin?.write(`${JSON.stringify(question)}\n`);
+      this.#process.child.stdin?.write(`${JSON.stringify(command)}\n`);
     });
   }
 }
@@ -144,8 +144,8 @@ class OriginServer {
     }
   }
 
-  answer(question: Question): unknown {
-    switch (question.ask) {
+  answer(command: OriginCommand): unknown {
+    switch (command.ask) {
       case "files":
         return [...this.#files.keys()].map((name) => this.#describe(name));
       case "count":
@@ -156,22 +156,22 @@ class OriginServer {
           activeMax: this.#activeMax,
         } satisfies OriginCount;
       case "replace":
-        this.#files.set(question.name, newFile(this.#served(question.name).bytes.length));
-        return this.#describe(question.name);
+        this.#files.set(command.name, newFile(this.#served(command.name).bytes.length));
+        return this.#describe(command.name);
       case "hide":
-        if (question.hidden) this.#hidden.add(question.name);
-        else this.#hidden.delete(question.name);
+        if (command.hidden) this.#hidden.add(command.name);
+        else this.#hidden.delete(command.name);
         return {};
       case "throttle":
-        this.#throttle = question.throttle;
+        this.#throttle = command.throttle;
         this.#allowance = 0;
         this.#allowanceAtMs = performance.now();
         return {};
       case "pace":
-        this.#pace = question.pace;
+        this.#pace = command.pace;
         return {};
       default:
-        return question satisfies never;
+        return command satisfies never;
     }
   }
 
@@ -288,7 +288,9 @@ function main(): void {
   server.keepAliveTimeout = 60_000;
   server.listen(port, () => {
     createInterface({ input: process.stdin })
-      .on("line", (line) => process.stdout.write(`${JSON.stringify(origin.answer(JSON.parse(line) as Question))}\n`))
+      .on("line", (line) =>
+        process.stdout.write(`${JSON.stringify(origin.answer(JSON.parse(line) as OriginCommand))}\n`),
+      )
       .on("close", () => process.exit());
   });
 }

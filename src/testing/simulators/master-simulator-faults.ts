@@ -418,8 +418,8 @@ export class MasterFaults {
     this.#isChanging = true;
     this.counts.changes++;
     world.note(`${leader.id} is asked to ${change.kind} ${change.id}`);
-    const patience = new AbortController();
-    world.events.after(patienceMs, () => patience.abort(new Error("the operator timed out")));
+    const deadline = new AbortController();
+    world.events.after(patienceMs, () => deadline.abort(new Error("the operator timed out")));
     let isOver = false;
     const end = (text: string): void => {
       if (isOver) return;
@@ -430,7 +430,7 @@ export class MasterFaults {
     // A master that dies answers nobody.
     life.process.onDeath(() => world.events.after(1, () => end("it died")));
     world.events.after(patienceMs + 500, () => end("no answer"));
-    journal.cluster.changeMembers(change, patience.signal).then(
+    journal.cluster.changeMembers(change, deadline.signal).then(
       () => end("done"),
       (error: unknown) => {
         const { code, message } = asOurs(error);

@@ -39,7 +39,7 @@ export const clusterId = "simulated" as ClusterId;
 export const rpcPort = 7070;
 export const peerPort = 7072;
 const directory = "/master/journal";
-const stopPatienceMs = 10_000;
+const stopTimeoutMs = 10_000;
 const sectorBytes = 512;
 
 /** The classes under test: those of the product, or copies with a bug in them. */
@@ -81,16 +81,16 @@ export type MachineOptions = {
   readonly onEnd: (machine: Machine, reason: HeadpondError) => void;
   readonly onDiverged: (machine: Machine, reason: string) => void;
   /** It is made and not started yet. */
-  readonly onLife: (life: MasterLife) => void;
-  readonly onOpen: (machine: Machine, life: MasterLife) => void;
-  readonly onApplied: (machine: Machine, life: MasterLife) => void;
+  readonly onLife: (life: MasterProcess) => void;
+  readonly onOpen: (machine: Machine, life: MasterProcess) => void;
+  readonly onApplied: (machine: Machine, life: MasterProcess) => void;
   readonly onLog: (machine: Machine, level: string, message: string, fields: LogFields | undefined) => void;
 };
 
 export type SimulatedJournal = Journal<CommandResult> & { readonly cluster: JournalCluster };
 
 /** A master while its process lives. */
-export type MasterLife = {
+export type MasterProcess = {
   readonly process: SimProcess;
   readonly namespace: Namespace;
   readonly journal: SimulatedJournal;
@@ -114,7 +114,7 @@ export class Machine {
   #id: MasterId;
   #boot = 1;
   #lives = 0;
-  #life: MasterLife | undefined;
+  #life: MasterProcess | undefined;
   #isBusy = false;
 
   constructor(options: MachineOptions, id: string) {
@@ -127,7 +127,7 @@ export class Machine {
     return this.#id;
   }
 
-  get life(): MasterLife | undefined {
+  get life(): MasterProcess | undefined {
     return this.#life;
   }
 
@@ -215,7 +215,7 @@ export class Machine {
     const door = network.at(host, process);
     const random = new Random(world.random.uint32());
     const end = (reason: unknown): void => this.#ended(process, asOurs(reason));
-    let life: MasterLife;
+    let life: MasterProcess;
     try {
       const namespace = new parts.Namespace({ store: this.#state.open(disk), backgroundFlush: false });
       const metrics = new Metrics();
@@ -337,7 +337,7 @@ export class Machine {
       () => end("orderly"),
       (error: unknown) => end(asOurs(error).message),
     );
-    this.#options.world.events.after(stopPatienceMs, () => end("killed"));
+    this.#options.world.events.after(stopTimeoutMs, () => end("killed"));
   }
 
   /** Process and unsynced bytes are gone, and nobody is told. */
@@ -362,7 +362,7 @@ export class Machine {
     this.#options.onEnd(this, reason);
   }
 
-  #flushState(life: MasterLife): void {
+  #flushState(life: MasterProcess): void {
     life.process.clock.timer(this.#options.flushStateMs, () => {
       life.namespace.writeBack().then(
         () => this.#flushState(life),

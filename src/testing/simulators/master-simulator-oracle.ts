@@ -4,7 +4,7 @@
  * the clients' history at the end.
  */
 
-import type { Machine, MasterLife } from "./master-simulator-machine.ts";
+import type { Machine, MasterProcess } from "./master-simulator-machine.ts";
 import type { SimWorld } from "./sim-world.ts";
 
 /** A promise that was broken. */
@@ -24,7 +24,7 @@ export class MasterOracle {
   readonly #applied = new Map<number, Applied>();
   /** By machine: the last entry that it applied on this disk. */
   readonly #reached = new Map<Machine, number>();
-  readonly #waiting = new Map<MasterLife, Set<Waiting>>();
+  readonly #waiting = new Map<MasterProcess, Set<Waiting>>();
   /** The first broken promise; code under simulation may have swallowed the throw. */
   violation: Violation | undefined;
   comparedStates = 0;
@@ -38,7 +38,7 @@ export class MasterOracle {
     return Math.max(0, ...this.#applied.keys());
   }
 
-  applied(machine: Machine, life: MasterLife): void {
+  applied(machine: Machine, life: MasterProcess): void {
     const { index, term } = life.namespace.applied;
     const digest = life.namespace.digest();
     const known = this.#applied.get(index);
@@ -55,7 +55,7 @@ export class MasterOracle {
   }
 
   /** After a start on the same disk: what was applied before was in the log. */
-  recovered(machine: Machine, life: MasterLife): void {
+  recovered(machine: Machine, life: MasterProcess): void {
     const before = this.#reached.get(machine) ?? 0;
     const { lastIndex } = life.journal.status();
     if (lastIndex < before) {
@@ -69,7 +69,7 @@ export class MasterOracle {
   }
 
   /** Follows each proposal to its answer. */
-  watch(life: MasterLife): void {
+  watch(life: MasterProcess): void {
     const waiting = new Set<Waiting>();
     this.#waiting.set(life, waiting);
     const { journal, process } = life;

@@ -151,7 +151,7 @@ class SimFile implements DiskFile {
 function gateOf(process: SimProcess, troubles: DiskTroubles): Gate {
   const { world } = process;
   const random: Random = world.random;
-  const heard = <T>(operation: Promise<T>): Promise<T> =>
+  const received = <T>(operation: Promise<T>): Promise<T> =>
     new Promise((resolve, reject) => {
       operation.then(
         (value) => process.after(0, () => resolve(value)),
@@ -161,7 +161,7 @@ function gateOf(process: SimProcess, troubles: DiskTroubles): Gate {
   return {
     isAlive: () => process.isAlive,
     // The page cache changes at once, even if the process never sees the result.
-    quick: (operation) => (process.isAlive ? heard(operation()) : new Promise(() => {})),
+    quick: (operation) => (process.isAlive ? received(operation()) : new Promise(() => {})),
     flush: (operation) =>
       new Promise((resolve, reject) => {
         if (!process.isAlive) return;

@@ -78,13 +78,13 @@ export class SimElections {
   mislead(): void {
     if (this.#line.length === 0 || this.isDown) return;
     const { member } = this.#world.random.pick(this.#line);
-    member.tellLater({ ...this.#viewOf(member), shouldLead: true }, this.delayMs);
+    member.notifyLater({ ...this.#viewOf(member), shouldLead: true }, this.delayMs);
     this.#world.events.after(200, () => this.notifyAll());
   }
 
   notifyAll(): void {
     if (this.isDown) return;
-    for (const { member } of this.#line) member.tellLater(this.#viewOf(member), this.delayMs);
+    for (const { member } of this.#line) member.notifyLater(this.#viewOf(member), this.delayMs);
   }
 
   #viewOf(member: SimElection): ElectionView {
@@ -100,8 +100,8 @@ export class SimElections {
     if (this.isDown) return;
     const { nowMs } = this.#world;
     for (const { member } of [...this.#line]) {
-      if (!member.isSilent) member.heardAtMs = nowMs;
-      else if (nowMs - member.heardAtMs > this.sessionMs) this.leave(member);
+      if (!member.isSilent) member.seenAtMs = nowMs;
+      else if (nowMs - member.seenAtMs > this.sessionMs) this.leave(member);
     }
     for (const member of this.#members) if (!member.isSilent && member.isIn) this.enter(member);
     for (const member of this.#members) if (!member.isThere) this.#members.delete(member);
@@ -112,15 +112,15 @@ export class SimElections {
 
 export class SimElection implements Election {
   readonly candidate: Candidate;
-  heardAtMs = 0;
+  seenAtMs = 0;
   /** Has entered and not left. */
   isIn = false;
   readonly #elections: SimElections;
   readonly #process: SimProcess;
   readonly #listeners: ((view: ElectionView) => void)[] = [];
   #view: ElectionView = { shouldLead: false, leader: undefined, candidates: [], connected: false };
-  #told = 0;
-  #heard = 0;
+  #notified = 0;
+  #received = 0;
 
   constructor(elections: SimElections, process: SimProcess, candidate: Candidate) {
     this.#elections = elections;
@@ -150,7 +150,7 @@ export class SimElection implements Election {
 
   async start(): Promise<void> {
     this.isIn = true;
-    this.heardAtMs = this.#elections.world.nowMs;
+    this.seenAtMs = this.#elections.world.nowMs;
     this.#elections.joined(this);
     if (!this.#elections.isDown) this.#elections.enter(this);
   }
@@ -173,11 +173,11 @@ export class SimElection implements Election {
     this.#elections.leave(this);
   }
 
-  tellLater(view: ElectionView, delayMs: number): void {
-    const number = ++this.#told;
+  notifyLater(view: ElectionView, delayMs: number): void {
+    const number = ++this.#notified;
     this.#process.after(this.#process.world.random.float() * delayMs, () => {
-      if (number < this.#heard) return;
-      this.#heard = number;
+      if (number < this.#received) return;
+      this.#received = number;
       this.#view = view;
       for (const listener of this.#listeners) listener(view);
     });

@@ -200,7 +200,7 @@ class Pair {
   }
 }
 
-type Parcel = { readonly bytes: Uint8Array } | { readonly end: "fin" | "reset" };
+type Packet = { readonly bytes: Uint8Array } | { readonly end: "fin" | "reset" };
 
 class SimConnection implements Connection {
   readonly side: Side;
@@ -213,11 +213,11 @@ class SimConnection implements Connection {
   #onPairClosed: () => void = () => {};
   #onData: ((chunk: Uint8Array) => void) | undefined;
   /** Of our own: sent, and not with the other end's kernel yet. */
-  #underWay: Parcel[] = [];
+  #inFlight: Packet[] = [];
   #underWayBytes = 0;
   #isMoving = false;
   /** Of the other end: arrived, and not taken by the process yet. */
-  #arrived: Parcel[] = [];
+  #arrived: Packet[] = [];
   #isPaused = false;
   #needsDrain = false;
   #hasEnded = false;
@@ -280,7 +280,7 @@ class SimConnection implements Connection {
   destroy(error?: Error): void {
     if (this.#isClosed) return;
     // What was queued is lost, and the other end learns that it was the end.
-    this.#underWay = [];
+    this.#inFlight = [];
     this.#hasEnded = true;
     this.#send({ end: "fin" });
     this.#close(error);
@@ -294,7 +294,7 @@ class SimConnection implements Connection {
   abandon(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
-    this.#underWay = [];
+    this.#inFlight = [];
     // A host without power sends nothing. A peer that keeps sending gets a reset when the host is back.
     if (this.#network.hasPower(this.side.host)) this.#send({ end: "reset" });
     this.#onPairClosed();
@@ -304,22 +304,22 @@ class SimConnection implements Connection {
     this.#move();
   }
 
-  #send(parcel: Parcel): void {
-    this.#underWay.push(parcel);
+  #send(packet: Packet): void {
+    this.#inFlight.push(packet);
     this.#move();
   }
 
   /** One parcel after the other crosses the network. */
   #move(): void {
-    if (this.#isMoving || this.#underWay.length === 0) return;
+    if (this.#isMoving || this.#inFlight.length === 0) return;
     if (!this.#network.passes(this.side.host, this.#to)) return;
     this.#isMoving = true;
     this.#network.world.events.after(this.#network.delay(), () => {
       this.#isMoving = false;
       if (!this.#network.passes(this.side.host, this.#to)) return;
       // All that was written in one turn arrives in one piece.
-      const parcels = this.#underWay.splice(0);
-      for (const parcel of parcels) this.#peer?.arrive(parcel);
+      const packets = this.#inFlight.splice(0);
+      for (const packet of packets) this.#peer?.arrive(packet);
       this.#underWayBytes = 0;
       if (!this.#needsDrain) return;
       this.#needsDrain = false;
@@ -327,13 +327,13 @@ class SimConnection implements Connection {
     });
   }
 
-  arrive(parcel: Parcel): void {
+  arrive(packet: Packet): void {
     if (this.#isClosed) {
       // Of a process that is no more: the kernel answers for it.
-      if ("bytes" in parcel) this.#peer?.answerForTheDead();
+      if ("bytes" in packet) this.#peer?.answerForTheDead();
       return;
     }
-    this.#arrived.push(parcel);
+    this.#arrived.push(packet);
     this.side.process.enter(() => this.#take());
   }
 
@@ -344,11 +344,11 @@ class SimConnection implements Connection {
 
   #take(): void {
     while (!this.#isPaused && !this.#isClosed && this.#onData !== undefined) {
-      const parcel = this.#arrived.shift();
-      if (parcel === undefined) return;
-      if ("bytes" in parcel) {
-        this.#onData(parcel.bytes);
-      } else if (parcel.end === "fin") {
+      const packet = this.#arrived.shift();
+      if (packet === undefined) return;
+      if ("bytes" in packet) {
+        this.#onData(packet.bytes);
+      } else if (packet.end === "fin") {
         this.end();
         this.#close(undefined);
       } else {

@@ -64,11 +64,11 @@ export class SimWorld {
   }
 
   /** Again and again, with random waits of this mean, as long as `goesOn`; never if the mean is infinite. */
-  often(meanMs: number, goesOn: () => boolean, run: () => void): void {
+  often(meanMs: number, shouldContinue: () => boolean, run: () => void): void {
     if (meanMs === Number.POSITIVE_INFINITY) return;
     const next = (): void => {
       this.events.after(-meanMs * Math.log(1 - this.random.float()), () => {
-        if (!goesOn()) return;
+        if (!shouldContinue()) return;
         run();
         next();
       });

@@ -38,7 +38,7 @@ type Place = {
   readonly sizeBytes: number | undefined;
 };
 
-type Signpost = { readonly url: string; readonly keptMs: number; readonly sizeBytes?: number };
+type Redirect = { readonly url: string; readonly keptMs: number; readonly sizeBytes?: number };
 
 export type HubContentsDependencies = {
   readonly client: HubClient;
@@ -112,8 +112,8 @@ export class HubContents {
   async signpost(file: HubFile, etag: string, signal: AbortSignal | undefined): Promise<string> {
     const { url, sizeBytes, untilMs } = await this.#checkedPlace(file, etag, signal);
     const keptMs = Math.max(0, Math.floor(untilMs - this.#deps.clock.monotonicMs()));
-    const signpost: Signpost = { url: url.href, keptMs, ...defined({ sizeBytes }) };
-    return JSON.stringify(signpost);
+    const redirect: Redirect = { url: url.href, keptMs, ...defined({ sizeBytes }) };
+    return JSON.stringify(redirect);
   }
 
   /** Checks that the Hub's file endpoint, not just its tree listing, reports this etag and serves the first byte. */
@@ -231,7 +231,7 @@ export class HubContents {
       if (isHeadpondError(error, "overloaded")) throw error;
     }
     if (text === undefined) return undefined;
-    const { url, keptMs, sizeBytes } = JSON.parse(text) as Signpost;
+    const { url, keptMs, sizeBytes } = JSON.parse(text) as Redirect;
     const place = {
       url: client.target(new URL(client.endpoint), url),
       untilMs: clock.monotonicMs() + keptMs,

@@ -109,11 +109,11 @@ async function readPiece(
     share.want();
     await share.slots.run({ priority, signal }, async () => {
       const endEgress = await egress.begin({ ...movement, bytes: length });
-      const { pace, ...budget } = share.budget(priority, signal);
+      const { limitRate, ...budget } = share.budget(priority, signal);
       const onChunk = ({ length: bytes }: Uint8Array): Promise<void> | undefined => {
         egress.moved({ ...movement, bytes });
         onBytes(bytes);
-        return pace(bytes);
+        return limitRate(bytes);
       };
       const onUnused = (bytes: number): void => egress.moved({ ...movement, bytes });
       try {

@@ -32,7 +32,7 @@ function describe(inode: number, sizeBytes: number): FileDescriptor {
 }
 
 /** As files of `workers://` are. */
-function nowhereElse(inode: number, sizeBytes: number): FileDescriptor {
+function workerStorageFile(inode: number, sizeBytes: number): FileDescriptor {
   const file = describe(inode, sizeBytes);
   const value = digestHex("sha256", contentOf(file));
   return { ...file, etag: value, digest: { algorithm: "sha256", value }, pinned: true };
@@ -92,10 +92,10 @@ function bind(cache: BlockCache, clusterId: ClusterId, known: ReadonlyMap<string
 const large = 3 * blockSizeBytes + 77;
 const small = 900;
 
-const known = [describe(1, large), describe(2, small), nowhereElse(3, large)];
+const known = [describe(1, large), describe(2, small), workerStorageFile(3, large)];
 /** Made after the backup: the restored masters know nothing of the first two, and mean another content by the ids of the others. */
 const later = [describe(11, large), describe(12, small), describe(13, large), describe(14, small)];
-const alone = [nowhereElse(21, large), nowhereElse(22, small)];
+const alone = [workerStorageFile(21, large), workerStorageFile(22, small)];
 const reused = later.slice(2).map((file) => ({ ...file, etag: '"other"' }));
 const remembered = new Map([...known, ...reused].map((file) => [file.id, file]));
 
@@ -203,7 +203,7 @@ test("a cache directory that was offline restores no content whose id has change
       const disk = new MemoryDisk();
       const before = await open(disk, ["/b"]);
       await before.cache.bindCluster(first, askNobody);
-      const old = isAlone ? nowhereElse(13, sizeBytes) : describe(13, sizeBytes);
+      const old = isAlone ? workerStorageFile(13, sizeBytes) : describe(13, sizeBytes);
       await store(before.cache, old);
       await before.cache.close();
       const without = await open(disk, ["/a"]);
@@ -237,7 +237,10 @@ test("a file is set aside whatever its name has become", async () => {
   const disk = new MemoryDisk();
   const { cache } = await open(disk);
   await cache.bindCluster(first, askNobody);
-  const named = (inode: number, path: string): FileDescriptor => ({ ...nowhereElse(inode, large), path: path as Path });
+  const named = (inode: number, path: string): FileDescriptor => ({
+    ...workerStorageFile(inode, large),
+    path: path as Path,
+  });
   // It was a file, and then a folder; and one that came twice.
   const files = [named(1, "/runs/latest"), named(2, "/runs/latest/model"), named(3, "/runs/latest")];
   for (const file of files) await store(cache, file);
@@ -277,7 +280,7 @@ test("a disk that fails meanwhile does not keep the others out of the restored c
     const memory = new MemoryDisk();
     for (const [path, file] of [
       ["/a", describe(1, large)],
-      ["/b", nowhereElse(2, large)],
+      ["/b", workerStorageFile(2, large)],
     ] as const) {
       const { cache } = await open(memory, [path]);
       await cache.bindCluster(first, askNobody);

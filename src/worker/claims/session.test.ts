@@ -27,7 +27,7 @@ test("a claimant does not ask a participant for its claim, wherever that one sta
     clock,
     logger: silentLogger,
     limits: claimSessionLimits,
-    underWay: () => [],
+    inFlight: () => [],
     start: () => {},
     isStarted: () => true,
     ask: async () => ({

@@ -45,7 +45,7 @@ export const claimSessionLimits: ClaimSessionLimits = {
   giveUpMs: 45_000,
 };
 
-type UnderWay = { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean };
+type InFlight = { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean };
 
 /** The scheduler's side of a session. */
 export type SessionUser = {
@@ -62,7 +62,7 @@ export type ClaimSessionDependencies = Partial<SessionUser> & {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly limits: ClaimSessionLimits;
-  readonly underWay: () => readonly UnderWay[];
+  readonly inFlight: () => readonly InFlight[];
   /** Starts fetching these blocks in sequence. */
   readonly start: (blocks: readonly BlockIndex[]) => void;
   readonly isStarted: (block: BlockIndex) => boolean;
@@ -212,7 +212,7 @@ export class ClaimSession {
 
   /** One of this worker's claims has arrived. In the middle of a run, the next regular report suffices. */
   fetched(block: BlockIndex): void {
-    if (!this.view.goesOn(block)) this.reportNow();
+    if (!this.view.continuesRun(block)) this.reportNow();
   }
 
   /** Reports at once: the coordinator has something to decide. */
@@ -336,9 +336,9 @@ export class ClaimSession {
   }
 
   #request(skipped: readonly WorkerId[], waitMs: number): ClaimRequest {
-    const { file, members, underWay } = this.#deps;
-    const underWayNow = underWay();
-    const reading = new Set(underWayNow.filter(({ fromOrigin }) => fromOrigin).map(({ block }) => block));
+    const { file, members, inFlight } = this.#deps;
+    const inFlightNow = inFlight();
+    const reading = new Set(inFlightNow.filter(({ fromOrigin }) => fromOrigin).map(({ block }) => block));
     // What is ours may be read at any moment from now on.
     if (!this.#leaving) for (const block of this.#own()) reading.add(block);
     for (const block of this.#failed) reading.delete(block);
@@ -357,7 +357,7 @@ export class ClaimSession {
       reading: [...reading].slice(0, listedMax),
       // An answer of the coordinator that is asked now has not come yet: it may be another one than before.
       ...(this.#told === this.#coordinators ? {} : { peers: [...this.view.participants] }),
-      arriving: underWayNow
+      arriving: inFlightNow
         .filter(({ bytes }) => bytes > 0)
         .slice(0, listedMax)
         .map(({ block, bytes }) => [block, bytes]),

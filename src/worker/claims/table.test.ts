@@ -389,14 +389,14 @@ test("a report that the network delayed makes no worker slow, but one that was m
   for (const isHeldUp of [true, false]) {
     const claims = table();
     // Five blocks a second; between 1 and 2 s nothing is heard of b.
-    const tell = (worker: WorkerId, gotMs: number, madeMs: number, nowMs: number): void => {
+    const reportAt = (worker: WorkerId, gotMs: number, madeMs: number, nowMs: number): void => {
       const have = Array.from({ length: Math.floor(gotMs / 200) }, (_, i) => i);
       claims.report(report(worker, have, { madeMs }), nowMs);
     };
     for (let nowMs = 0; nowMs <= 2000; nowMs += 100) {
-      for (const worker of [a, b, c]) if (worker !== b || nowMs <= 1000) tell(worker, nowMs, nowMs, nowMs);
+      for (const worker of [a, b, c]) if (worker !== b || nowMs <= 1000) reportAt(worker, nowMs, nowMs, nowMs);
     }
-    tell(b, 1100, isHeldUp ? 1100 : 2000, 2000);
+    reportAt(b, 1100, isHeldUp ? 1100 : 2000, 2000);
     assert.deepEqual(claims.plan.ring, isHeldUp ? [a, b, c] : [a, c]);
   }
 });

@@ -76,7 +76,7 @@ export class ClaimView {
   }
 
   /** Whether the block behind this one is of the same run of ours, and not here yet. */
-  goesOn(block: number): boolean {
+  continuesRun(block: number): boolean {
     return this.#runBlocks > 1 && this.#own.has(block + 1);
   }
 
@@ -85,8 +85,8 @@ export class ClaimView {
     let run: number[] = [];
     for (const block of blocks) {
       const last = run.at(-1);
-      const goesOn = last === undefined || (block === last + 1 && this.claimant(block) === this.claimant(last));
-      if (!goesOn || run.length >= Math.max(lengthMin, this.#runBlocks)) {
+      const continuesRun = last === undefined || (block === last + 1 && this.claimant(block) === this.claimant(last));
+      if (!continuesRun || run.length >= Math.max(lengthMin, this.#runBlocks)) {
         yield run;
         run = [];
       }

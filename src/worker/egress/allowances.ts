@@ -203,8 +203,8 @@ export class Allowances {
       const accounts = this.#of(file, from, self);
       const nowMs = clock.monotonicMs();
       const short = accounts.filter((account) => this.#freeOf(account) < this.#amount(account, from, bytes));
-      const goesOn = priority() === readerPriority && short.every(({ budget }) => budget.readers === "continue");
-      if (short.length === 0 || goesOn) return this.#reserve(accounts, read, from, bytes);
+      const mayOverdraw = priority() === readerPriority && short.every(({ budget }) => budget.readers === "continue");
+      if (short.length === 0 || mayOverdraw) return this.#reserve(accounts, read, from, bytes);
       for (const { budget, refusal } of short) {
         if (refusal !== undefined && nowMs - refusal.atMs < limits.refusedMs)
           throw overBudget(budget.name, refusal.message);

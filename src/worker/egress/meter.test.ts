@@ -95,9 +95,9 @@ test("a report has the transfers at the prices of their time, and does not chang
   });
   meter.moved({ file, from: store, store: true, bytes: 3 });
   assert.deepEqual(await meter.report(), report);
-  meter.told({ sequence: 1 });
+  meter.acknowledge({ sequence: 1 });
   assert.equal(bytesIn(await meter.report()), 3);
-  meter.told({ sequence: 2 });
+  meter.acknowledge({ sequence: 2 });
   assert.equal(await meter.report(), undefined);
   assert.equal(meter.hasUpdate, false);
 });
@@ -138,7 +138,7 @@ test("a killed process loses nothing of its count, and adds little", async (t) =
         // The answer of the masters may be lost.
         if (report === undefined || random.chance(0.5)) continue;
         reports.set(report.sequence, bytesIn(report));
-        meter.told(report);
+        meter.acknowledge(report);
       }
       // What is in the page cache stays.
       await mortal.kill();
@@ -147,7 +147,7 @@ test("a killed process loses nothing of its count, and adds little", async (t) =
     for (let report = await meter.report(); report !== undefined; report = await meter.report()) {
       assert.equal(report.meter, "life-0");
       reports.set(report.sequence, bytesIn(report));
-      meter.told(report);
+      meter.acknowledge(report);
     }
     const reported = [...reports.values()].reduce((sum, bytes) => sum + bytes, 0);
     assert.ok(reported >= counted, `${counted - reported} bytes are missing`);
@@ -169,7 +169,7 @@ test("bytes that a killed process had requested count as transferred, but not th
   meter.moved({ ...movement, bytes: 10 * MiB, read: killed });
   const first = await meter.report();
   assert.equal(bytesIn(first), 11 * MiB, "a living one counts what has come");
-  meter.told({ sequence: 1 });
+  meter.acknowledge({ sequence: 1 });
   meter.moved({ ...movement, bytes: 5 * MiB, read: killed });
   const { meter: next } = await Life.begin(disk);
   const leftBytes = bytesIn(await next.report()) - 30 * MiB;

@@ -254,7 +254,7 @@ export class EgressMeter {
   }
 
   /** The masters have acknowledged the report. */
-  told({ sequence }: Pick<EgressReport, "sequence">): void {
+  acknowledge({ sequence }: Pick<EgressReport, "sequence">): void {
     if (this.#closed?.sequence !== sequence) return;
     this.#closed = undefined;
     void this.#write();

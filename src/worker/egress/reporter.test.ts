@@ -51,7 +51,7 @@ test("reports go at the masters' interval, however many files end, and at once w
   });
   for (let i = 0; i < 200; i++) {
     await clock.sleep(50);
-    reporter.hurry();
+    reporter.reportNow();
   }
   assert.equal(toldMs.length, 3);
   await clock.sleep(1000);

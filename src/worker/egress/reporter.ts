@@ -55,7 +55,7 @@ export class EgressReporter {
   readonly #closing = new AbortController();
   readonly #loop: Promise<void>;
   #wake = new AbortController();
-  #hurry = new AbortController();
+  #reportNow = new AbortController();
   #demand = new AbortController();
 
   constructor(options: EgressReporterOptions) {
@@ -72,23 +72,23 @@ export class EgressReporter {
    * A load has ended, and its cost may be queried. Reports as soon as the masters allow, since thousands of workers may
    * finish together.
    */
-  hurry(): void {
-    this.#hurry.abort();
+  reportNow(): void {
+    this.#reportNow.abort();
     this.noteUpdate();
   }
 
   /** A read waits for an allowance. */
   demand(): void {
     this.#demand.abort();
-    this.hurry();
+    this.reportNow();
   }
 
   /** Tries one last report; what is not accepted in time is sent after the next start. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("cancelled", "the worker is stopping"));
-    const told = new AbortController();
-    const end = this.#loop.then(() => this.#report()).finally(() => told.abort());
-    await Promise.race([end, this.#sleep(this.#options.limits.closeMs, told.signal)]);
+    const reported = new AbortController();
+    const end = this.#loop.then(() => this.#report()).finally(() => reported.abort());
+    await Promise.race([end, this.#sleep(this.#options.limits.closeMs, reported.signal)]);
   }
 
   async #run(signal: AbortSignal): Promise<void> {
@@ -101,11 +101,11 @@ export class EgressReporter {
       }
       await this.#sleep(gatherMs, signal);
       if (signal.aborted) return;
-      this.#hurry = new AbortController();
+      this.#reportNow = new AbortController();
       this.#demand = new AbortController();
       const nextMs = await this.#report();
       await this.#sleep(nextMs, signal, this.#demand.signal);
-      await this.#sleep(Math.max(0, everyMs - nextMs), signal, this.#hurry.signal);
+      await this.#sleep(Math.max(0, everyMs - nextMs), signal, this.#reportNow.signal);
     }
   }
 
@@ -124,7 +124,7 @@ export class EgressReporter {
       const { clusterMs, nextMs = 0, allowances = [] } = await send({ meter: meter.name, ...update });
       meter.learnTime(clusterMs);
       this.#options.allowances.learnTime(clusterMs);
-      if (report !== undefined) meter.told(report);
+      if (report !== undefined) meter.acknowledge(report);
       this.#options.allowances.allowed(allowances);
       return nextMs;
     } catch (error) {

@@ -41,7 +41,7 @@ export type BlockDecode = {
   /** Counts bytes on the wire as they arrive, and those of the HTTP framing at the end. */
   readonly onWireBytes: (bytes: number) => void;
   /** Called with the wire bytes of each frame. A returned promise pauses the transfer. */
-  readonly pace: (bytes: number) => Promise<void> | undefined;
+  readonly limitRate: (bytes: number) => Promise<void> | undefined;
   /** Called before `decode` settles, if fewer bytes crossed the wire than were delivered. */
   readonly onSaved: (bytes: number) => void;
 };
@@ -72,7 +72,7 @@ export class BlockDecoder {
     response: Pick<HttpClientResponse, "readInto" | "framingBytes">,
     order: BlockDecode,
   ): Promise<Uint8Array> {
-    const { lengthBytes, onChunk, pace } = order;
+    const { lengthBytes, onChunk, limitRate } = order;
     const buffer = Buffer.allocUnsafe(Math.max(frameHeadBytes, Math.min(frameBytesMax, lengthBytes)));
     let wireBytes = 0;
     let plainBytes = 0;
@@ -102,7 +102,7 @@ export class BlockDecoder {
         if (head.kind === "planes" || head.kind === "delta") await this.#expand(head.kind, head, buffer, order.bases);
         plainBytes += head.plainBytes;
         if (head.plainBytes > 0) await onChunk(buffer.subarray(0, head.plainBytes));
-        await pace(frameHeadBytes + head.payloadBytes);
+        await limitRate(frameHeadBytes + head.payloadBytes);
       }
     } finally {
       this.#deps.onReceived(wireBytes, plainBytes);

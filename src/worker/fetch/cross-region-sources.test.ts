@@ -57,8 +57,8 @@ test("a region that holds the block comes before the under store if it costs no 
   const { of } = sources(links, { holders: ["gcp/c", "aws/b"] });
   assert.deepEqual(await of(0), ["aws/b", "gcp/c", "origin"]);
   assert.deepEqual(await of(5), ["origin"], "nobody holds that one");
-  const dear = [between("store/s", "*", 0.05), between("*", "*", 0.09)];
-  assert.deepEqual(await sources(dear, { holders: ["aws/b"] }).of(0), ["origin"]);
+  const expensive = [between("store/s", "*", 0.05), between("*", "*", 0.09)];
+  assert.deepEqual(await sources(expensive, { holders: ["aws/b"] }).of(0), ["origin"]);
 });
 
 test("regions that load together are all fallbacks for the under store", async () => {

@@ -124,7 +124,7 @@ async function* inRounds(entry: Entry, sources: readonly OutsideSource[]): Plan 
     const nowMs = clock.monotonicMs();
     if (fill.filledBytes > filledBytes) lastProgressMs = nowMs;
     // This region may be the one that is cut off. A reader gets the error; a load keeps waiting.
-    const isRegionAway = sources.some(({ from }) => from !== "origin" && outsideThroughput.isPassedOver(from, nowMs));
+    const isRegionAway = sources.some(({ from }) => from !== "origin" && outsideThroughput.isSkipped(from, nowMs));
     const mayPass = !isFinal(failure) && (isRegionAway || originFailuresOf(failure) === 0);
     if (fill.priority === readerPriority || !mayPass || nowMs - lastProgressMs >= loadTimeoutMs) throw failure;
     run.yieldResources();
@@ -134,13 +134,13 @@ async function* inRounds(entry: Entry, sources: readonly OutsideSource[]): Plan 
 
 /** Names each source once. If all fail, returns the under store's error: a miss in another region says nothing. */
 async function* fromEach(entry: Entry, sources: readonly OutsideSource[]): Plan<HeadpondError | undefined> {
-  const { fill, clock, outsideThroughput: pace, logger } = entry;
+  const { fill, clock, outsideThroughput: throughput, logger } = entry;
   const { file, block } = fill;
   const { awayMs, slowMs } = outsideFetchLimits;
   const nowMs = clock.monotonicMs();
-  const isPassedOver = ({ from }: OutsideSource): boolean => pace.isPassedOver(from, nowMs);
+  const isSkipped = ({ from }: OutsideSource): boolean => throughput.isSkipped(from, nowMs);
   let originFailure: HeadpondError | undefined;
-  for (const { from, holders } of [...sources.filter((one) => !isPassedOver(one)), ...sources.filter(isPassedOver)]) {
+  for (const { from, holders } of [...sources.filter((one) => !isSkipped(one)), ...sources.filter(isSkipped)]) {
     // After a final error of the under store, only a cached copy can help.
     if (originFailure !== undefined && isFinal(originFailure) && holders.length === 0) continue;
     // A holder does not wait, so it cannot form a cycle.
@@ -154,12 +154,12 @@ async function* fromEach(entry: Entry, sources: readonly OutsideSource[]): Plan<
       watch.stop();
     }
     if (failure === undefined) {
-      pace.record(from, watch.bytesPerMs());
+      throughput.record(from, watch.bytesPerMs());
       return undefined;
     }
     entry.signal.throwIfAborted();
     const isAway = awayCodes.has(failure.code) && !(from === "origin" && isFinal(failure));
-    if (failure === slow || isAway) pace.passOver(from, clock.monotonicMs() + (isAway ? awayMs : slowMs));
+    if (failure === slow || isAway) throughput.skip(from, clock.monotonicMs() + (isAway ? awayMs : slowMs));
     if (from === "origin") originFailure = failure;
     logger.debug("a block comes from the next source", { id: file.id, block, from, error: failure.message });
   }
@@ -173,7 +173,7 @@ function isFinal(error: HeadpondError): boolean {
 
 /** Names the region's holders, or else its owners and the workers that they redirect to. Returns the failure. */
 async function* fromRegion(
-  { run, fill, members, clock, outside, outsideThroughput: pace, signal: budgetSignal }: Entry,
+  { run, fill, members, clock, outside, outsideThroughput: throughput, signal: budgetSignal }: Entry,
   domain: PriceLocation,
   holders: readonly WorkerId[],
   signal: AbortSignal,
@@ -185,9 +185,9 @@ async function* fromRegion(
   let lastFailure: HeadpondError | undefined;
   let lastProgressMs = clock.monotonicMs();
   // Other fetches may find out first that the region is away.
-  const wasAway = pace.isPassedOver(domain, lastProgressMs);
+  const wasAway = throughput.isSkipped(domain, lastProgressMs);
   while (failed.size < workersMax && clock.monotonicMs() - lastProgressMs < timeoutMs) {
-    if (!wasAway && pace.isPassedOver(domain, clock.monotonicMs())) break;
+    if (!wasAway && throughput.isSkipped(domain, clock.monotonicMs())) break;
     const known = holders.length > 0 ? holders : members.orderIn(domain, file.id, block);
     const isRedirected = upstream !== undefined;
     const worker = upstream ?? known.find((one) => !failed.has(one) && !members.isSuspected(one));

@@ -304,7 +304,7 @@ export class Fetcher {
   }
 
   /** Whether this worker's claim is being fetched. If so, ends its waits: other workers wait for the block. */
-  isClaimUnderWay(file: CachedFile, block: BlockIndex): boolean {
+  isClaimInFlight(file: CachedFile, block: BlockIndex): boolean {
     const fill = this.#fills.get(warmKey(file, block));
     if (fill?.file !== file) return false;
     if (this.#deferred.get(fill)?.isOwn === false) this.#resumeAlone(fill);
@@ -313,7 +313,7 @@ export class Fetcher {
   }
 
   /** How far the blocks of a file are that are on their way in, or to the disk, and which of them come from the under store. */
-  underWay(file: CachedFile): { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean }[] {
+  inFlight(file: CachedFile): { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean }[] {
     const fills = [...this.#fills.values()].filter(
       (fill) => fill.file === file && (fill.phase === "filling" || fill.phase === "verified"),
     );
@@ -387,7 +387,7 @@ export class Fetcher {
     });
     run.stalledPeer = stalledPeer;
     try {
-      await this.#groups.underWay(run.current.fill.file);
+      await this.#groups.inFlight(run.current.fill.file);
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
       if (isLocal && (await this.#local.read(run.current))) this.#finish(run.current, undefined);
       else await fetchRun(run, this.#loop);

@@ -55,7 +55,7 @@ const block = 0 as BlockIndex;
 
 export class GroupFetch {
   readonly #deps: GroupFetchDependencies;
-  readonly #underWay = new Map<CachedFile, Promise<void>>();
+  readonly #inFlight = new Map<CachedFile, Promise<void>>();
   /** Those of them that come from other egress domains. */
   readonly #fromElsewhere = new Set<CachedFile>();
 
@@ -64,8 +64,8 @@ export class GroupFetch {
   }
 
   /** Settles when the file is here, or will not come this way; undefined: it is in no group. Never rejects. */
-  underWay(file: CachedFile): Promise<void> | undefined {
-    return this.#underWay.has(file) ? this.#settled([file]) : undefined;
+  inFlight(file: CachedFile): Promise<void> | undefined {
+    return this.#inFlight.has(file) ? this.#settled([file]) : undefined;
   }
 
   /** As many of the files as come this way are in the cache, durable, when it resolves. Never rejects. */
@@ -102,14 +102,14 @@ export class GroupFetch {
   #missing(files: readonly CachedFile[]): CachedFile[] {
     const { comesAlone } = this.#deps;
     return files.filter(
-      (file) => file.isSmall && !file.has(block) && !file.isStale && !this.#underWay.has(file) && !comesAlone(file),
+      (file) => file.isSmall && !file.has(block) && !file.isStale && !this.#inFlight.has(file) && !comesAlone(file),
     );
   }
 
   async #settled(files: readonly CachedFile[], isElsewhere = false): Promise<void> {
     for (;;) {
       const awaited = files.filter((file) => !isElsewhere || !this.#fromElsewhere.has(file));
-      const works = new Set(awaited.flatMap((file) => this.#underWay.get(file) ?? []));
+      const works = new Set(awaited.flatMap((file) => this.#inFlight.get(file) ?? []));
       if (works.size === 0) return;
       await Promise.all(works);
     }
@@ -129,11 +129,11 @@ export class GroupFetch {
       .finally(() => {
         for (const file of files) {
           // Another domain may have been asked for some of them.
-          if (this.#underWay.get(file) === work) this.#underWay.delete(file);
+          if (this.#inFlight.get(file) === work) this.#inFlight.delete(file);
           file.unprotect();
         }
       });
-    for (const file of files) this.#underWay.set(file, work);
+    for (const file of files) this.#inFlight.set(file, work);
   }
 
   /**

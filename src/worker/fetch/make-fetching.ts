@@ -28,7 +28,7 @@ export function makeFetching(
   { claims, crcs, onFailure }: Users,
 ) {
   const { clock, logger, limits, threads, links, prices } = context;
-  const { members, peers, pace, holders } = peering;
+  const { members, peers, throughput, holders } = peering;
   const { stores, egress, allowances } = origin;
   const buffers = makeBuffers(context);
   const domains = new LoadingDomains(() => clock.monotonicMs());
@@ -61,7 +61,7 @@ export function makeFetching(
     limits: limits.fetcher,
     holders,
     claims,
-    pace,
+    throughput,
     origin: { ...originDependencies(context, origin, onFailure), beginEncoded },
     holdersOf: (ids) => links.holders(ids),
     events: fetchEvents(context, origin),

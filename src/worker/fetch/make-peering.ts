@@ -7,7 +7,7 @@ import { peerBandwidth } from "../peers/bandwidth.ts";
 import { Holders } from "../peers/holders.ts";
 import { Members } from "../peers/members.ts";
 import { PlainBlocks } from "../peers/plain-blocks.ts";
-import { Pace } from "../peers/throughput-monitor.ts";
+import { ThroughputMonitor } from "../peers/throughput-monitor.ts";
 import { PeerClient } from "./peer-client.ts";
 
 export type PeeringParts = ReturnType<typeof makePeering>;
@@ -26,7 +26,13 @@ export function makePeering(context: WorkerContext) {
       ? new PlainBlocks({ clock, place, members, control, plain: new HttpClient({ clock, threads, limits: many }) })
       : undefined;
   const peers = new PeerClient({ http: bulk, control, plain: plainBlocks, clock, limits: limits.peer, onBytes });
-  const pace = new Pace({ clock, random, members, peers, receivedBytes: () => metrics.receivedBytes });
+  const throughput = new ThroughputMonitor({
+    clock,
+    random,
+    members,
+    peers,
+    receivedBytes: () => metrics.receivedBytes,
+  });
   const holders = new Holders({
     self: id,
     members,
@@ -46,7 +52,7 @@ export function makePeering(context: WorkerContext) {
     bulk,
     control,
     peers,
-    pace,
+    throughput,
     holders,
     plainBlocks,
     bandwidth: peerBandwidth(clock, context.peerRate),

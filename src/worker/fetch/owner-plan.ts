@@ -14,7 +14,7 @@ import { isStoreSilent } from "../origin/source.ts";
 import { type BlockChains, upstreamOf } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
 import { chooseSource } from "../peers/source-choice.ts";
-import type { Pace } from "../peers/throughput-monitor.ts";
+import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
 import { watchAttempt } from "../progress-watchdog.ts";
 import { type EntryPlanDependencies, entryPlan } from "./entry-plan.ts";
 import type { PendingRun, PlannedFill, RunBlock } from "./pending-run.ts";
@@ -36,7 +36,7 @@ export type OwnerPlanDependencies = EntryPlanDependencies & {
   readonly claims: { elsewhere(file: CachedFile): Promise<ClaimSession | undefined> };
   /** Peers are not trusted for this file, because its digest did not match. */
   readonly isOriginOnly: (file: CachedFile) => boolean;
-  readonly pace: Pick<Pace, "isSlow">;
+  readonly throughput: Pick<ThroughputMonitor, "isSlow">;
   readonly chains: Pick<BlockChains, "fetchedBy">;
   readonly limits: { readonly sourcesMax: number; readonly listWaitMs: number; readonly claimWaitMs: number };
 };
@@ -48,7 +48,7 @@ export function defersToNext({ file, block, isForPeer }: OwnedFill, members: Mem
 
 /** `signal` ends the wait for an owner; this worker's own origin read continues. */
 export async function* ownerPlan(run: OwnedRun, deps: OwnerPlanDependencies, signal: AbortSignal): Plan {
-  const { members, limits, isOriginOnly, pace, chains, logger } = deps;
+  const { members, limits, isOriginOnly, throughput, chains, logger } = deps;
   const { fill } = run.current;
   const { file, block } = fill;
   const failed = new Set<WorkerId>();
@@ -69,7 +69,7 @@ export async function* ownerPlan(run: OwnedRun, deps: OwnerPlanDependencies, sig
       if (choice.kind === "peer") return yield* fromOwner(run, deps, { ...choice, signal });
       const other = isOriginOnly(file) ? undefined : chains.fetchedBy(file.id, block);
       if (other !== undefined && !failed.has(other) && (yield* fromSuccessor(other, deps))) return;
-      return yield* asOwner(run, deps, failed, !choice.firstOwner || pace.isSlow);
+      return yield* asOwner(run, deps, failed, !choice.firstOwner || throughput.isSlow);
     } catch (thrown) {
       const failure = toHeadpondError(thrown);
       if (choice.kind === "peer" && signal.aborted) throw failure;

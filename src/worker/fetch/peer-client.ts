@@ -44,7 +44,7 @@ import {
   type RelayRequest,
 } from "../claims/wire.ts";
 import type { Fill } from "../fill/fill.ts";
-import type { Life } from "../peers/liveness.ts";
+import type { ProbeResult } from "../peers/liveness.ts";
 import type { PlainBlocks } from "../peers/plain-blocks.ts";
 import type { OwnThroughput } from "../peers/throughput-monitor.ts";
 import type { PeerSource } from "./source.ts";
@@ -331,7 +331,7 @@ export class PeerClient {
   }
 
   /** How fast blocks come in there; undefined: no answer, or nothing was waited for. */
-  async pace(address: string): Promise<OwnThroughput | undefined> {
+  async throughputOf(address: string): Promise<OwnThroughput | undefined> {
     try {
       const response = await this.#control.request(this.#alive(address));
       await response.bytes(4096);
@@ -393,7 +393,7 @@ export class PeerClient {
   }
 
   /** The same, and if it does not answer, whether its system takes a connection for it: what is refused is gone. */
-  async life(address: string): Promise<Life> {
+  async probe(address: string): Promise<ProbeResult> {
     if (await this.isAlive(address)) return "answers";
     const { hostname, port } = new URL(`http://${address}`);
     const origin = { secure: false, host: hostname.replace(/^\[|\]$/g, ""), port: Number(port) };

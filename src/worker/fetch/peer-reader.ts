@@ -15,7 +15,7 @@ import { type OnBlock, Run } from "../fill/run.ts";
 import { beginEgress, type EgressDependencies, enterBudget } from "../origin/reader.ts";
 import type { PeerBandwidth } from "../peers/bandwidth.ts";
 import type { Members } from "../peers/members.ts";
-import type { Pace } from "../peers/throughput-monitor.ts";
+import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
 import type { BlockResponse, PeerClient } from "./peer-client.ts";
 import type { PeerSource } from "./source.ts";
 
@@ -34,7 +34,7 @@ export type PeerReaderDependencies = EgressDependencies & {
   readonly logger: Logger;
   readonly members: Members;
   readonly peers: PeerClient;
-  readonly pace: Pace;
+  readonly throughput: ThroughputMonitor;
   readonly bandwidth: PeerBandwidth;
   readonly encodedReads: EncodedReads;
   readonly events: {
@@ -118,14 +118,14 @@ export class PeerReader {
   async #receive(run: Run, blocks: BlockResponse, worker: WorkerId, encoded: EncodedRead | undefined): Promise<void> {
     const { response, checksums, signal, onBytes } = blocks;
     const { events, logger, bandwidth, members, peers } = this.#deps;
-    const pace = (bytes: number): Promise<void> | undefined => {
+    const limitRate = (bytes: number): Promise<void> | undefined => {
       const paced = bandwidth.receiving.take(bytes, () => run.priority, signal);
       if (paced !== undefined) run.awaitsResources = true;
       return paced?.finally(() => (run.awaitsResources = false));
     };
     const outcome = await (encoded !== undefined && response.headers[encodingHeader] === encodingName
       ? run.readFrom(false, ({ length, append }) =>
-          encoded.decode(response, { lengthBytes: length, onChunk: append, onWireBytes: onBytes, pace }),
+          encoded.decode(response, { lengthBytes: length, onChunk: append, onWireBytes: onBytes, limitRate }),
         )
       : run.receive(response, {
           checksums,
@@ -134,7 +134,7 @@ export class PeerReader {
           signal,
           onBytes: (bytes) => {
             onBytes(bytes);
-            return pace(bytes);
+            return limitRate(bytes);
           },
         }));
     if (outcome === "complete") return;
@@ -157,7 +157,7 @@ export class PeerReader {
     encoded: EncodedRead | undefined,
     receive: (response: BlockResponse) => Promise<void>,
   ): Promise<void> {
-    const { members, peers, pace, egress, clock } = this.#deps;
+    const { members, peers, throughput, egress, clock } = this.#deps;
     const { worker, elsewhere } = source;
     const [first] = fills as readonly [Fill];
     const { signal: closing } = this.#capacity;
@@ -167,14 +167,14 @@ export class PeerReader {
       egress.moved({ file: first.file.descriptor, from: elsewhere.domain, store: false, bytes, read: first });
     };
     for (const fill of fills) fill.asking = worker;
-    const endWait = pace.wait(first.file.id);
+    const endWait = throughput.wait(first.file.id);
     try {
       const request = {
         ...source,
         address,
         workersVersion: members.version,
         by: members.self,
-        isSlow: pace.isSlow,
+        isSlow: throughput.isSlow,
         bases: encoded?.bases.map(({ id }) => id),
         isWatched: source.claimant !== undefined && source.claimant !== worker,
         ...(elsewhere === undefined ? {} : { waiting: elsewhere.waiting, together: elsewhere.together, onBytes }),

@@ -87,7 +87,7 @@ async function fetched(given: Case) {
       signal,
       logger: silentLogger,
       limits: fetcherLimits,
-      pace: { isSlow: false },
+      throughput: { isSlow: false },
     },
     claims: { of: () => session, elsewhere: async () => undefined },
     holders: { find: async () => ids(...(given.holders ?? [])), areSilent: async () => false },
@@ -122,7 +122,7 @@ async function fetched(given: Case) {
   });
   const ended = fetching.catch((error: unknown) => error);
   await clock.advance(3000);
-  const isEastAway = outsideThroughput.isPassedOver(east, clock.monotonicMs());
+  const isEastAway = outsideThroughput.isSkipped(east, clock.monotonicMs());
   return { attempts, deferred, returned, isEastAway, error: await ended };
 }
 

@@ -116,7 +116,7 @@ export class ModelTrees {
 
   /** Removes everything that this class created, and nothing else, so that no stale link keeps a file on disk. */
   async clear(): Promise<void> {
-    if ((await this.#links.look(this.#records)) === undefined) return;
+    if ((await this.#links.lstat(this.#records)) === undefined) return;
     await this.recover({ get: () => undefined });
     await this.keepParts([]);
     for (const name of [".new", ".trees", versionsDirectory, hubCacheDirectory, ".parts", ""]) {
@@ -151,7 +151,7 @@ export class ModelTrees {
       };
       await Promise.all(Array.from({ length: parallelMax }, run));
       await this.#writeRecord(record);
-      if (isInPlace && (await this.#links.look(path))?.kind === "directory")
+      if (isInPlace && (await this.#links.lstat(path))?.kind === "directory")
         await this.#moveFiles(record, staged, path);
       else {
         await this.#disk.removeTree(path);
@@ -228,12 +228,12 @@ export class ModelTrees {
   async isPointed(name: string, tree: TreeName): Promise<boolean> {
     const target = await this.#links.target(`${this.path}/${name}`);
     if (target?.endsWith(versionPath(tree)) !== true) return false;
-    return (await this.#links.look(refPath(this.#hubDirectory(name), refOfLink(name).ref))) !== undefined;
+    return (await this.#links.lstat(refPath(this.#hubDirectory(name), refOfLink(name).ref))) !== undefined;
   }
 
   /** Whether the directory and its record exist and match the cached files. Reads a copy only if it has changed. */
   async isIntact(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>): Promise<boolean> {
-    return (await this.#links.look(this.#recordPath(record))) !== undefined && this.#isRight(record, files);
+    return (await this.#links.lstat(this.#recordPath(record))) !== undefined && this.#isRight(record, files);
   }
 
   async removeLink(name: string): Promise<void> {
@@ -290,7 +290,7 @@ export class ModelTrees {
   async #moveFiles({ files }: TreeRecord, from: string, to: string): Promise<void> {
     for (const [name] of files) {
       await this.#disk.makeDirectory(parentOf(`${to}/${name}`));
-      const found = await this.#links.look(`${to}/${name}`);
+      const found = await this.#links.lstat(`${to}/${name}`);
       if (found?.kind === "directory") await this.#disk.removeTree(`${to}/${name}`);
       await this.#disk.rename(`${from}/${name}`, `${to}/${name}`);
     }
@@ -368,9 +368,9 @@ export class ModelTrees {
       let path = `${this.pathOf(record)}/${name}`;
       const part = partOf(record, held, name);
       if (held.directory.path !== this.cacheDirectory && (await this.#links.target(path)) === part) path = part;
-      const found = await this.#links.look(path);
+      const found = await this.#links.lstat(path);
       if (found?.kind !== "file" || found.sizeBytes !== held.descriptor.sizeBytes) return false;
-      if (held.hasDataFile && (await this.#links.look(held.dataPath))?.inode === found.inode) continue;
+      if (held.hasDataFile && (await this.#links.lstat(held.dataPath))?.inode === found.inode) continue;
       if (held.blockCount > 1 || !(await this.#isCopy(record, path, held))) return false;
     }
     return true;
@@ -411,7 +411,7 @@ export class ModelTrees {
   async #removeStrayNames(path: string, depth: number): Promise<void> {
     for (const name of await this.#disk.list(path).catch(() => [])) {
       const child = `${path}/${name}`;
-      const found = await this.#links.look(child);
+      const found = await this.#links.lstat(child);
       if (found?.kind === "link") {
         const isOurs = (await this.#links.target(child))?.includes(`${versionsDirectory}/`) === true;
         if (isOurs && !(await this.#leadsSomewhere(child))) await this.#unlink(child);
@@ -433,7 +433,7 @@ export class ModelTrees {
   async #tidyRefs(repository: string, directory: string): Promise<void> {
     for (const name of await this.#disk.list(directory).catch(() => [])) {
       const ref = `${directory}/${name}`;
-      if ((await this.#links.look(ref))?.kind === "directory") {
+      if ((await this.#links.lstat(ref))?.kind === "directory") {
         await this.#tidyRefs(repository, ref);
         continue;
       }

@@ -77,7 +77,7 @@ export class TreeUse {
 
   async isLinkedElsewhere(file: CachedFile): Promise<boolean> {
     if (!file.hasDataFile) return false;
-    const names = (await this.#deps.links.look(file.dataPath).catch(() => undefined))?.names ?? 1;
+    const names = (await this.#deps.links.lstat(file.dataPath).catch(() => undefined))?.names ?? 1;
     const ours = [...this.#deps.treesOf(file.id)].reduce(
       (sum, { record }) => sum + record.files.filter(([, id]) => id === file.id).length,
       1,

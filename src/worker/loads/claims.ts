@@ -75,13 +75,13 @@ export class Claims {
       limits: livenessLimits,
       probe: async (worker) => {
         const address = members.address(worker);
-        return address === undefined ? "refuses" : dependencies.peers.life(address);
+        return address === undefined ? "refuses" : dependencies.peers.probe(address);
       },
     });
     this.#foreign = new ForeignLoads({
       clock,
       limits: foreignLoadsLimits,
-      begin: (file) => this.#session(file, { asks: true, underWay: () => [], isStarted: () => true, start: () => {} }),
+      begin: (file) => this.#session(file, { asks: true, inFlight: () => [], isStarted: () => true, start: () => {} }),
     });
     this.service = new ClaimService({
       clock,
@@ -107,12 +107,12 @@ export class Claims {
   begin(
     file: CachedFile,
     user: SessionUser,
-    fetcher: Pick<Fetcher, "underWay" | "isClaimUnderWay" | "startRun">,
+    fetcher: Pick<Fetcher, "inFlight" | "isClaimInFlight" | "startRun">,
   ): ClaimSession {
     const session = this.#session(file, {
       ...user,
-      underWay: () => fetcher.underWay(file),
-      isStarted: (block) => fetcher.isClaimUnderWay(file, block),
+      inFlight: () => fetcher.inFlight(file),
+      isStarted: (block) => fetcher.isClaimInFlight(file, block),
       start: (blocks) => void fetcher.startRun(file, blocks, { priority: claimPriority }),
     });
     this.#sessions.set(file, session);
@@ -157,7 +157,7 @@ export class Claims {
 
   #session(
     file: CachedFile,
-    part: Pick<ClaimSessionDependencies, "asks" | "underWay" | "isStarted" | "start" | keyof SessionUser>,
+    part: Pick<ClaimSessionDependencies, "asks" | "inFlight" | "isStarted" | "start" | keyof SessionUser>,
   ): ClaimSession {
     const { members, clock, logger, limits, holders, peers } = this.#deps;
     return new ClaimSession({

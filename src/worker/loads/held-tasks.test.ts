@@ -23,16 +23,16 @@ test("files whose budget is spent block no others, and load as soon as it is rai
     const add = (directory: string, sizeBytes: number) =>
       cluster.addFile(sizeBytes, { path: `/m/${directory}/${crypto.randomUUID()}` }).file;
     // More than are loaded at once, large ones and small ones.
-    const dear = Array.from({ length: 12 }, (_, i) => add("lab", i < 6 ? 3 * testBlockBytes : 1000));
+    const expensive = Array.from({ length: 12 }, (_, i) => add("lab", i < 6 ? 3 * testBlockBytes : 1000));
     const others = [add("free", 3 * testBlockBytes), add("free", 1000)];
     const load = (jobId: number, files: Extract<WorkerOrder, { kind: "load" }>["files"]): void =>
       cluster.master.push({ kind: "load", jobId: jobId as JobId, priority: 5, files });
-    const isLoaded = ({ id }: (typeof dear)[number]): boolean => worker.cache.get(id)?.isComplete === true;
-    load(1, dear);
+    const isLoaded = ({ id }: (typeof expensive)[number]): boolean => worker.cache.get(id)?.isComplete === true;
+    load(1, expensive);
     load(2, others);
     await cluster.until("the others are loaded", () => others.every(isLoaded));
-    assert.ok(!dear.some(isLoaded));
+    assert.ok(!expensive.some(isLoaded));
     setBudgets([]);
-    await cluster.until("all are loaded", () => dear.every(isLoaded));
+    await cluster.until("all are loaded", () => expensive.every(isLoaded));
   });
 });

@@ -51,9 +51,9 @@ export function makeLoads(
     clock,
     logger,
     onReport: () => {
-      links.hurry();
+      links.reportNow();
       // The client that waited for the load may query its cost next.
-      egressReports.hurry();
+      egressReports.reportNow();
     },
   });
   const spans = context.tracer && new FileSpans(context.tracer, clock);
@@ -73,7 +73,7 @@ export function makeLoads(
       // The scheduler starts runs on behalf of other callers than its own.
       startRun: (file, blocks, options) =>
         inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, options)),
-      underWay: (file) => fetcher.underWay(file),
+      inFlight: (file) => fetcher.inFlight(file),
       isOriginAhead: (file) => fetcher.isOriginAhead(file),
     },
   });

@@ -42,7 +42,7 @@ function setUp() {
     claims: { areFor: () => false, regionSize: () => 1, begin: () => assert.fail(), end: () => assert.fail() },
     fetcher: {
       hasNoPeers: true,
-      underWay: () => [],
+      inFlight: () => [],
       isOriginAhead: () => undefined,
       startRun: (file, blocks) => {
         const { promise: stored, resolve, reject: fail } = Promise.withResolvers<void>();

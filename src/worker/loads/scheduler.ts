@@ -71,7 +71,7 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
       blocks: readonly BlockIndex[],
       options: { readonly priority: Priority },
     ): readonly { readonly stored: Promise<void> }[];
-    underWay(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
+    inFlight(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
     isOriginAhead(file: F): boolean | undefined;
   };
 };
@@ -296,7 +296,7 @@ class MountQueue<F extends ScheduledFile> {
     let blocks = 0;
     for (const entry of this.#entries) {
       const { file, running, session, position } = entry;
-      const arriving = running === 0 && session === undefined ? [] : fetcher.underWay(file);
+      const arriving = running === 0 && session === undefined ? [] : fetcher.inFlight(file);
       const bytes = arriving.reduce((sum, fill) => sum + (file.has(fill.block) ? 0 : fill.bytes), file.heldBytes);
       const received = bytes / file.descriptor.blockSizeBytes;
       if (received > entry.received) entry.idleMs = 0;
@@ -305,13 +305,13 @@ class MountQueue<F extends ScheduledFile> {
       entry.received = received;
     }
     this.#window.measure(blocks, elapsedMs);
-    this.#pace();
+    this.#updateWindow();
     this.#sort();
     this.#advance();
   };
 
   /** The first table with unclaimed blocks decides whether this worker is the pacer. */
-  #pace(): void {
+  #updateWindow(): void {
     const open = this.#entries.filter(({ session, planned }) => session?.isClosed === false && !planned.isFull);
     const view = open[0]?.session?.view;
     if (view?.isPlaced === true) this.#workers = view.participants.length;

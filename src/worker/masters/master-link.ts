@@ -137,11 +137,11 @@ export class MasterLink {
   /** The master has acknowledged everything up to `#sequence`. */
   #hasAnswered = false;
   /** After a reattach the master still has the holdings, and must be told that only changes follow. */
-  #goesOn = false;
+  #isResuming = false;
   #reattach = new AbortController();
   #wakeReporter: () => void = () => {};
   /** Ends the current batching delay. */
-  #hurry = new AbortController();
+  #reportNow = new AbortController();
   #beatSoon = new AbortController();
   /** Callers that wait until everything is reported. */
   #unreported: (() => void)[] = [];
@@ -189,8 +189,8 @@ export class MasterLink {
   }
 
   /** Reports pending changes now, for example because a load has ended. */
-  hurry(): void {
-    this.#hurry.abort();
+  reportNow(): void {
+    this.#reportNow.abort();
     this.#wakeReporter();
   }
 
@@ -213,7 +213,7 @@ export class MasterLink {
     if (!this.#attached) return Promise.resolve();
     return new Promise((resolve) => {
       this.#unreported.push(resolve);
-      this.hurry();
+      this.reportNow();
     });
   }
 
@@ -290,8 +290,8 @@ export class MasterLink {
           if (!this.#attached) {
             this.#attached = true;
             this.#problem = undefined;
-            this.#goesOn = this.#hasAnswered && order.nextSequence === this.#sequence;
-            this.#fullWanted = !this.#goesOn;
+            this.#isResuming = this.#hasAnswered && order.nextSequence === this.#sequence;
+            this.#fullWanted = !this.#isResuming;
             await onOrder(this, order);
             guard(this.#beat(signal));
             guard(this.#report(signal));
@@ -363,16 +363,16 @@ export class MasterLink {
         // The link may have ended meanwhile, or a full report may be due; no wake-up would follow for those.
         continue;
       }
-      if (this.#goesOn) {
-        this.#goesOn = false;
+      if (this.#isResuming) {
+        this.#isResuming = false;
         await this.#send([], false, true);
         continue;
       }
       if (this.changes.isEmpty) {
         this.#notifyReported();
         await new Promise<void>((resolve) => (this.#wakeReporter = resolve));
-        await clock.sleep(limits.reportDelayMs, AbortSignal.any([signal, this.#hurry.signal])).catch(() => {});
-        if (this.#hurry.signal.aborted) this.#hurry = new AbortController();
+        await clock.sleep(limits.reportDelayMs, AbortSignal.any([signal, this.#reportNow.signal])).catch(() => {});
+        if (this.#reportNow.signal.aborted) this.#reportNow = new AbortController();
         continue;
       }
       const batch = this.changes.take(batchMax);

@@ -134,7 +134,7 @@ class TestWorker implements AsyncDisposable {
   }
 
   /** `from` tells that `leader` leads, and who the masters are. */
-  tell(from: string, leader: string | undefined, term: number, members: readonly string[]): void {
+  announce(from: string, leader: string | undefined, term: number, members: readonly string[]): void {
     const masters = members.map((id) => ({ id: id as MasterId, rpc: `${id}:7070`, voter: true }));
     const leads = leader === undefined ? {} : { leader: leader as MasterId };
     this.master(`${from}:7070`).push({ kind: "masters", list: { self: from as MasterId, term, ...leads, masters } });
@@ -165,7 +165,7 @@ const load: WorkerOrder = { kind: "load", jobId: 1 as never, priority: 0, files:
 test("a worker that knows one master links to all, and reports everything to each", async () => {
   await using worker = new TestWorker(["m2:7070"]);
   worker.master("m2:7070").welcome(false, 4);
-  worker.tell("m2", "m1", 4, ["m1", "m2", "m3"]);
+  worker.announce("m2", "m1", 4, ["m1", "m2", "m3"]);
   await worker.settle();
   assert.deepEqual(worker.linked, ["m1:7070", "m2:7070", "m3:7070"]);
   for (const id of ["m1", "m3"]) worker.master(`${id}:7070`).welcome(id === "m1", 4);
@@ -177,11 +177,11 @@ test("a worker that knows one master links to all, and reports everything to eac
 test("only the leader can remove a master from the list, and its link is then closed", async () => {
   await using worker = new TestWorker(["m1:7070", "m2:7070", "m3:7070"]);
   worker.master("m1:7070").welcome(true, 4);
-  worker.tell("m1", "m1", 4, ["m1", "m2", "m3"]);
-  worker.tell("m3", "m1", 4, ["m3"]);
+  worker.announce("m1", "m1", 4, ["m1", "m2", "m3"]);
+  worker.announce("m3", "m1", 4, ["m3"]);
   await worker.settle();
   assert.deepEqual(worker.linked, ["m1:7070", "m2:7070", "m3:7070"]);
-  worker.tell("m1", "m1", 4, ["m1", "m2", "m4"]);
+  worker.announce("m1", "m1", 4, ["m1", "m2", "m4"]);
   await worker.settle();
   assert.deepEqual(worker.linked, ["m1:7070", "m2:7070", "m4:7070"]);
   assert.equal(worker.master("m3:7070").closed, true);
@@ -198,7 +198,7 @@ test("orders from a standby are ignored, as are those of an old leader once its 
   await worker.settle();
   assert.deepEqual(worker.obeyed, ["load"]);
   // The old one is cut off from the others, and does not know that m3 was elected.
-  worker.tell("m2", "m3", 5, ["m1", "m2", "m3"]);
+  worker.announce("m2", "m3", 5, ["m1", "m2", "m3"]);
   await worker.settle();
   assert.equal(worker.links.inCharge(), undefined);
   old.push(free, load);
@@ -228,7 +228,7 @@ test("of two masters that claim to lead, the one with the later term is followed
 test("when no master is left, those that were given are tried again: they may be other machines by now", async () => {
   await using worker = new TestWorker(["seed:7070"]);
   worker.master("seed:7070").welcome(false, 4);
-  worker.tell("seed", "m1", 4, ["m1"]);
+  worker.announce("seed", "m1", 4, ["m1"]);
   worker.master("seed:7070").push({
     kind: "masters",
     list: {
@@ -240,7 +240,7 @@ test("when no master is left, those that were given are tried again: they may be
   });
   await worker.settle();
   worker.master("m1:7070").welcome(true, 4);
-  worker.tell("m1", "m1", 4, ["m1"]);
+  worker.announce("m1", "m1", 4, ["m1"]);
   await worker.settle();
   assert.deepEqual(worker.linked, ["m1:7070"]);
   worker.master("m1:7070").goAway();

@@ -107,8 +107,8 @@ export class MasterLinks {
   }
 
   /** Reports pending changes to all masters now. */
-  hurry(): void {
-    for (const link of this.#links.values()) link.hurry();
+  reportNow(): void {
+    for (const link of this.#links.values()) link.reportNow();
   }
 
   /** All masters get a heartbeat now. */

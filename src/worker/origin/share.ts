@@ -126,7 +126,7 @@ export class OriginShare {
     priority: () => Priority,
     stopped: AbortSignal,
   ): ReadBudget & {
-    readonly pace: (bytes: number) => Promise<void> | undefined;
+    readonly limitRate: (bytes: number) => Promise<void> | undefined;
     readonly stepBytes: number | undefined;
   } {
     return {
@@ -144,7 +144,7 @@ export class OriginShare {
         this.#usedRequests.add(1);
       },
       throttled: (pauseMs) => this.throttled(pauseMs),
-      pace: (bytes) => {
+      limitRate: (bytes) => {
         this.#usedBytes.add(bytes);
         const turn = this.#bytes.take(bytes, priority, stopped);
         return turn === undefined ? undefined : this.#heldBack(turn, this.#clock.monotonicMs());

@@ -184,12 +184,12 @@ async function readOnce(
   const watch = new ReadWatch(run, dependencies, stallPolicy, attempt, { mayRestart, store });
   const share = shares.of(descriptor.mountId);
   const priority = (): Priority => run.priority;
-  const { throttled, beforeRequest, pace, stepBytes } = share.budget(priority, attempt.signal);
+  const { throttled, beforeRequest, limitRate, stepBytes } = share.budget(priority, attempt.signal);
   /** Call when the bytes are in the ring. */
   const onReceived = (bytes: number): Promise<void> | undefined => {
     if (attempt.signal.aborted) return undefined;
     watch.noteBytes();
-    if (!watch.isLate) return watch.withoutStallTimer(pace(bytes));
+    if (!watch.isLate) return watch.withoutStallTimer(limitRate(bytes));
     attempt.abort(new ReadRestarted());
     return undefined;
   };
@@ -220,7 +220,7 @@ async function readOnce(
       };
       isDecoding = true;
       try {
-        return await decode(response, { lengthBytes, onChunk, onWireBytes, pace: onReceived });
+        return await decode(response, { lengthBytes, onChunk, onWireBytes, limitRate: onReceived });
       } catch (error) {
         throw error instanceof UnusableBase ? new CallerError(error) : error;
       } finally {

@@ -23,15 +23,15 @@ export class ReadRestarted extends Error {
 }
 
 export class StragglerReads {
-  readonly #underWay = new Set<TimedRead>();
+  readonly #inFlight = new Set<TimedRead>();
   readonly #tookMs: number[] = [];
   #seenMs = 0;
 
   begin(nowMs: number): TimedRead {
-    if (this.#underWay.size === 0) this.#seenMs = nowMs;
+    if (this.#inFlight.size === 0) this.#seenMs = nowMs;
     this.#see(nowMs);
     const read: TimedRead = { beganMs: nowMs, heldSinceMs: undefined };
-    this.#underWay.add(read);
+    this.#inFlight.add(read);
     return read;
   }
 
@@ -44,10 +44,10 @@ export class StragglerReads {
     const lateMs = Math.max(lateMsMin, lateFactor * usualMs);
     // A nearly finished read completes sooner than a new request would.
     if (tookMs < lateMs || (tookMs * (1 - share)) / share < 2 * usualMs) return false;
-    const late = [...this.#underWay].filter(
+    const late = [...this.#inFlight].filter(
       ({ beganMs, heldSinceMs }) => heldSinceMs === undefined && nowMs - beganMs >= lateMs,
     );
-    return late.length <= Math.max(1, this.#underWay.size / lateShare);
+    return late.length <= Math.max(1, this.#inFlight.size / lateShare);
   }
 
   /** This worker's own rate limiter delays the read, until `release`. */
@@ -64,7 +64,7 @@ export class StragglerReads {
   /** `isWhole`: it brought a whole block. */
   end(read: TimedRead, isWhole: boolean, nowMs: number): void {
     this.#see(nowMs);
-    this.#underWay.delete(read);
+    this.#inFlight.delete(read);
     if (!isWhole) return;
     this.#tookMs.push(nowMs - read.beganMs);
     if (this.#tookMs.length > knownMax) this.#tookMs.shift();
@@ -75,7 +75,7 @@ export class StragglerReads {
     const missedMs = nowMs - this.#seenMs;
     this.#seenMs = nowMs;
     if (missedMs <= turnMsMax) return;
-    for (const read of this.#underWay) if (read.heldSinceMs === undefined) read.beganMs += missedMs;
+    for (const read of this.#inFlight) if (read.heldSinceMs === undefined) read.beganMs += missedMs;
   }
 }
 

@@ -9,7 +9,7 @@ import { SingleFlight } from "../../base/single-flight.ts";
 import type { Clock } from "../../io/clock.ts";
 
 /** The result of one probe: a response, a connection without a response, a refused connection, or nothing. */
-export type Life = "answers" | "accepts" | "refuses" | "silent";
+export type ProbeResult = "answers" | "accepts" | "refuses" | "silent";
 export type ProbeVerdict = "lives" | "starved" | "silent" | "gone";
 
 export type LivenessLimits = {
@@ -28,14 +28,14 @@ type Silence = { probes: number; atMs: number };
 export class Liveness {
   readonly #clock: Clock;
   readonly #limits: LivenessLimits;
-  readonly #probe: (worker: WorkerId) => Promise<Life>;
+  readonly #probe: (worker: WorkerId) => Promise<ProbeResult>;
   readonly #silences = new Map<WorkerId, Silence>();
   readonly #probes = new SingleFlight<WorkerId, ProbeVerdict>();
 
   constructor(options: {
     readonly clock: Clock;
     readonly limits: LivenessLimits;
-    readonly probe: (worker: WorkerId) => Promise<Life>;
+    readonly probe: (worker: WorkerId) => Promise<ProbeResult>;
   }) {
     this.#clock = options.clock;
     this.#limits = options.limits;
@@ -48,11 +48,11 @@ export class Liveness {
   }
 
   async #check(worker: WorkerId): Promise<ProbeVerdict> {
-    const life = await this.#probe(worker);
+    const result = await this.#probe(worker);
     const { silentMax, acceptsMax, forgetMs } = this.#limits;
-    if (life === "answers" || life === "refuses") {
+    if (result === "answers" || result === "refuses") {
       this.#silences.delete(worker);
-      return life === "answers" ? "lives" : "gone";
+      return result === "answers" ? "lives" : "gone";
     }
     const nowMs = this.#clock.monotonicMs();
     const known = this.#silences.get(worker);
@@ -61,7 +61,7 @@ export class Liveness {
     silence.atMs = nowMs;
     this.#silences.set(worker, silence);
     for (const [other, { atMs }] of this.#silences) if (nowMs - atMs > forgetMs) this.#silences.delete(other);
-    if (silence.probes >= (life === "accepts" ? acceptsMax : silentMax)) return "gone";
-    return life === "accepts" ? "starved" : "silent";
+    if (silence.probes >= (result === "accepts" ? acceptsMax : silentMax)) return "gone";
+    return result === "accepts" ? "starved" : "silent";
   }
 }

@@ -7,7 +7,7 @@ import { Holders } from "./holders.ts";
 
 /** `throughput-monitor.test.ts` tells how a worker finds out that it is slow; here it is told. */
 function makeSlow(worker: Worker): void {
-  mock.getter(worker.pace, "isSlow", () => true);
+  mock.getter(worker.throughput, "isSlow", () => true);
 }
 
 test("a slow worker hands its blocks over to peers, and gets them from there", async () => {
@@ -36,10 +36,10 @@ test("a worker that becomes slow hands over its fetches, and only bytes in fligh
     const before = slow.status().originBytes;
     makeSlow(slow);
     for (const body of await Promise.all(readings)) assert.ok(body.equals(bytes));
-    const underWay = 8 * testBlockBytes;
-    assert.ok(before > 0 && slow.status().originBytes <= before + underWay);
+    const inFlight = 8 * testBlockBytes;
+    assert.ok(before > 0 && slow.status().originBytes <= before + inFlight);
     assert.ok((await cluster.getBytes(slow, file.id)).equals(bytes));
-    assert.ok(cluster.origin.originBytes() <= file.sizeBytes + underWay);
+    assert.ok(cluster.origin.originBytes() <= file.sizeBytes + inFlight);
   });
 });
 

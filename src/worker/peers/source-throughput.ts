@@ -36,7 +36,7 @@ export class SourceThroughput {
     });
   }
 
-  passOver(source: string, untilMs: number): void {
+  skip(source: string, untilMs: number): void {
     this.#passedUntilMs.set(source, untilMs);
     // Its throughput may differ on the next try.
     this.#paces.delete(source);
@@ -44,10 +44,10 @@ export class SourceThroughput {
 
   /** The sources that are currently skipped. */
   passedOver(nowMs: number): readonly string[] {
-    return [...this.#passedUntilMs.keys()].filter((source) => this.isPassedOver(source, nowMs));
+    return [...this.#passedUntilMs.keys()].filter((source) => this.isSkipped(source, nowMs));
   }
 
-  isPassedOver(source: string, nowMs: number): boolean {
+  isSkipped(source: string, nowMs: number): boolean {
     return (this.#passedUntilMs.get(source) ?? 0) > nowMs;
   }
 }

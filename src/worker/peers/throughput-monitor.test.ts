@@ -3,7 +3,7 @@ import { test } from "node:test";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
-import { Pace } from "./throughput-monitor.ts";
+import { ThroughputMonitor } from "./throughput-monitor.ts";
 
 const MB = 1e6;
 const file = "2-1" as FileVersionId;
@@ -13,17 +13,17 @@ function setUp(
   others: (number | undefined)[],
   theirs = file,
 ): {
-  pace: Pace;
+  monitor: ThroughputMonitor;
   pass: (bytesPerSecond: number, seconds: number) => Promise<void>;
 } {
   const clock = new ManualClock();
   let receivedBytes = 0;
-  const pace = new Pace({
+  const monitor = new ThroughputMonitor({
     clock,
     random: new Random(1),
     members: { peers: () => others.map((_, index) => `${index}` as WorkerId), address: (worker) => worker },
     peers: {
-      pace: async (address) => {
+      throughputOf: async (address) => {
         const bytesPerSecond = others[Number(address)];
         return bytesPerSecond === undefined ? undefined : { bytesPerSecond, file: theirs };
       },
@@ -36,65 +36,65 @@ function setUp(
       await clock.advance(100);
     }
   };
-  return { pace, pass };
+  return { monitor, pass };
 }
 
 test("a worker that receives at less than half the rate of others is slow, until it keeps up again", async () => {
   const others = [20 * MB, 22 * MB, 18 * MB, 20 * MB, undefined, 0];
-  const { pace, pass } = setUp(others);
-  const end = pace.wait(file);
+  const { monitor, pass } = setUp(others);
+  const end = monitor.wait(file);
   await pass(5 * MB, 1.5);
-  assert.equal(pace.isSlow, false, "one second tells nothing");
+  assert.equal(monitor.isSlow, false, "one second tells nothing");
   await pass(5 * MB, 2);
-  assert.equal(pace.isSlow, true);
-  assert.equal(Math.round(pace.own.bytesPerSecond / MB), 5);
-  assert.match(pace.problems().join(), /4\.8 MiB\/s, other workers at 21 MiB\/s/);
+  assert.equal(monitor.isSlow, true);
+  assert.equal(Math.round(monitor.own.bytesPerSecond / MB), 5);
+  assert.match(monitor.problems().join(), /4\.8 MiB\/s, other workers at 21 MiB\/s/);
   await pass(12 * MB, 3);
-  assert.equal(pace.isSlow, true, "more than half is not enough to be fast again");
+  assert.equal(monitor.isSlow, true, "more than half is not enough to be fast again");
   await pass(20 * MB, 2);
-  assert.equal(pace.isSlow, false);
-  assert.deepEqual(pace.problems(), []);
+  assert.equal(monitor.isSlow, false);
+  assert.deepEqual(monitor.problems(), []);
   end();
 });
 
 test("one that waits for others is not slow: its best second counts", async () => {
-  const { pace, pass } = setUp([20 * MB, 20 * MB, 20 * MB]);
-  const end = pace.wait(file);
+  const { monitor, pass } = setUp([20 * MB, 20 * MB, 20 * MB]);
+  const end = monitor.wait(file);
   await pass(19 * MB, 3);
   await pass(0, 6);
-  assert.equal(pace.isSlow, false);
+  assert.equal(monitor.isSlow, false);
   end();
 });
 
 test("a slow reader does not mark its worker as slow, nor does a comparison with too few peers", async () => {
   const idle = setUp([20 * MB, 20 * MB, 20 * MB]);
   for (let i = 0; i < 20; i++) {
-    const end = idle.pace.wait(file);
+    const end = idle.monitor.wait(file);
     await idle.pass(5 * MB, 0.1);
     end();
     await idle.pass(0, 0.4);
   }
-  assert.equal(idle.pace.own.bytesPerSecond, 0);
-  assert.equal(idle.pace.isSlow, false);
+  assert.equal(idle.monitor.own.bytesPerSecond, 0);
+  assert.equal(idle.monitor.isSlow, false);
   const few = setUp([20 * MB, 20 * MB]);
-  few.pace.wait(file);
+  few.monitor.wait(file);
   await few.pass(1 * MB, 10);
-  assert.equal(few.pace.isSlow, false);
+  assert.equal(few.monitor.isSlow, false);
 });
 
 test("a worker that receives another file is not compared: its store may be faster", async () => {
-  const { pace, pass } = setUp([20 * MB, 20 * MB, 20 * MB], "3-1" as FileVersionId);
-  pace.wait(file);
+  const { monitor, pass } = setUp([20 * MB, 20 * MB, 20 * MB], "3-1" as FileVersionId);
+  monitor.wait(file);
   await pass(1 * MB, 10);
-  assert.equal(pace.isSlow, false);
+  assert.equal(monitor.isSlow, false);
 });
 
 test("a slow worker is tried again after an idle period", async () => {
-  const { pace, pass } = setUp([20 * MB, 20 * MB, 20 * MB]);
-  const end = pace.wait(file);
+  const { monitor, pass } = setUp([20 * MB, 20 * MB, 20 * MB]);
+  const end = monitor.wait(file);
   await pass(5 * MB, 4);
   end();
-  assert.equal(pace.isSlow, true);
+  assert.equal(monitor.isSlow, true);
   await pass(0, 12);
-  assert.equal(pace.isSlow, false);
+  assert.equal(monitor.isSlow, false);
 });

@@ -38,12 +38,12 @@ export type ThroughputMonitorDependencies = {
   readonly random: Random;
   readonly members: Pick<Members, "peers" | "address">;
   /** Polls the worker at an address; undefined if it does not respond. */
-  readonly peers: { pace(address: string): Promise<OwnThroughput | undefined> };
+  readonly peers: { throughputOf(address: string): Promise<OwnThroughput | undefined> };
   /** Total bytes received from all sources. */
   readonly receivedBytes: () => number;
 };
 
-export class Pace {
+export class ThroughputMonitor {
   readonly #deps: ThroughputMonitorDependencies;
   readonly #rates: number[] = [];
   /** When each file was last awaited, oldest first. Throughput is only comparable per file, since sources differ. */
@@ -136,7 +136,7 @@ export class Pace {
     await Promise.all(
       asked.map(async (worker) => {
         const address = members.address(worker);
-        const other = address === undefined ? undefined : await peers.pace(address);
+        const other = address === undefined ? undefined : await peers.throughputOf(address);
         this.#others.delete(worker);
         if (other?.file === undefined || other.bytesPerSecond === 0 || !this.#filesMs.has(other.file)) return;
         this.#others.set(worker, other.bytesPerSecond);

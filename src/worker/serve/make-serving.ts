@@ -41,7 +41,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
   const { id, software, cache, sender, threads, tracer, clock, logger, limits, metrics } = context;
   const { admission, descriptors, links, prices } = context;
   const { peering, origin } = parts;
-  const { members, pace, holders } = peering;
+  const { members, throughput, holders } = peering;
   const { stores, egress } = origin;
   const { buffers, fetcher, domains, encoder } = parts.fetching;
   const { digests, guard } = parts.verification;
@@ -104,7 +104,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
       cache,
       fetcher,
       members,
-      pace,
+      throughput,
       descriptors,
       bandwidth: peering.bandwidth,
       clock,

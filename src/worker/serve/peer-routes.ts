@@ -43,7 +43,7 @@ import type { Descriptors } from "../masters/descriptors.ts";
 import { sentOn, type Turn } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
-import type { Pace } from "../peers/throughput-monitor.ts";
+import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { Admission, Redact } from "./admission.ts";
@@ -57,7 +57,7 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
   readonly loads: PeerLoads;
   readonly digests: Pick<FileDigests, "isAwaited">;
   readonly members: Members;
-  readonly pace: Pace;
+  readonly throughput: ThroughputMonitor;
   readonly descriptors: Descriptors;
   /** Absent if encoding is off. */
   readonly encoder: BlockEncoder | undefined;
@@ -150,8 +150,8 @@ export class PeerRoutes {
   }
 
   serveAlive(request: HttpRequest, response: HttpResponse): void {
-    const { cache, fetcher, digests, pace } = this.#deps;
-    const { bytesPerSecond, file } = pace.own;
+    const { cache, fetcher, digests, throughput } = this.#deps;
+    const { bytesPerSecond, file } = throughput.own;
     const asked = request.query.get("awaits");
     const id = asked === null ? undefined : parseFileVersionId(asked).id;
     const read = id && cache.get(id);
@@ -232,7 +232,7 @@ export class PeerRoutes {
   }
 
   async #serveBlock(request: HttpRequest, response: HttpResponse, idText: string, asked: BlockRequest): Promise<void> {
-    const { cache, descriptors, fetcher, loads, members, pace, onSentOn } = this.#deps;
+    const { cache, descriptors, fetcher, loads, members, throughput, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
     const { block } = asked;
     const clusterId = request.query.get(clusterParameter);
@@ -258,7 +258,7 @@ export class PeerRoutes {
         file.id,
         block,
         requester,
-        gives || !pace.isSlow || fetcher.loadOf(file) !== undefined,
+        gives || !throughput.isSlow || fetcher.loadOf(file) !== undefined,
       );
       if (turn.from === undefined) return;
       if (turn.from === asked.by) fetcher.current(file, block)?.handOver?.(turn.from);
@@ -447,7 +447,7 @@ export class PeerRoutes {
    */
   async #sendGrowing(request: HttpRequest, response: HttpResponse, fill: Fill, asked: BlockRequest): Promise<void> {
     const { from, takesTail } = asked;
-    const { pace } = this.#deps;
+    const { throughput } = this.#deps;
     await fill.arrival(from);
     fill.throwIfFailed();
     if (await this.#sendEncoded(request, response, fill.file, asked, fill)) return;
@@ -456,7 +456,7 @@ export class PeerRoutes {
       response.head(200, { ...type, "content-length": fill.length - from + tailBytes, [tailHeader]: "xxh64" });
     else response.head(200, { ...type, trailer: checksumHeader });
     const check = (): void => {
-      if (pace.isSlow && canGoElsewhere(fill, asked)) throw slowHere(fill);
+      if (throughput.isSlow && canGoElsewhere(fill, asked)) throw slowHere(fill);
     };
     await this.#senderFor(asked).send(response, { ...sendOf(request, fill.file, asked), hasTails: takesTail, check });
     if (takesTail) return response.end();

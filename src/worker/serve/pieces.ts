@@ -2,7 +2,7 @@
 
 import type { Loan } from "../fill/buffers.ts";
 
-export class PiecesUnderWay {
+export class PiecesInFlight {
   #count = 0;
   /** Wakes the one caller that waits. */
   #onSent: (() => void) | undefined;

@@ -21,7 +21,7 @@ import type { FillBuffers, Loan } from "../fill/buffers.ts";
 import type { ReaderLoads } from "../loads/reader-loads.ts";
 import { readerPriority } from "../slots.ts";
 import type { GuardedRead, ReadGuard } from "../verify/read-guard.ts";
-import { PiecesUnderWay } from "./pieces.ts";
+import { PiecesInFlight } from "./pieces.ts";
 import type { ByteSink, ReadRequest } from "./read-request.ts";
 import { readWithTrial, trialBlocks } from "./trial-read.ts";
 
@@ -142,7 +142,7 @@ export class Reader {
     const { guard, limits, clock } = this.#deps;
     const { file, position: from, end, isVerifiedOnly } = read;
     const { blockSizeBytes } = file.descriptor;
-    const pieces = new PiecesUnderWay();
+    const pieces = new PiecesInFlight();
     const spare: Uint8Array[] = [];
     const checksumsTo = isVerifiedOnly === true ? undefined : check;
     guard.begin(read);
@@ -349,7 +349,7 @@ function admitOrReturn(guard: ReadGuard, read: GuardedRead, position: number, pi
 /** A thread writes to the socket itself, so no other piece may be in flight. */
 async function sendAlone(
   piece: Loan,
-  pieces: PiecesUnderWay,
+  pieces: PiecesInFlight,
   send: (bytes: Uint8Array) => Promise<void>,
 ): Promise<void> {
   await pieces.all();

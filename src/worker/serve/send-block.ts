@@ -59,15 +59,15 @@ export class BlockSender {
     const { file, endBlock, hasTails, check } = order;
     const stop = new AbortController();
     const signal = check === undefined ? order.signal : AbortSignal.any([order.signal, stop.signal]);
-    const look = (): void => {
+    const poll = (): void => {
       try {
         check?.();
-        timer = this.#deps.clock.timer(checkEveryMs, look);
+        timer = this.#deps.clock.timer(checkEveryMs, poll);
       } catch (error) {
         stop.abort(error);
       }
     };
-    let timer = check === undefined ? undefined : this.#deps.clock.timer(checkEveryMs, look);
+    let timer = check === undefined ? undefined : this.#deps.clock.timer(checkEveryMs, poll);
     const sentLength = (block: BlockIndex): number => file.blockLength(block) + (hasTails ? checksumBytes : 0);
     try {
       for (let { block, from } = order, idleRounds = 0; block < endBlock; ) {

@@ -43,7 +43,7 @@ export const readCauseLimits = {
 export type ReadCausesDependencies = {
   readonly clock: Clock;
   readonly cache: Pick<BlockCache, "get" | "passThrough">;
-  readonly fetcher: Pick<Fetcher, "current" | "isReady" | "underWay" | "waitsForDisk">;
+  readonly fetcher: Pick<Fetcher, "current" | "isReady" | "inFlight" | "waitsForDisk">;
   readonly digests: Pick<FileDigests, "isPending" | "isAwaited">;
   readonly origins: Pick<OriginShares, "of">;
   readonly failures: Pick<ReadFailures, "get">;
@@ -123,7 +123,7 @@ export class ReadCauses {
     const { cache, fetcher, digests, failures } = this.#deps;
     const file = cache.get(id) ?? cache.passThrough(id);
     if (file === undefined) return failures.get(id);
-    const needed = block ?? firstUnderWay(fetcher, file);
+    const needed = block ?? firstInFlight(fetcher, file);
     if (needed === undefined || needed >= file.blockCount || fetcher.isReady(file, needed)) {
       const isWithheld = needed === undefined ? file.isFull : digests.isAwaited(id);
       return isWithheld && digests.isPending(file) ? { cause: "verifying" } : undefined;
@@ -202,8 +202,8 @@ function isOfWorker({ cause }: ReadCause): boolean {
   return cause === "disk" || cause === "cpu" || cause === "network" || cause === "verifying";
 }
 
-function firstUnderWay(fetcher: Pick<Fetcher, "underWay" | "isReady">, file: CachedFile): BlockIndex | undefined {
-  const missing = fetcher.underWay(file).filter(({ block }) => !fetcher.isReady(file, block));
+function firstInFlight(fetcher: Pick<Fetcher, "inFlight" | "isReady">, file: CachedFile): BlockIndex | undefined {
+  const missing = fetcher.inFlight(file).filter(({ block }) => !fetcher.isReady(file, block));
   return missing.length === 0 ? undefined : (Math.min(...missing.map(({ block }) => block)) as BlockIndex);
 }
 

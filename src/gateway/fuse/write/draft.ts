@@ -137,7 +137,7 @@ export class Draft {
   }
 
   /** Whether it stands for its path on this mount, whatever others write there. */
-  get prevails(): boolean {
+  get takesPrecedence(): boolean {
     const { condition } = this;
     return typeof condition === "string" || (this.isPending && !condition.yields);
   }
@@ -145,7 +145,7 @@ export class Draft {
   /** Lets its readers follow another writer. Its base stays, since its own writers have not seen those bytes. */
   get openContent(): OpenContent | undefined {
     const mayGrow = (): boolean =>
-      this.handleCount > this.writerCount && !this.prevails && this.#row.failure === undefined;
+      this.handleCount > this.writerCount && !this.takesPrecedence && this.#row.failure === undefined;
     if (!mayGrow()) return undefined;
     const [{ bytes, base }, { sizeBytes, changeCount }] = [this.#row, this];
     const grow: OpenContent["grow"] = (opened, then) =>
@@ -238,7 +238,7 @@ export class Draft {
   /** For O_TRUNC. `baseNow` is asked if changes that are given up here have hidden those of other writers. */
   replace(authors: readonly string[], baseNow: () => Promise<Base>, call: CallContext): Promise<void> {
     return this.exclusively(async () => {
-      const isHidden = this.prevails && !this.#row.isExclusive;
+      const isHidden = this.takesPrecedence && !this.#row.isExclusive;
       await this.#clear(authors, { replaces: true, ...(isHidden && { base: await baseNow() }) });
     }, call);
   }

@@ -174,7 +174,8 @@ export class Drafts implements LocalChanges {
 
   /** Takes a draft off its path if it would only hide what another writer has put there. */
   async revalidate(draft: Draft, baseNow: (path: Path) => Promise<Base>): Promise<void> {
-    const isInDoubt = (): boolean => this.#drafts.get(draft.node) === draft && this.#isShown(draft) && !draft.prevails;
+    const isInDoubt = (): boolean =>
+      this.#drafts.get(draft.node) === draft && this.#isShown(draft) && !draft.takesPrecedence;
     while (isInDoubt()) {
       const [{ base }, path] = [draft.row, this.#pathOf(draft)];
       const now = await this.locks.read(() => path, baseNow);
