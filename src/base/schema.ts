@@ -104,7 +104,7 @@ export function withHeldPosition<T extends TSchema>(
 
 const wholeNumber = { minimum: 0, maximum: Number.MAX_SAFE_INTEGER };
 
-/** A whole number from 0 to 2^53 - 1. */
+/** An integer from 0 to 2^53 - 1. */
 export const Count = Type.Integer(wholeNumber);
 /** Milliseconds since 1970. */
 export const TimeMs = Type.Integer(wholeNumber);

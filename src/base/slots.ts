@@ -32,7 +32,7 @@ export type SlotsOptions = {
   readonly reserve?: Reserve;
   /** Most slots of one store. */
   readonly storeMax?: number;
-  /** Of one store. */
+  /** Maximum waiters per store. */
   readonly waitersMax?: number;
 };
 

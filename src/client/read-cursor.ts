@@ -32,7 +32,7 @@ type Attempt = {
   isDeclined: boolean;
   /** Present if bytes must be hashed. */
   newHash: (() => Xxh64) | undefined;
-  /** Of the block at `at`, up to `at`. */
+  /** Checksum of the block that contains `at`, up to `at`. */
   blockHash: Xxh64 | undefined;
   /** Workers before 0.2.0 complete a response whose file was repaired meanwhile, so the client checks the digest. */
   digest: StreamingDigest | undefined;
@@ -46,7 +46,7 @@ export class ReadCursor implements DigestCheck {
   readonly #isChecked: boolean;
   /** Some delivered bytes came from a copy that had not matched its digest. They end at this position. */
   #unverifiedEnd = 0;
-  /** By block, for those bytes. */
+  /** Checksums of those unverified bytes, by block. */
   readonly #checksums: (BlockChecksum | undefined)[] = [];
   #replaysWithoutProgress = 0;
   #attempt: Attempt;
@@ -197,7 +197,7 @@ export class ReadCursor implements DigestCheck {
     }
   }
 
-  /** Makes the sums describe exactly the unverified bytes that were delivered, after an attempt has ended. */
+  /** Makes the checksums describe exactly the unverified bytes that were delivered, after an attempt has ended. */
   #settleChecksums({ at, deliveredBefore, blockHash, isVerified }: Attempt): void {
     const { blockSizeBytes } = this.#file;
     const last = this.#checksums.length - 1;
@@ -205,7 +205,8 @@ export class ReadCursor implements DigestCheck {
     if (isVerified) {
       if (isCompared && this.#areChecksumsComplete()) this.#unverifiedEnd = 0;
     } else if (blockHash !== undefined) {
-      // New bytes within an in-process worker's checksum of a whole block: no sum covers both them and the old ones.
+      // New bytes within an in-process worker's checksum of a whole block: no checksum covers both them and the old
+      // ones.
       if (!isCompared && at > deliveredBefore) this.#checksums[last] = undefined;
       else this.#record(at, blockHash);
     }

@@ -138,8 +138,8 @@ export class IoThreads {
   }
 
   /**
-   * Ends the idle threads beyond the demand since the last call. It goes by the pool's demand and not by each thread's
-   * idle time, because `pick` spreads even a trickle of calls over all threads.
+   * Ends the idle threads beyond the demand since the last call. It uses the pool's demand and not each thread's idle
+   * time, because `pick` spreads even a trickle of calls over all threads.
    */
   endSurplus(): void {
     const surplus = this.#threads.length - Math.max(1, this.#demand);

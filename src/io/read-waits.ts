@@ -53,7 +53,7 @@ export class PendingRead {
   readonly startMs: number;
   /** The span of the request, if it has one. */
   readonly span: Span | undefined = currentSpan();
-  /** What was requested, as far as it is known before the file is. */
+  /** The requested path, as far as it is known before the file is resolved. */
   path: Path | undefined;
   /** Undefined while the read waits for metadata. */
   file: FileDescriptor | undefined;

@@ -98,7 +98,7 @@ export async function writeCheckedJson(
   await replaceFile(disk, `${directory}/${name}`, checkedJson(value));
 }
 
-/** The content of such a file. */
+/** Encodes a value as checksummed JSON. */
 export function checkedJson(value: Readonly<Record<string, unknown>>): Buffer {
   const sum = crc32(JSON.stringify(value)).toString(16).padStart(8, "0");
   return Buffer.from(`${JSON.stringify({ crc32: sum, value })}\n`, "utf8");
@@ -143,7 +143,7 @@ export async function readText(disk: Disk, path: string, bytesMax = maxFileBytes
   }
 }
 
-/** The running kernel's id of its boot; `undefined` where there is none (not Linux, a disk in memory). */
+/** The running kernel's boot id; `undefined` if there is none (not Linux, or an in-memory disk). */
 export async function readBootId(disk: Disk): Promise<string | undefined> {
   try {
     const text = await readText(disk, "/proc/sys/kernel/random/boot_id");

@@ -18,16 +18,20 @@ export type Entry = {
   readonly payload: Uint8Array;
 };
 
-/** What the journal drives: in production the namespace. `Result` is what a command returns to its proposer. */
+/**
+ * The state machine that the journal drives, in production the namespace. A command returns `Result` to its proposer.
+ */
 export interface StateMachine<Result> {
-  /** Highest entry in the state, with its term: the journal goes on behind it, or resets a state that is ahead of its log. */
+  /**
+   * The last applied entry and its term. The journal continues after it, or resets a state that is ahead of the log.
+   */
   readonly applied: { readonly index: number; readonly term: number };
   /**
    * Applies entries `applied.index + 1 ...` in order, one result each. Synchronous and deterministic: the same entries
    * give the same state and results everywhere. A throw is a defect and ends the process.
    */
   apply(entries: readonly Entry[]): Result[];
-  /** Order-free digest of the whole state at `applied`, hexadecimal. */
+  /** Order-independent digest of the whole state at `applied`, hexadecimal. */
   digest(): string;
   /**
    * Writes a consistent copy of the state as it is at the call into the new file `path`, durable when it resolves. Goes on applying
@@ -73,7 +77,7 @@ export type JournalStatus = {
     /** The service is reachable. Without it a primary continues, but no other master can take over. */
     readonly connected: boolean;
     readonly candidates: number;
-    /** Why this master cannot take part. */
+    /** Why this master cannot participate in the election. */
     readonly problem?: string;
   };
 };
@@ -81,7 +85,7 @@ export type JournalStatus = {
 /** A master, as its journal knows it. */
 export type JournalMember = {
   readonly id: string;
-  /** Of the journal's own traffic, `host:port`; empty if it has none. */
+  /** `host:port` for the journal's own traffic; empty if it has none. */
   readonly address: string;
   /** For clients and workers; `undefined` while the peer stopped responding. */
   readonly rpc: string | undefined;
@@ -90,14 +94,14 @@ export type JournalMember = {
   readonly leader: boolean;
   /** As of its last report; `undefined`: unknown. */
   readonly appliedIndex: number | undefined;
-  /** Of the state at `digestIndex`. */
+  /** The index of the state that the digest describes. */
   readonly digestIndex: number | undefined;
   readonly digest: string | undefined;
   /** Highest feature level that its software understands; `undefined`: not reported yet. */
   readonly featureLevel: number | undefined;
   /** Its release, as of its last report. Absent if unknown. */
   readonly software?: string | undefined;
-  /** What its wall clock showed when the monotonic clock of this machine was 0, by its last report. Absent: not known. */
+  /** Its wall-clock time when this machine's monotonic clock was 0, according to its last report. Absent if unknown. */
   readonly clockEpochMs?: number | undefined;
   /** Added, but no disk has joined under this id yet, so the id can be reused after removal. */
   readonly awaited?: boolean;
@@ -162,7 +166,7 @@ export interface Journal<Result> {
   /** Recovers, and resolves when every durable entry is applied. Rejects with `corrupt` naming file and offset, never drops acknowledged entries. */
   start(): Promise<void>;
   readonly role: Role;
-  /** Where the leader is, as far as known (`host:port` of its RPC). */
+  /** The leader's RPC address (`host:port`), if known. */
   readonly leaderAddress: string | undefined;
   /**
    * Why the local disk currently refuses log writes; reads continue. Absent if it has space or the journal cannot tell.
@@ -170,7 +174,9 @@ export interface Journal<Result> {
   readonly noSpace?: string | undefined;
   /** `undefined`: this journal has one member. */
   readonly cluster: JournalCluster | undefined;
-  /** Of a journal that can move to another one: as `JournalCluster.onMembersChange`, of the present one and of those to come. */
+  /**
+   * For a journal that can migrate: like `JournalCluster.onMembersChange`, for the current journal and all later ones.
+   */
   onMembersChange?(listener: () => void): void;
   readonly moves?: JournalMoves | undefined;
   /** Called at every change of role, also during `start`. */
@@ -178,20 +184,23 @@ export interface Journal<Result> {
   /**
    * Makes the command durable, applies it, and resolves with its result. Rejects with `not-leader` or `overloaded`
    * (never appended, outcome none), `no-space` (likewise), `invalid` (empty or too large), or `unknown-outcome`
-   * (appended, fate not known). The payload must not be changed any more.
+   * (appended, outcome unknown). The payload must not be modified afterwards.
    */
   propose(payload: Uint8Array): Promise<Proposed<Result>>;
   /** Whether a read of the local state in this turn is linearizable: no barrier is needed then. */
   readonly mayRead: boolean;
   /** Resolves when a read of the local state is linearizable: it then sees all that was acknowledged before the call. */
   readBarrier(): Promise<void>;
-  /** Committed entries from `fromIndex` on, live. Throws `compacted` when they have been cut. Ends when the signal fires. */
+  /**
+   * Committed entries from `fromIndex` on, live. Throws `compacted` if they have been compacted. Ends when the signal
+   * fires.
+   */
   committed(fromIndex: number, signal: AbortSignal): AsyncIterable<Entry>;
-  /** Saved states, oldest first; their files may go when newer ones come. */
+  /** Checkpoints, oldest first. Their files may be removed when newer ones are made. */
   readonly checkpoints: readonly SavedCheckpoint[];
   /** Saves the state so that the log behind it can be cut. */
   checkpoint(): Promise<{ readonly index: number; readonly bytes: number; readonly durationMs: number }>;
   status(): JournalStatus;
-  /** Refuses new proposals, finishes those under way, closes files. */
+  /** Refuses new proposals, finishes pending ones, and closes the files. */
   close(): Promise<void>;
 }

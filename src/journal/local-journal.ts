@@ -70,7 +70,7 @@ export type LocalJournalOptions<Result> = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics: Metrics;
-  /** As made by `formatJournal`. */
+  /** A directory that `formatJournal` has created. */
   readonly directory: string;
   /** If given, the journal must be this cluster's. */
   readonly clusterId?: ClusterId;
@@ -232,7 +232,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     }
   }
 
-  /** Recovers log and state. What is open is closed again if it throws. */
+  /** Recovers log and state. Closes what it has opened if it throws. */
   async #open(): Promise<Parts> {
     const { disk, clock, directory } = this.#options;
     const [machine, logger, limits] = [this.#machine, this.#logger, this.#limits];
@@ -319,7 +319,7 @@ export class LocalJournal<Result> implements Journal<Result> {
 
   /** Flushes and applies until nothing is waiting. Never throws. */
   async #run(): Promise<void> {
-    // Everything that is proposed in the same turn goes into the first batch.
+    // All proposals of the same tick go into the first batch.
     await Promise.resolve();
     const { clock } = this.#options;
     for (let batch = this.#begin(); batch !== undefined; batch = this.#next ?? this.#begin()) {
@@ -390,7 +390,7 @@ export class LocalJournal<Result> implements Journal<Result> {
 
   #checkpointLater(): void {
     this.checkpoint().catch((error: unknown) => {
-      // The log goes on growing and the next threshold tries again; nothing is lost.
+      // The log keeps growing and the next threshold retries, so nothing is lost.
       if (this.#state === "open") this.#logger.error("checkpoint failed", { error: toHeadpondError(error).message });
     });
   }

@@ -16,7 +16,7 @@ export type MoveMember = { readonly address: string; readonly incarnation: strin
 /** The entry at which the old journal ends. */
 export type MoveMark = {
   readonly move: string;
-  /** Of the new journal. */
+  /** Generation of the new journal. */
   readonly generation: number;
   readonly from: JournalType;
   readonly to: JournalType;
@@ -34,7 +34,7 @@ export type MovePlan = {
   readonly move: string;
   readonly to: JournalType;
   readonly settings: MoveSettings;
-  /** By which the other masters will reach this one's journal; empty if it has no traffic of its own. */
+  /** The address at which other masters will reach this master's journal; empty if it has no traffic of its own. */
   readonly address: string;
 };
 
@@ -46,22 +46,22 @@ export type MoveReport = {
   readonly generation: number;
   readonly leads: boolean;
   readonly phase: MovePhase;
-  /** Of the move that is prepared, or that brought this journal. */
+  /** Id of the move that is prepared, or that created this journal. */
   readonly move: string | undefined;
   readonly from: JournalType | undefined;
   readonly to: JournalType | undefined;
   readonly appliedIndex: number;
   readonly copiedIndex: number;
   readonly member: MoveMember | undefined;
-  /** Where the last move cut, and the digest of the state there. */
+  /** The index at which the last move ended the old journal, and the digest of the state there. */
   readonly cut: { readonly index: number; readonly digest: string } | undefined;
-  /** Of the journal that the last move brought, if it is in shared storage: its URI. */
+  /** URI of the journal that the last move created, if it is in shared storage. */
   readonly store: string | undefined;
-  /** What keeps it from being ready. */
+  /** Why the master is not ready for the move. */
   readonly problem: string | undefined;
 };
 
-/** How marks are written into commands and found in the state; the journal does not know what commands mean. */
+/** Writes move marks into commands and finds them in the state, because the journal does not interpret commands. */
 export interface MoveMarks {
   /** The mark that this command is; cheap for all others. */
   read(payload: Uint8Array): MoveMark | undefined;
@@ -81,7 +81,7 @@ const movedName = "moved.json";
 /** A move that this master prepares. */
 export type PreparedFile = MovePlan & { readonly generation: number; readonly incarnation: string };
 
-/** How a journal came to be where it is. */
+/** Records the move that created a journal. */
 export type MovedFile = {
   readonly move: string;
   readonly generation: number;
@@ -121,7 +121,7 @@ export async function writeMoved(disk: Disk, journal: string, file: MovedFile): 
   await writeCheckedJson(disk, journal, movedName, file);
 }
 
-/** From here on the journal in `directory`, a name in the master's directory, is the one in force. */
+/** Makes the journal in `directory`, a name in the master's directory, the active one. */
 export async function writeCurrent(disk: Disk, master: string, directory: string): Promise<void> {
   await writeCheckedJson(disk, master, currentName, { directory });
 }
@@ -148,7 +148,7 @@ export async function settleMoves(disk: Disk, master: string): Promise<void> {
   if (typeof current === "string") {
     await disk.removeTree(`${master}/${currentName}`);
     await disk.syncDirectory(master);
-    // What was prepared led here.
+    // The prepared move is complete.
     await forgetPrepared(disk, master);
   }
   for (const name of names) {

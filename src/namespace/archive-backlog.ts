@@ -42,7 +42,7 @@ type Unsequenced<E> = E extends unknown ? Omit<E, "sequence"> : never;
 export type ArchivedFile = {
   /** The state's version when the file got its content or its own name. Orders the files of a renamed directory. */
   readonly order: number;
-  /** What the archive has under the file's present name. */
+  /** Digest of the archive's object under the file's current name. */
   readonly sha256?: string;
 };
 
@@ -65,7 +65,7 @@ export class ArchiveQueue {
     return this.#entries.size;
   }
 
-  /** Of the copies. */
+  /** Total size of the pending copies. */
   get bytes(): number {
     return this.#bytes;
   }

@@ -14,7 +14,7 @@ export class ByteWriter {
     this.buffer = Buffer.allocUnsafeSlow(capacityBytes);
   }
 
-  /** A copy of what was written. */
+  /** A copy of the written bytes. */
   bytes(from = 0): Buffer {
     const copy = Buffer.allocUnsafe(this.position - from);
     this.buffer.copy(copy, 0, from, this.position);
@@ -33,7 +33,7 @@ export class ByteWriter {
     this.buffer[this.position++] = value;
   }
 
-  /** A whole number from 0 to 2^53 - 1, 7 bits a byte, low ones first. */
+  /** Writes an integer from 0 to 2^53 - 1, 7 bits per byte, low bits first. */
   varint(value: number): void {
     this.reserve(8);
     const { buffer } = this;
@@ -112,7 +112,7 @@ export class ByteReader {
   buffer: Uint8Array;
   position: number;
   end: number;
-  /** For messages: what the bytes are. */
+  /** A description of the bytes, for error messages. */
   readonly what: string;
 
   constructor(what: string, bytes: Uint8Array) {

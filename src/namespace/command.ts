@@ -25,7 +25,7 @@ export type Origin = {
   readonly acknowledged: number;
 };
 
-/** What every command carries beside its own fields. */
+/** Fields common to all commands. */
 export type Stamp = {
   /** Wall clock of the leader when it proposed. The state's own clock is the highest one seen, so it never runs backwards. */
   readonly timeMs: number;
@@ -76,9 +76,9 @@ export type BeginWrite = Stamp &
     readonly handle?: string;
   };
 
-/** What the writer says of a content. */
+/** The writer's description of a content. */
 export type WrittenContent = { readonly sha256: string; readonly metadata: ContentMetadata };
-/** What the under store, or for `workers://` the worker, says of a content. */
+/** The description of a content by the under store, or for `workers://` by the worker. */
 export type StoredContent = { readonly sizeBytes: number; readonly etag: string; readonly modifiedMs: number };
 
 /** Evaluates the conditions and replaces the path's content. Any failure but a conflicting intent aborts the write. */
@@ -92,7 +92,7 @@ export type CommitWrite = Stamp &
     readonly content: WrittenContent;
     /** Replaced by `finish-intent` on a mount with an under store. */
     readonly stored: StoredContent;
-    /** What the under store needs to publish the staged object. */
+    /** The token that the under store needs to publish the staged object. */
     readonly receipt?: string;
   };
 
@@ -134,18 +134,21 @@ export type Mkdir = Stamp &
 /** Creates a symbolic link at a free name. Under a mount: an intent; the link appears with `finish-intent`. */
 export type Symlink = Stamp & { readonly kind: "symlink"; readonly path: Path; readonly target: string };
 
-/** Under a mount: an intent; the inode goes with `finish-intent`. */
+/** Under a mount this begins an intent, and `finish-intent` removes the inode. */
 export type Remove = Stamp & {
   readonly kind: "remove";
   readonly path: Path;
-  /** A directory with children goes at once, as a whole; without: `not-empty`. */
+  /** Remove a directory with all its children at once. Otherwise a non-empty one fails with `not-empty`. */
   readonly recursive: boolean;
-  /** What it must be (`unlink` and `rmdir`): else `is-a-directory` or `not-a-directory`. */
+  /** The required kind (`unlink` and `rmdir`). Another kind fails with `is-a-directory` or `not-a-directory`. */
   readonly expect?: FileKind;
   readonly ifVersion?: number;
 };
 
-/** As POSIX: a file replaces a file, a directory an empty directory. Under a mount: an intent. Across mounts: `unsupported`. */
+/**
+ * As in POSIX, a file replaces a file, and a directory an empty directory. Under a mount this begins an intent. A
+ * rename across mounts is `unsupported`.
+ */
 export type Rename = Stamp & {
   readonly kind: "rename";
   readonly from: Path;
@@ -163,11 +166,11 @@ export type SetAttributes = Stamp & {
   readonly owner?: string;
   readonly group?: string;
   readonly modifiedMs?: number;
-  /** Else `version-mismatch`, with `details.version`. */
+  /** Another version fails with `version-mismatch` and `details.version`. */
   readonly ifVersion?: number;
 };
 
-/** Of a directory: all that is or comes below it counts as pinned, too. */
+/** Pinning a directory also pins everything below it, including later files. */
 export type Pin = Stamp & { readonly kind: "pin"; readonly path: Path; readonly pinned: boolean };
 
 /** `ttlMs` counts from the command's time; `null` takes the TTL away. */
@@ -186,7 +189,7 @@ export type SetReplicas = Stamp & {
   readonly max: number;
 };
 
-/** At an empty directory, or a name that does not exist yet (its parents are made). Not at `/`. */
+/** Mounts at an empty directory, or at a new name, whose parents are created. `/` is not allowed. */
 export type Mount = Stamp & {
   readonly kind: "mount";
   readonly path: Path;
@@ -196,7 +199,7 @@ export type Mount = Stamp & {
   /** Names of `options` whose values are secret, sealed or plain: they never leave through `mounts()`. */
   readonly secretOptions: readonly string[];
   readonly readOnly: boolean;
-  /** As the store's traits say. */
+  /** From the store's traits. */
   readonly repositoryDepth?: number;
   /** Only this directory of the store is shown, until `move-root`; nothing below the mount can be changed. */
   readonly root?: string;
@@ -221,13 +224,13 @@ export type SealMount = Stamp & {
 export type Unmount = Stamp & {
   readonly kind: "unmount";
   readonly path: Path;
-  /** Also when changes below it are still under way (open intents), which are then given up. */
+  /** Unmount even if changes below it are pending (open intents), and abandon them. */
   readonly force: boolean;
 };
 
 /**
- * A page of a listing of the under store. `listingBeganVersion` is `Namespace.version` from before the listing began: rows of what
- * has changed since are dropped (the next listing brings them), so a slow listing never undoes a newer change.
+ * A page of an under store listing. `listingBeganVersion` is `Namespace.version` from before the listing began. Rows
+ * for paths that have changed since are dropped until the next listing, so a slow listing never undoes a newer change.
  */
 export type SyncRows = Stamp & {
   readonly kind: "sync-rows";
@@ -257,7 +260,7 @@ export type FinishIntent = Stamp & {
   readonly intentId: number;
   readonly outcome: "done" | "undone";
   readonly error?: ErrorDocument;
-  /** Of a `publish` or a `symlink` that is done. */
+  /** The result of a successful `publish` or `symlink`. */
   readonly stored?: StoredContent;
 };
 
@@ -302,7 +305,7 @@ export type RevisionFile = {
   readonly digest?: ContentDigest;
 };
 
-/** Remembers what a directory held under a commit; the last `revisionsKeptMax` per directory are kept. */
+/** Records a directory's files under a commit. The last `revisionsKeptMax` per directory are retained. */
 export type RecordRevision = Stamp & {
   readonly kind: "record-revision";
   readonly directoryInodeId: InodeId;
@@ -325,7 +328,7 @@ export type ShareContents = Stamp & {
 
 /** A small document by name (policies, hooks, cluster members ...); `null` removes it. */
 export type SetSetting = Stamp & { readonly kind: "set-setting"; readonly key: string; readonly value: string | null };
-/** Allows what only newer software understands; never goes down. */
+/** Enables commands that only newer releases understand. The level never decreases. */
 export type SetFeatureLevel = Stamp & { readonly kind: "set-feature-level"; readonly level: number };
 
 /** `madeMs` is the time of the command. */
@@ -337,7 +340,7 @@ export type ChangeAccess = Stamp & {
   readonly isOn?: boolean;
   readonly addCredentials?: readonly NamedCredential[];
   readonly removeCredentials?: readonly string[];
-  /** In the place of what the same one had on the same path. */
+  /** Each replaces the earlier grant to the same subject on the same path. */
   readonly grant?: readonly Grant[];
   readonly revoke?: readonly Pick<Grant, "to" | "path">[];
   /** The same secrets of access keys, by their ids, sealed by another key. */
@@ -350,7 +353,7 @@ export type SetAside = {
   readonly meter: string;
   /** The beginning of the budget's period. */
   readonly periodMs: number;
-  /** In the place of what there was; 0: nothing any more. */
+  /** Replaces the previous amount; 0 removes the reservation. */
   readonly amount: number;
 };
 
@@ -409,7 +412,7 @@ export type Command =
 export type CommandKind = Command["kind"];
 export type CommandOf<K extends CommandKind> = Extract<Command, { readonly kind: K }>;
 
-/** Of changes to one inode. */
+/** The result of a change to one inode. */
 export type InodeDone = {
   readonly ok: true;
   readonly inodeId: InodeId;
@@ -422,9 +425,9 @@ export type InodeDone = {
 };
 
 export type CreateDone = InodeDone & {
-  /** False: the file was there already. */
+  /** False if the file already existed. */
   readonly created: boolean;
-  /** The content to write and `complete`; of an existing file that is kept: its current one. */
+  /** The content version to write and `complete`. For an existing file that is kept, its current one. */
   readonly contentVersion: number;
   /** Under a mount: where to write. */
   readonly mountId?: MountId;
@@ -462,7 +465,7 @@ export type CommandResults = {
   "drop-archive": { readonly ok: true };
   mkdir: InodeDone & { readonly created: boolean };
   symlink: InodeDone;
-  /** `kind` and `inodeId` of what went. */
+  /** `kind` and `inodeId` describe the removed inode. */
   remove: InodeDone & { readonly removed: FileKind };
   /** `replacedInodeId`: the file or empty directory that stood at the target. */
   rename: InodeDone & { readonly replacedInodeId?: InodeId };
@@ -479,11 +482,11 @@ export type CommandResults = {
   /** `commit`: of a `publish` that is done, the final result of its `commit-write`. */
   "finish-intent": { readonly ok: true; readonly inodeId?: InodeId; readonly commit?: CommitResult };
   "open-session": { readonly ok: true; readonly sessionId: SessionId };
-  /** `unknown`: sessions that are no more; their clients must open new ones. */
+  /** `unknown`: sessions that no longer exist. Their clients must open new ones. */
   "renew-sessions": { readonly ok: true; readonly unknown: readonly SessionId[] };
   "close-session": { readonly ok: true };
   "expire-sessions": { readonly ok: true; readonly expired: readonly SessionId[]; readonly more: boolean };
-  /** `files`: file inodes that are gone for good, so that workers can be ordered to free them. */
+  /** `files`: file inodes that are permanently gone, so that workers can be ordered to free them. */
   reclaim: {
     readonly ok: true;
     readonly reclaimed: number;
@@ -504,7 +507,7 @@ export type CommandResults = {
   "record-revision": { readonly ok: true };
   "share-contents": { readonly ok: true; readonly shared: number };
   "set-setting": { readonly ok: true };
-  /** Of the policy. */
+  /** Returns the policy's version. */
   "change-access": { readonly ok: true; readonly version: number };
   "record-egress": { readonly ok: true };
   "set-feature-level": { readonly ok: true; readonly level: number };
@@ -517,7 +520,7 @@ export type ResultOf<K extends CommandKind> = CommandResults[K] | Failed;
 /** `none`: of an empty entry, which the journal writes for itself. */
 export type CommandResult = CommandResults[CommandKind] | Failed | { readonly ok: true; readonly none: true };
 
-/** Rows of one `sync-rows` or names of one `sync-end`: keeps one apply short. */
+/** Maximum rows in one `sync-rows`, or names in one `sync-end`. Keeps each apply short. */
 export const syncRowsMax = 1000;
 export const egressReportsMax = 2000;
 export const egressRowsMax = 2000;

@@ -22,7 +22,7 @@ export type ContentKey = { readonly inodeId: InodeId; readonly contentVersion: n
 /** The scope within which a listed digest is trusted. */
 export type Repository = {
   readonly mountId: MountId;
-  /** Of a mount with several: the repository's directory; else 0. */
+  /** In a mount with several repositories, the repository's directory; else 0. */
   readonly directoryId: number;
 };
 
@@ -31,7 +31,7 @@ export type KnownContent = Repository & { readonly id: FileVersionId };
 
 type RecordedContent = ContentKey & { readonly sizeBytes: number; readonly digest?: ContentDigest };
 
-/** Files of one content that are searched for one that is still there. */
+/** Maximum files of one content that are searched for one that still exists. */
 const namesMax = 1000;
 
 export class Contents {
@@ -49,19 +49,19 @@ export class Contents {
     if (first !== undefined) this.#point(inode, first);
   }
 
-  /** As `join`, of a content that may be cached under the file's own id: it keeps that. */
+  /** Like `join`, for a content that may already be cached under the file's own id, which it keeps. */
   note(inode: Inode): void {
     this.#found(inode, true);
   }
 
-  /** As `note`, for a committed write: workers cache the content under the id of the write. */
+  /** Like `note`, for a committed write: workers cache the content under the id of the write. */
   adopt(inode: Inode, staged: FileVersionId): void {
     if (!this.#isCounted(inode)) return;
     this.#point(inode, parseFileVersionId(staged));
     this.note(inode);
   }
 
-  /** Makes a file share the content that has this id, if there is such a one with the same digest. Returns whether it does. */
+  /** Makes a file share the content with this id, if that exists and has the same digest. Returns whether it does. */
   share(inode: Inode, version: FileVersionId): boolean {
     const id = parseFileVersionId(version);
     if (!this.#isCounted(inode) || !this.#noteOthers(inode.digest as ContentDigest, inode.sizeBytes, id)) return false;
@@ -71,19 +71,19 @@ export class Contents {
     return true;
   }
 
-  /** Must come before a file's content changes or goes. */
+  /** Must be called before a file's content is changed or removed. */
   leave(inode: Inode): void {
     if (this.#isCounted(inode)) this.#leave(inode);
   }
 
-  /** A revision that is kept names this version. */
+  /** Records that a retained revision names this version. */
   recorded({ digest, sizeBytes, ...id }: RecordedContent): void {
     if (digest !== undefined && this.#areCounted && isShareable(digest, sizeBytes)) {
       this.#noteOthers(digest, sizeBytes, id);
     }
   }
 
-  /** A revision that is not kept any more named this version. */
+  /** Records that a revision which named this version is no longer retained. */
   dropped({ digest, sizeBytes, ...id }: RecordedContent): void {
     if (digest !== undefined && this.#areCounted && isShareable(digest, sizeBytes)) {
       this.#forgetUnnamed(digest, sizeBytes, id, undefined);
@@ -104,7 +104,7 @@ export class Contents {
 
   repositoryOf(file: Inode): Repository {
     const { inodes } = this.#state;
-    // From the file's directory up to that below the mount point.
+    // From the file's directory up to the child of the mount point.
     const directories: number[] = [];
     let at = inodes.parentOf(file);
     const mountId = at === undefined ? (0 as MountId) : inodes.mountIdBelow(at);
@@ -115,7 +115,7 @@ export class Contents {
     return { mountId, directoryId: directories.at(-repositoryDepth) ?? file.id };
   }
 
-  /** The files that have a content, as far as they are not gone: the one that gave it its id comes first. */
+  /** The existing files that have a content, starting with the one that gave it its id. */
   *names({ inodeId, contentVersion }: ContentKey): Generator<Inode> {
     const { inodes, rows } = this.#state;
     const first = inodes.get(inodeId);
@@ -127,8 +127,8 @@ export class Contents {
   }
 
   /**
-   * The id that the content of a file has in its repository already; a digest that comes first is noted with the file's own. `hasOthers`: a revision
-   * may name that, too.
+   * The id that a file's content already has in its repository. A new digest is recorded with the file's own id.
+   * `hasOthers`: a revision may name that id too.
    */
   #found(inode: Inode, hasOthers: boolean): ContentKey | undefined {
     const repository = this.#isCounted(inode) ? this.repositoryOf(inode) : undefined;
@@ -168,7 +168,7 @@ export class Contents {
     if (!hasOthers) for (const { key, value } of own) this.#state.rows.replace(key, value, undefined);
   }
 
-  /** From now on others are looked for. Returns whether there is such a content. */
+  /** Marks a content as possibly having other names, so that they are searched for. Returns whether it exists. */
   #noteOthers(digest: ContentDigest, sizeBytes: number, id: ContentKey): boolean {
     const own = this.#rowsOf(digest, sizeBytes, id);
     for (const { key, value } of own) {
@@ -177,7 +177,7 @@ export class Contents {
     return own.length > 0;
   }
 
-  /** Where a digest leads to this id. */
+  /** The rows that map a digest to this id. */
   #rowsOf(
     digest: ContentDigest,
     sizeBytes: number,
@@ -196,7 +196,7 @@ export class Contents {
     return (
       (first !== undefined && first.contentVersion === contentVersion && first.cachedInodeId === 0) ||
       rows.list(rowKey(contentNamePrefix, inodeId, contentVersion), 1).length > 0 ||
-      // A revision from before the digest was known cannot forget it later: it does not count.
+      // A revision from before the digest was known could not release it later, so it does not count.
       rows
         .list(rowKey(keptVersionPrefix, inodeId, contentVersion), Number.POSITIVE_INFINITY)
         .some(({ value }) => (JSON.parse(value.toString("utf8")) as RevisionFile).digest !== undefined)
@@ -212,7 +212,7 @@ export class Contents {
   }
 }
 
-/** The id under which the caches have what readers of a file see. */
+/** The id under which a file's readable content is cached. */
 export function idOf({ id, contentVersion, cachedInodeId, cachedVersion }: Inode): ContentKey {
   return cachedInodeId === 0
     ? { inodeId: id, contentVersion }

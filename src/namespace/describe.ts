@@ -56,7 +56,7 @@ export function statusOf(tree: Tree, inode: Inode, path: Path): FileStatus {
   return status;
 }
 
-/** What the caches need to know of the content that readers of a file see. Undefined for directories, links, and files without one yet. */
+/** The descriptor of a file's readable content. Undefined for directories, links, and files without a content yet. */
 export function descriptorOf(status: FileStatus, mount: Place["mount"] | undefined): FileDescriptor | undefined {
   if (status.kind !== "file" || !status.complete || status.linkTarget !== undefined) return undefined;
   const { path, sizeBytes, modifiedMs, pinned, digest } = status;
@@ -135,7 +135,7 @@ export function describeUnarchived(tree: Tree, { inodeId, contentVersion }: Cont
   };
 }
 
-/** The directory that pins what lies in `directory`; 0: none. */
+/** The pinned directory that covers the children of `directory`; 0 if there is none. */
 export function pinIdBelow(tree: Tree, directory: Inode | undefined): number {
   if (directory === undefined) return 0;
   tree.state.inodes.inherit(directory);

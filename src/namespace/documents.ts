@@ -30,7 +30,7 @@ export class Documents {
     return this.#rows.list(jobPrefix, limit).map(({ key, value }) => this.#jobRow(keyNumber(key, 0) as JobId, value));
   }
 
-  /** Of a directory, oldest first. */
+  /** A directory's revisions, oldest first. */
   revisions(directoryInodeId: InodeId): Revision[] {
     return this.#rows
       .list(rowKey(revisionPrefix, directoryInodeId), Number.POSITIVE_INFINITY)

@@ -18,7 +18,7 @@ export function isFailed(value: object): value is Failed {
   return "ok" in value && value.ok === false;
 }
 
-/** Why a name cannot be linked, if so. Paths were parsed when they came in; this holds whatever the log says. */
+/** Why a name is invalid, if it is. Paths were validated on arrival, but the state must stay valid for any log. */
 export function nameProblem(name: string): string | undefined {
   const { length } = name;
   if (length === 0 || name === "." || name === "..") return `${quote(name)} cannot be a name`;
@@ -48,7 +48,7 @@ export function quote(text: string): string {
 const attributeValueBytesMax = 4096;
 const attributesBytesMax = 64 * 1024;
 
-/** Why attributes cannot be kept, if so: 4 KiB a value, 64 KiB an inode. */
+/** Why attributes are invalid, if they are. The limits are 4 KiB per value and 64 KiB per inode. */
 export function attributesProblem(attributes: Readonly<Record<string, string>>): string | undefined {
   let total = 0;
   for (const key in attributes) {

@@ -21,7 +21,7 @@ export const featureLevelLimit = 65_535;
 /** From this level on files with the same bytes share them in the caches, and a mount may have a root that moves. */
 export const contentsLevel = 2;
 
-/** From this level on secrets of mounts may be sealed. */
+/** From this level on, mount secrets may be encrypted. */
 export const sealedLevel = 3;
 /** From this level on the state has access control. */
 export const accessLevel = 3;
@@ -120,7 +120,9 @@ function needsOwnersLevel(command: Command): boolean {
   return command.value.includes('"owner":"') || /"to":"(?:[^"\\]|\\.)*?label(?:\s|\\\w+)*:/i.test(command.value);
 }
 
-/** Throws `unsupported`: a state or a log of this level needs other software. To go on would make masters differ. */
+/**
+ * Throws `unsupported` if a state or log of this level needs a newer release. Continuing would make masters diverge.
+ */
 export function requireUnderstood(level: number, understood: number, what: string): void {
   if (level <= understood) return;
   throw new HeadpondError(

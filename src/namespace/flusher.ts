@@ -50,7 +50,7 @@ export class Flusher {
     return this.#state.dirtyCount / this.#limits.rowsMax;
   }
 
-  /** To be called after changes. */
+  /** Call after changes. */
   changed(): void {
     if (!this.#background || this.#closed || this.#running !== undefined) return;
     if (this.#state.dirtyCount >= this.#limits.rowsTarget) {
@@ -62,7 +62,7 @@ export class Flusher {
 
   /** Resolves when all that is applied at the call is in the store. Rejects when the store refuses it. */
   async flush(): Promise<void> {
-    // The flush under way was frozen before this call, and so was a batch that the store refused: another must follow.
+    // The running flush, like a batch that the store refused, was frozen before this call, so another must follow.
     if (this.#running !== undefined) await this.#running.catch(() => undefined);
     if (this.error !== undefined) await this.#start();
     if (!this.#state.isCommitted) await this.#start();
@@ -73,7 +73,7 @@ export class Flusher {
     while (this.pressure >= 0.5) await this.flush();
   }
 
-  /** Waits for the flush under way, and begins no other. */
+  /** Waits for the running flush, and starts no other. */
   async close(): Promise<void> {
     this.#closed = true;
     if (this.#timer !== undefined) clearTimeout(this.#timer);

@@ -14,10 +14,13 @@ export class FreshRows {
   readonly #ring: RowRing;
   /** Id of ordinal 0, which no file has. */
   #base = 0;
-  /** Ordinals given so far, 0 and those of other inodes included. */
+  /** Number of ordinals assigned so far, including 0 and those of other inodes. */
   #end = 1;
   #count = 0;
-  /** By ordinal: position in the ring (0: none), hash of directory and name, the file before in the same directory. */
+  /**
+   * By ordinal: the position in the ring (0: none), the hash of directory and name, and the previous file in the same
+   * directory.
+   */
   #positions = new Float64Array(firstCapacity);
   #hashes = new Int32Array(firstCapacity);
   #previous = new Int32Array(firstCapacity);
@@ -32,7 +35,7 @@ export class FreshRows {
     return this.#count;
   }
 
-  /** One behind the last ordinal. */
+  /** One past the last ordinal. */
   get end(): number {
     return this.#end;
   }
@@ -68,7 +71,7 @@ export class FreshRows {
     return this.#count === 0 ? this.#end : Math.max(0, Math.min(this.#end, id - this.#base));
   }
 
-  /** By ordinal; 0: no file. */
+  /** The ring position for an ordinal; 0 if it has no file. */
   positionAt(ordinal: number): number {
     return this.#positions[ordinal] as number;
   }
@@ -77,7 +80,7 @@ export class FreshRows {
     return this.#previous[ordinal] as number;
   }
 
-  /** Of an id; 0: not here. */
+  /** The ring position for an id; 0 if it is not here. */
   positionOf(id: number): number {
     const ordinal = id - this.#base;
     return ordinal > 0 && ordinal < this.#end ? (this.#positions[ordinal] as number) : 0;

@@ -34,7 +34,7 @@ export function hashBytes(buffer: Uint8Array, start: number, end: number, seed: 
   hashHigh = b ^ (b >>> 16);
 }
 
-/** Of a row with a key of its own: the key's hash seeds the value's, so no two rows can trade bytes unseen. */
+/** Hashes a row with its own key. The key's hash seeds the value's, so that rows cannot swap bytes undetected. */
 export function hashRow(key: Uint8Array, value: Uint8Array): void {
   hashBytes(key, 0, key.length, value.length);
   hashBytes(value, 0, value.length, (hashLow >>> 0) + (hashHigh >>> 11) * 2 ** 32);

@@ -2,7 +2,7 @@
 
 import type { Inode } from "./inode.ts";
 
-/** Several small maps: growing one big one stops the thread for as long as it takes to rehash. */
+/** Several small maps, because growing one large map blocks the thread while it rehashes. */
 const shardCount = 16;
 /** Keeps one `trim` short. */
 const trimStepsMax = 2000;
@@ -61,7 +61,7 @@ export class InodeCache {
   }
 }
 
-/** Whether the store holds all of the inode, so that its object may go. */
+/** Whether the store has the inode's current state, so that its object may be evicted. */
 export function isIdle(inode: Inode): boolean {
   return (
     !inode.dirty &&

@@ -45,9 +45,9 @@ export class InodeTable {
   /** Sums of the hashes of fresh rows, which the digest does not know yet. */
   #freshLow = 0;
   #freshHigh = 0;
-  /** What `peek` answers with when there is no object. */
+  /** The reused result of `peek` for an inode without an object. */
   readonly #peeked = new Inode(0 as InodeId, false);
-  /** Raised by whatever changes what directories inherit: moved or pinned directories, mounts. */
+  /** Incremented by every change to what directories inherit: moved or pinned directories, and mounts. */
   epoch = 0;
   /** Inodes found in memory, and read from the store. */
   hits = 0;
@@ -131,7 +131,7 @@ export class InodeTable {
     const hash = this.#names.hash(directory.id, name);
     const guess = this.#names.guess(hash);
     if (guess !== 0) {
-      // A row in memory is as good as the object, if there is one: it goes when that changes.
+      // A row in memory is as current as the object, if there is one, because a change of the object drops the row.
       const held = this.#ring.find(guess) === 0 ? this.#held(guess) : undefined;
       if (held !== undefined) {
         if (held.parentId === directory.id && held.name === name && !held.removed) {
@@ -163,7 +163,7 @@ export class InodeTable {
     return this.#new?.id === id ? this.#new : undefined;
   }
 
-  /** Must come before every change of an inode's fields. */
+  /** Must be called before every change of an inode's fields. */
   touch(inode: Inode): void {
     if (inode.frozen === 1) this.#encodeFrozen(inode);
     if (!inode.dirty) {
@@ -200,14 +200,17 @@ export class InodeTable {
     return this.#names.isFree(directory, name, hash);
   }
 
-  /** Where the row of a new file is written that never becomes an object; then comes `insertRow`. */
+  /** Returns the writer for the row of a new file that never becomes an object. Call `insertRow` next. */
   beginRow(): ByteWriter {
     if (this.#new !== undefined) this.#settle();
     this.#scratch.position = 0;
     return this.#scratch;
   }
 
-  /** As `insert`, of the file whose row was written. Its name is free (`isFree`). False: there is no space for the row. */
+  /**
+   * Like `insert`, for the file whose row was just written. Its name must be free (`isFree`). Returns false if there is
+   * no space for the row.
+   */
   insertRow(id: InodeId, directory: Inode, hash: number): boolean {
     const scratch = this.#scratch;
     const position = this.#ring.put(id, scratch.buffer, 0, scratch.position);
@@ -255,12 +258,12 @@ export class InodeTable {
     return inode.parent;
   }
 
-  /** Brings the `inherited` fields of a directory up to date: they hold for what lies in it. */
+  /** Updates a directory's `inherited` fields, which apply to its children. */
   inherit(directory: Inode): void {
     if (directory.inheritedEpoch !== this.epoch) inherit(directory, this.epoch, (id) => this.get(id));
   }
 
-  /** The mount that holds what lies in the directory; 0: none. */
+  /** The mount that contains the directory's children; 0 if there is none. */
   mountIdBelow(directory: Inode): MountId {
     this.inherit(directory);
     return directory.inheritedMountId;
@@ -316,7 +319,7 @@ export class InodeTable {
     return this.#names.encode(batch, budget);
   }
 
-  /** The store holds what was frozen. */
+  /** Called when the store has committed the frozen changes. */
   thaw(): void {
     for (const inode of this.#frozen) {
       inode.frozen = 0;
@@ -345,7 +348,7 @@ export class InodeTable {
     const position = this.#ring.put(inode.id, scratch.buffer, 0, scratch.position);
     const directory = inode.parent as Inode;
     if (position === 0) {
-      // Most new files are not asked for again soon: they go once they are in the store.
+      // Most new files are not read again soon, so they can be evicted once they are stored.
       inode.referenced = false;
       this.#dirty.push(inode);
       this.#cache.add(inode);
@@ -372,7 +375,10 @@ export class InodeTable {
     this.#freshHigh = 0;
   }
 
-  /** Has the ring at the row of an inode that has no object, from the store if need be; false: there is no such inode. */
+  /**
+   * Positions the ring at the row of an inode without an object, reading the store if necessary. Returns false if there
+   * is no such inode.
+   */
   #locate(id: number): boolean {
     const ring = this.#ring;
     const position = this.#fresh.current.positionOf(id) || this.#fresh.frozen.positionOf(id) || ring.find(id);

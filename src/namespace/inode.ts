@@ -10,7 +10,7 @@ import { readDigest, name as readName, readRecord, writeDigest, writeRecord } fr
 
 export const noAttributes: Attributes = Object.freeze({});
 
-/** Names below a directory that the store does not hold yet; 0: the name is gone. */
+/** A directory's name changes that are not in the store yet. The id 0 marks a removed name. */
 export type NameChanges = Map<string, number>;
 
 export class Inode {
@@ -23,18 +23,18 @@ export class Inode {
   removed = false;
   referenced = true;
   dirty = false;
-  /** Frozen for a flush: 0 no, 1 its row is not encoded yet, 2 encoded and on its way to the store. */
+  /** Flush state: 0 not frozen, 1 frozen but not encoded yet, 2 encoded and being written. */
   frozen: 0 | 1 | 2 = 0;
-  /** Of a directory all of whose names are in the name filter: the filter's epoch. */
+  /** For a directory whose names are all in the name filter: the filter's epoch. */
   filterEpoch = 0;
-  /** What is inherited from above, valid while `inheritedEpoch` is the table's epoch; bookkeeping. */
+  /** Cached inherited values, valid while `inheritedEpoch` equals the table's epoch. Not stored. */
   inheritedEpoch = -1;
   inheritedMountId = 0 as MountId;
   version = 0;
-  /** Of a directory. */
+  /** Directories only. */
   childCount = 0;
   modifiedMs = 0;
-  /** Of a directory: names that changed since the last flush, ... */
+  /** For a directory: names that changed since the last flush, ... */
   names: NameChanges | undefined = undefined;
   /** ... its newest file among the fresh rows (0: none), ... */
   freshLast = 0;
@@ -60,7 +60,7 @@ export class Inode {
   /** 0: no target of its own. */
   replicasMax = 0;
 
-  // Of a file.
+  // Files only.
   sizeBytes = 0;
   /** The content that readers see. */
   contentVersion = 0;
@@ -74,22 +74,22 @@ export class Inode {
   /** The file under whose id the caches have these bytes, with the content version there (contents.ts); 0: under its own. */
   cachedInodeId = 0;
   cachedVersion = 0;
-  /** Not empty: the file is a symbolic link, and has no content. */
+  /** If not empty, the file is a symbolic link and has no content. */
   linkTarget = "";
 
-  // Of a directory.
+  // Directories only.
   /** `version` of the state when a child last went other than by a sync: an older listing must not bring it back. */
   childRemovedVersion = 0;
-  /** When a listing of the under store was last taken in as a whole; 0: never. */
+  /** When a complete listing of the under store was last applied; 0: never. */
   syncedMs = 0;
-  /** Of a mount point; 0: none. */
+  /** For a mount point, its mount; else 0. */
   mountId = 0 as MountId;
 
   // Bookkeeping of the table.
-  /** The row as frozen, when the object changed before the flush came to it. */
+  /** The row as of the freeze, if the object changed before the flush encoded it. */
   frozenRow: Buffer | undefined = undefined;
   frozenRemoved = false;
-  /** As `names` and `freshLast`, of the flush that is under way. */
+  /** Like `names` and `freshLast`, for the running flush. */
   frozenNames: NameChanges | undefined = undefined;
   frozenFreshLast = 0;
   /** Hash of the row as counted in the digest. */
@@ -185,7 +185,10 @@ export function writeInode(w: ByteWriter, inode: Inode): void {
   if (hasAttributes) writeRecord(w, inode.attributes);
 }
 
-/** As `writeInode`, of a new, empty file outside mounts. Name, mode, owner and group are bytes of the command, which has them as a row does. */
+/**
+ * Like `writeInode`, for a new, empty file outside mounts. Name, mode, owner and group are copied from the command,
+ * which encodes them as a row does.
+ */
 export function writePlainFile(
   w: ByteWriter,
   parentId: number,
@@ -262,7 +265,10 @@ function readFields(r: ByteReader, inode: Inode, flags: number): void {
   inode.attributes = (flags & attributesFlag) !== 0 ? readRecord(r) : noAttributes;
 }
 
-/** Where the name's bytes are in the row that `findName` looked at last: an object per call would cost more than the search. */
+/**
+ * The position of the name in the row that `findName` last examined. An object per call would cost more than the
+ * search.
+ */
 export let nameStart = 0;
 export let nameEnd = 0;
 
@@ -310,8 +316,8 @@ export function rowIsNamed(row: Buffer, start: number, directoryId: number, name
 }
 
 /**
- * Names in the order of their UTF-8 bytes, which is that of the store: as JavaScript compares, save that surrogates come
- * after all else.
+ * Compares names by their UTF-8 bytes, which is the store's order. It equals JavaScript's, except that surrogates sort
+ * last.
  */
 export function compareNames(a: string, b: string): number {
   if (a === b) return 0;

@@ -15,7 +15,7 @@ export const periodKinds: readonly PeriodKind[] = ["hour", "day", "month"];
 /** Row counts per period, and other summaries that spare `apply/egress.ts` a full scan. */
 export type LedgerIndex = {
   readonly rows: { readonly [K in PeriodKind]: { [period: number]: number } };
-  /** Where the search for meters that are gone for good goes on. */
+  /** Where the sweep for expired meters continues. */
   sweptTo: string;
 };
 
@@ -49,7 +49,10 @@ export function periodKey(kind: PeriodKind, period: number): Buffer {
   return key;
 }
 
-/** Subjects may be longer than a key: their hash stands for them. Two with the same 64 bits would be one row, and all sums would still be right. */
+/**
+ * Subjects may be longer than a key, so the key has their hash. A 64-bit collision would merge two rows, and all totals
+ * would still be right.
+ */
 export function ledgerKey(kind: PeriodKind, period: number, subject: EgressSubject): Buffer {
   const text = Buffer.from(JSON.stringify(egressSubjectNames.map((name) => subject[name])));
   hashBytes(text, 0, text.length, 0);
@@ -73,7 +76,7 @@ export class Ledger {
     this.#rows = rows;
   }
 
-  /** Rows of all periods that reach into the time from `sinceMs` to before `untilMs`: of old times whole days, and whole months. */
+  /** Rows of all periods that overlap [`sinceMs`, `untilMs`). For old data these are whole days or months. */
   *between(sinceMs: number, untilMs: number): Generator<LedgerRow, void> {
     for (const kind of periodKinds) {
       const all = periodKey(kind, 0).subarray(0, 2);
@@ -91,7 +94,7 @@ export class Ledger {
     return readMeter(this.#rows, meter)?.sequence ?? 0;
   }
 
-  /** What meters may spend of budgets. */
+  /** The meters' reservations of budgets. */
   aside(): SetAside[] {
     return this.#rows
       .list(asidePrefix, Number.POSITIVE_INFINITY)

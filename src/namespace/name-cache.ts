@@ -49,7 +49,8 @@ export class NameCache {
     const slots = this.#slots;
     const first = 2 * this.#ways * (hash & this.#mask);
     const last = first + 2 * this.#ways - 2;
-    // What is before its old place, or before the first empty one, moves back by one; if there is none, the oldest goes.
+    // Entries before its old slot, or before the first empty one, shift back by one. If there is neither, the oldest is
+    // evicted.
     let at = first;
     while (at < last && slots[at + 1] !== 0 && slots[at] !== hash) at += 2;
     if (slots[at + 1] === 0) this.#used++;
@@ -67,7 +68,7 @@ export class NameCache {
     this.#slots = new Int32Array(2 * old.length);
     this.#mask = 2 * this.#mask + 1;
     this.#used = 0;
-    // From the end, so that the newest of a few is set last.
+    // Iterate backwards, so that the newest entry of a set is inserted last.
     for (let at = old.length - 2; at >= 0; at -= 2) {
       const low = old[at + 1] as number;
       if (low !== 0) this.#set(old[at] as number, low);

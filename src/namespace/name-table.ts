@@ -29,7 +29,7 @@ export class NameTable {
   #encoded = 0;
   #dirtyCount = 0;
   readonly #keyWriter = new ByteWriter(512);
-  /** Of the last name that was hashed: one that is looked up and not found is often made next. */
+  /** Caches the last hashed name, because a name that is looked up and not found is often created next. */
   #hashedIn = 0;
   #hashedName = "";
   #hashed = 0;
@@ -85,19 +85,22 @@ export class NameTable {
     return this.#filter.isAbsent(directory, hash);
   }
 
-  /** Whether it neither has the name nor a change of it: then its new file's row may say so alone. */
+  /**
+   * Whether the directory has neither the name nor a pending change of it. The new file's row alone may then record the
+   * name.
+   */
   isFree(directory: Inode, name: string, hash: number): boolean {
     return directory.names?.has(name) !== true && this.#lookUp(directory, name, hash) === 0;
   }
 
-  /** A free name was given to a new file, whose row says so already. */
+  /** Records that a free name was given to a new file, whose row already has it. */
   madeRow(directory: Inode, id: number, position: number, hash: number): void {
     this.#filter.add(directory, hash);
     this.#cache.set(hash, id);
     this.settled(directory, id, position, hash);
   }
 
-  /** A name was given to a new file, whose row will say so. */
+  /** Records that a name was given to a new file, whose row will have it. */
   made(directory: Inode, name: string, id: number, hash: number): void {
     this.#filter.add(directory, hash);
     this.#cache.set(hash, id);
@@ -105,7 +108,7 @@ export class NameTable {
     if (directory.names?.has(name) === true) this.link(directory, name, id);
   }
 
-  /** The row is there. */
+  /** Records that the file's row now exists. */
   settled(directory: Inode, id: number, position: number, hash: number): void {
     this.#note(directory);
     directory.freshLast = this.#fresh.current.add(id, position, hash, directory.freshLast);
@@ -125,7 +128,9 @@ export class NameTable {
     return value === undefined ? 0 : value.readUIntBE(0, 6);
   }
 
-  /** What a name has become that the store does not hold as it is (0: it is gone); undefined: it does. */
+  /**
+   * The id of a name that has changed since the last flush (0 if it was removed); undefined if the store is current.
+   */
   #changed(directory: Inode, name: string, hash: number): number | undefined {
     const changed = directory.names?.get(name);
     if (changed !== undefined) return changed;
@@ -303,7 +308,7 @@ export class NameTable {
 
 const noNames: readonly string[] = [];
 
-/** Names below the directory that the store does not hold as they are. `fresh` gives those of its fresh rows. */
+/** The directory's names that have changed since the last flush, sorted. `fresh` returns those of its fresh rows. */
 function sortedNames(directory: Inode, fresh: () => readonly string[]): readonly string[] {
   const { names, frozenNames, freshLast, frozenFreshLast } = directory;
   if (names === undefined && frozenNames === undefined && freshLast === 0 && frozenFreshLast === 0) return noNames;

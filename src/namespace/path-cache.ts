@@ -37,7 +37,7 @@ export class PathCache {
     return undefined;
   }
 
-  /** As `get`, of a path that stands in ASCII in `bytes[from, to)`. */
+  /** Like `get`, for an ASCII path in `bytes[from, to)`. */
   getAscii(bytes: Uint8Array, from: number, to: number): Inode | undefined {
     const slots = this.#slots;
     let hash = hashSeed;
@@ -59,7 +59,8 @@ export class PathCache {
     const slots = this.#slots;
     const first = this.#first(path, path.length);
     const last = first + 2 * this.#ways - 2;
-    // What is before its old place, or before the first empty one, moves back by one; if there is none, the oldest goes.
+    // Entries before its old slot, or before the first empty one, shift back by one. If there is neither, the oldest is
+    // evicted.
     let at = first;
     while (at < last && slots[at] !== undefined && slots[at] !== path) at += 2;
     if (slots[at] === undefined) this.#used++;
@@ -96,7 +97,7 @@ export class PathCache {
     const old = this.#slots;
     this.#slots = emptySlots(old.length);
     this.#used = 0;
-    // From the end, so that the newest of a few is set last.
+    // Iterate backwards, so that the newest entry of a set is inserted last.
     for (let at = old.length - 2; at >= 0; at -= 2) {
       if (old[at] !== undefined) this.set(old[at] as Path, old[at + 1] as Inode);
     }
@@ -119,7 +120,7 @@ function isAscii(path: string, bytes: Uint8Array, from: number, to: number): boo
   return true;
 }
 
-/** From the end: that is where paths differ. */
+/** Compare from the end, where paths usually differ. */
 function begins(text: string, length: number, path: string): boolean {
   if (path.length !== length) return false;
   for (let i = length - 1; i >= 0; i--) if (text.charCodeAt(i) !== path.charCodeAt(i)) return false;

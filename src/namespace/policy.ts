@@ -24,7 +24,7 @@ export type StoredCredential = {
   /** For masters and workers of a cluster without certificates. */
   readonly isPart?: boolean;
   readonly madeMs: number;
-  /** Name of who made it. */
+  /** Name of its creator. */
   readonly madeBy: string;
   /** Id of the token that created it, and with which it ends. */
   readonly madeWith?: string;
@@ -41,7 +41,7 @@ export type StoredGrant = Grant & {
 };
 
 export type Policy = {
-  /** Of the state as of the last change: grows with each. */
+  /** The state's version at the last change. It increases with each change. */
   readonly version: number;
   /** False: access control is off. */
   readonly isOn: boolean;
@@ -78,7 +78,7 @@ export class PolicyTable {
     };
   }
 
-  /** Puts `next` in the place of the current one, and writes what is different. */
+  /** Replaces the current policy with `next`, and writes the rows that differ. */
   replace(next: Policy): void {
     const { credentials } = this.current;
     for (const id of credentials.keys()) {
@@ -108,7 +108,7 @@ export class PolicyTable {
   }
 }
 
-/** What only one grant can have. */
+/** A grant's unique key. */
 export function grantName({ to, path }: { readonly to: string; readonly path: Path }): string {
   return `${to}\0${path}`;
 }

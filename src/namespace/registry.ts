@@ -17,13 +17,16 @@ export type MountRow = {
   readonly options: Readonly<Record<string, string>>;
   readonly secretOptions: readonly string[];
   readonly readOnly: boolean;
-  /** Whether the mount made its directory, so that unmounting takes it away again. */
+  /** Whether the mount created its directory, in which case unmounting removes it. */
   readonly madeDirectory: boolean;
-  /** How many names below the mount tell the repository of a file (`UnderStoreTraits`); absent: the whole mount is one. */
+  /**
+   * Number of path components below the mount that identify a file's repository (`UnderStoreTraits`). Absent if the
+   * whole mount is one repository.
+   */
   readonly repositoryDepth?: number;
   /** The directory of the store that is shown (`UnderStore.currentRoot`); absent: all of it. */
   readonly root?: string;
-  /** By the state's clock, when that was last found to be so; and `version` of the state when it became so. */
+  /** When the root was last confirmed, by the state's clock, and the state's `version` when it became the root. */
   readonly rootMs?: number;
   readonly rootVersion?: number;
   /** Under which directory's id the revisions of the mount's own are kept: that of the first root. */
@@ -54,24 +57,24 @@ export type Intent = {
   readonly path: Path;
   /** Relative to the mount. */
   readonly key: string;
-  /** Of a rename. */
+  /** For a rename. */
   readonly toPath?: Path;
   readonly toKey?: string;
-  /** What is created, removed or renamed; of a mkdir or symlink: absent. */
+  /** The inode that is created, removed or renamed. Absent for a mkdir or symlink. */
   readonly inodeId?: InodeId;
   readonly isDirectory: boolean;
-  /** Of a create: the content being written. */
+  /** For a create: the content being written. */
   readonly contentVersion?: number;
-  /** Of a remove. */
+  /** For a remove. */
   readonly recursive?: boolean;
-  /** Of a rename. */
+  /** For a rename. */
   readonly replace?: boolean;
-  /** Of a mkdir. */
+  /** For a mkdir. */
   readonly ownership?: { readonly mode: number; readonly owner: string; readonly group: string };
   readonly attributes?: Readonly<Record<string, string>>;
-  /** Of a symlink. */
+  /** For a symlink. */
   readonly linkTarget?: string;
-  /** Of a publish: the staged write, and the conditions that the under store checks against outside writers. */
+  /** For a publish: the staged write, and the conditions that the under store checks against outside writers. */
   readonly publish?: {
     readonly id: FileVersionId;
     readonly content: WrittenContent;
@@ -92,7 +95,7 @@ export class Registry {
   /** By inode, the oldest first. */
   readonly #pastRoots = new Map<number, PastRoot>();
   readonly #intents = new Map<number, Intent>();
-  /** Intents by each path they hold. */
+  /** Intents by each path that they lock. */
   readonly #held = new Map<Path, Intent>();
 
   constructor(rows: RowTable) {
@@ -146,7 +149,7 @@ export class Registry {
     return first;
   }
 
-  /** A new one, or one that has changed. */
+  /** Adds or replaces a mount. */
   setMount(mount: MountRow): void {
     this.#mounts.set(mount.id, mount);
     this.#rows.set(rowKey(mountPrefix, mount.id), Buffer.from(JSON.stringify(mount)));
@@ -184,7 +187,7 @@ export class Registry {
     for (const past of this.#pastRoots.values()) if (past.untilMs <= nowMs) this.leavePastRoot(past);
   }
 
-  /** Where the revisions of a directory are kept. */
+  /** The id under which a directory's revisions are stored. */
   revisionsId(directoryId: InodeId): InodeId {
     const mountId = this.#pastRoots.get(directoryId)?.mountId;
     for (const mount of this.#mounts.values()) {
@@ -193,7 +196,7 @@ export class Registry {
     return directoryId;
   }
 
-  /** The directory whose revisions are kept there. */
+  /** The directory whose revisions are stored under this id. */
   directoryOfRevisions(revisionsId: number): number {
     for (const mount of this.#mounts.values()) if (mount.revisionsId === revisionsId) return mount.inodeId;
     return revisionsId;
@@ -257,7 +260,7 @@ export class Registry {
   }
 }
 
-/** What `finish-intent` says of an undone change without a reason. */
+/** The error for a change that `finish-intent` undoes without a reason. */
 export const undoneError: ErrorDocument = {
   code: "under-store",
   message: "the under store refused the change",

@@ -35,7 +35,7 @@ export class ReplicaTargets {
     this.#ids.add(id);
   }
 
-  /** It has none any more. */
+  /** Called when the inode no longer has a replica target. */
   forget(id: InodeId): void {
     this.#ids.delete(id);
   }

@@ -10,7 +10,7 @@ const headBytes = 9;
 const chunkBytesMax = 1024 * 1024;
 const chunksMin = 4;
 const firstSlots = 1024;
-/** About what a row takes: so the slots do not run out before the bytes. */
+/** The approximate size of a row, so that the slots do not run out before the bytes. */
 const bytesPerSlot = 64;
 
 export class RowRing {
@@ -28,7 +28,7 @@ export class RowRing {
   #slots: Float64Array;
   #mask: number;
   #used = 0;
-  /** Where the row is that was found last: `bytes[start, end)`. */
+  /** The row that was found last is `bytes[start, end)`. */
   bytes: Buffer = Buffer.alloc(0);
   start = 0;
   end = 0;
@@ -42,7 +42,7 @@ export class RowRing {
     this.#mask = slots - 1;
   }
 
-  /** Memory that it holds now. */
+  /** Currently allocated memory. */
   get usedBytes(): number {
     return this.#chunks.length * this.#chunkBytes + this.#slots.byteLength;
   }
@@ -110,14 +110,14 @@ export class RowRing {
     this.end = row.length;
   }
 
-  /** The inode is about to change: its row here is no longer what `find` may give. */
+  /** Invalidates an inode's row, because the inode is about to change. */
   drop(id: number): void {
     const slot = (id | 0) & this.#mask;
     const position = this.#slots[slot] as number;
     if (position !== 0 && position >= this.#oldest && this.#idAt(position) === id) this.#slots[slot] = 0;
   }
 
-  /** A new chunk is begun at `position`: the rows that were in its place are gone. False: they have to stay. */
+  /** Starts a new chunk at `position`, and drops the rows that it overwrites. Returns false if they must stay. */
   #enter(position: number): boolean {
     const chunkBytes = this.#chunkBytes;
     const number = Math.floor(position / chunkBytes);

@@ -1,6 +1,6 @@
 /**
- * Sessions and the results that their clients have not acknowledged: what makes a retried command apply once. All of it is
- * held in memory; rows reach the store with a flush, and most results are acknowledged before that.
+ * Sessions and the results that their clients have not acknowledged, so that a retried command applies once. All are
+ * held in memory. Rows reach the store with a flush, and most results are acknowledged before that.
  */
 
 import type { SessionId } from "../base/ids.ts";
@@ -10,12 +10,12 @@ import type { CommandResult } from "./command.ts";
 import { type Digest, hashHigh, hashLow, hashRow } from "./hash.ts";
 import { type Batch, rowsTable, type Store } from "./store/store.ts";
 
-/** Requests that one client may have without an acknowledged answer. */
+/** Maximum unacknowledged requests per client. */
 export const unacknowledgedMax = 8192;
 export const sessionsMax = 100_000;
 
 export type StoredResult = {
-  /** Of the request's fields: the same sequence with others is a client's mistake. */
+  /** Hash of the request's fields. The same sequence number with other fields is a client error. */
   readonly hashLow: number;
   readonly hashHigh: number;
   result: CommandResult;
@@ -50,7 +50,7 @@ export class SessionTable {
   readonly #digest: Digest;
   readonly #sessions = new Map<number, Session>();
   #dirty: Session[] = [];
-  /** Keys of rows of sessions that are no more. */
+  /** Row keys of ended sessions. */
   #goneKeys: Buffer[] = [];
   readonly #writer = new ByteWriter(1024);
 
@@ -97,7 +97,7 @@ export class SessionTable {
     return session;
   }
 
-  /** Must come with every change. */
+  /** Must be called for every change. */
   touch(session: Session): void {
     if (session.dirty) return;
     session.dirty = true;
@@ -125,7 +125,7 @@ export class SessionTable {
     });
   }
 
-  /** The final result of a request whose first one said that it waits for an under store. */
+  /** Stores the final result of a request whose first result said that it waits for an under store. */
   amend(session: Session, sequence: number, result: CommandResult): void {
     const stored = session.results.get(sequence);
     if (stored === undefined) return;
@@ -148,7 +148,7 @@ export class SessionTable {
     for (const session of this.#dirty) if (this.#sessions.get(session.id) === session) this.#countSession(session);
   }
 
-  /** Writes what changed; these rows are few, so they are neither frozen nor sliced. */
+  /** Writes the changed rows. They are few, so they are neither frozen nor sliced. */
   encode(batch: Batch): void {
     for (const key of this.#goneKeys) batch.put(rowsTable, key, undefined);
     this.#goneKeys = [];

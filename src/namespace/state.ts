@@ -15,7 +15,7 @@ import { RowTable } from "./row-table.ts";
 import { SessionTable } from "./session-table.ts";
 import { Batch, rowsTable, type Store } from "./store/store.ts";
 
-/** Raised when software of before could not read the rows any more (docs/formats/namespace.md). */
+/** Incremented when earlier releases can no longer read the rows (docs/formats/namespace.md). */
 export const stateFormat = 1;
 
 export const headerKey = Buffer.of(0x00);
@@ -37,7 +37,7 @@ export type Header = {
   /** Inodes, also those of removed trees that are not reclaimed yet. */
   fileCount: number;
   directoryCount: number;
-  /** Of files. */
+  /** Total size of the files. */
   sizeBytes: number;
   requestIdCount: number;
   jobCount: number;
@@ -51,7 +51,7 @@ export class State {
   readonly #rowsDigest: Digest;
   readonly #sessionsDigest: Digest;
   readonly #batch = new Batch();
-  /** As of which entry the store holds everything; -1: not even the root. */
+  /** The index up to which the store has everything; -1 if it lacks even the root. */
   #committedIndex: number;
   #batchIndex = 0;
   /** The header of the batch that is being encoded. */
@@ -64,7 +64,7 @@ export class State {
   /** Highest that this software understands. */
   readonly featureLevelMax: number;
 
-  /** Reads what the store holds. Throws `corrupt` or `unsupported`. */
+  /** Loads the state from the store. Throws `corrupt` or `unsupported`. */
   constructor(
     store: Store,
     limits: { readonly cachedInodesMax: number; readonly cachedNamesMax: number; readonly cachedRowsBytesMax: number },
@@ -207,7 +207,7 @@ export function parseHeader(row: Buffer): Header {
   return { ...emptyHeader(), ...header };
 }
 
-/** Index, term and format are left out: they say where the state came from, not what it is. */
+/** Index, term and format are left out: they describe the state's origin, not its content. */
 function digestOf(header: Header): string {
   const { format: _format, appliedIndex: _index, appliedTerm: _term, digests, ...logical } = header;
   const sum = Digest.parse(digests.inodes);

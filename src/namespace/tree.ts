@@ -75,12 +75,12 @@ export class Tree {
     return inode;
   }
 
-  /** As `directoryAt`, of a path that stands in ASCII in `bytes[from, to)`; undefined also if it was not asked for lately. */
+  /** Like `directoryAt`, for an ASCII path in `bytes[from, to)`. Also undefined if the path is not in the cache. */
   recentDirectory(bytes: Uint8Array, from: number, to: number): Inode | undefined {
     return from === to ? this.state.root : this.#directories.getAscii(bytes, from, to);
   }
 
-  /** Why `path`, which does not resolve to what was wanted, does not. */
+  /** The error for a `path` that does not resolve to the wanted inode. */
   missing(path: Path): Failed {
     let at: Path = rootPath;
     for (const name of pathNames(path)) {
@@ -98,7 +98,7 @@ export class Tree {
     );
   }
 
-  /** Where an inode is; undefined once it or something above it was removed. */
+  /** An inode's path; undefined once it or an ancestor was removed. */
   pathOf(inode: Inode): Path | undefined {
     if (inode.id === 1) return rootPath;
     let path = "";
@@ -132,14 +132,14 @@ export class Tree {
     return this.state.inodes.parentOf(inode);
   }
 
-  /** The mount that holds an inode (a mount point is held by its own). */
+  /** The mount that contains an inode. A mount point belongs to its own mount. */
   mountIdOf(inode: Inode): MountId {
     if (inode.isDirectory) return this.state.inodes.mountIdBelow(inode);
     const parent = this.parentOf(inode);
     return parent === undefined ? (0 as MountId) : this.state.inodes.mountIdBelow(parent);
   }
 
-  /** Makes what is missing of `path`, as directories. */
+  /** Creates the missing directories of `path`. */
   makeDirectories(path: Path, like: NewInode): Inode | Failed {
     const existing = this.resolve(path);
     if (existing !== undefined) {
@@ -165,7 +165,7 @@ export class Tree {
     return directory;
   }
 
-  /** A new inode under a name that is free and was checked. The caller sets what else it needs at once. */
+  /** Adds an inode under a free, validated name. The caller sets its other fields at once. */
   add(parent: Inode, name: string, isDirectory: boolean, like: NewInode): Inode {
     const { inodes, header } = this.state;
     const inode = new Inode(this.state.newInodeId(), isDirectory);
@@ -186,8 +186,8 @@ export class Tree {
   }
 
   /**
-   * As `add`, of an empty file under a name that is free (`InodeTable.isFree`); name, mode, owner and group are in the bytes of the command.
-   * Undefined: there is no space for it as a row, and nothing has changed.
+   * Like `add`, for an empty file under a free name (`InodeTable.isFree`). Name, mode, owner and group come from the
+   * command's bytes. Returns undefined, and changes nothing, if there is no space for its row.
    */
   addPlainFile(
     parent: Inode,
@@ -225,8 +225,8 @@ export class Tree {
   }
 
   /**
-   * Takes an inode, with all below it, out of the tree at once. What has children is reclaimed in slices later. `bySync`: the under store
-   * does not have it any more, so no listing can bring it back by mistake.
+   * Removes an inode and its subtree from the tree at once. Its children are reclaimed later, in slices. `bySync`: the
+   * under store no longer has it, so no listing can bring it back by mistake.
    */
   detach(inode: Inode, bySync: boolean): void {
     const parent = this.parentOf(inode) as Inode;
@@ -243,7 +243,7 @@ export class Tree {
     this.changedTree();
   }
 
-  /** As `detach`, but what becomes of the inode and all below it is up to the caller. */
+  /** Like `detach`, but the caller is responsible for the inode and its subtree. */
   takeOut(inode: Inode): void {
     const { inodes, header } = this.state;
     const parent = this.parentOf(inode) as Inode;
@@ -254,7 +254,7 @@ export class Tree {
     inode.version = header.version;
   }
 
-  /** Removes the inode itself, which has no name and no children any more. */
+  /** Frees an inode that no longer has a name or children. */
   free(inode: Inode): void {
     const { inodes, header, rows } = this.state;
     if (inode.ttlExpiresMs !== 0) rows.set(rowKey(ttlPrefix, inode.ttlExpiresMs, inode.id), undefined);
@@ -287,7 +287,7 @@ export class Tree {
     }
   }
 
-  /** A directory moved, went, or changed what it hands down. */
+  /** A directory was moved or removed, or changed what its children inherit. */
   changedTree(): void {
     this.state.inodes.epoch++;
     this.#directories.clear();

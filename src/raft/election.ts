@@ -41,7 +41,7 @@ export class Election {
   #silentMs = 0;
   /** Randomized for each wait, so that two members rarely campaign together. */
   #randomTimeoutMs = 0;
-  /** The connection to the leader broke since it was last heard. */
+  /** The connection to the leader has broken since its last message. */
   #isLeaderLost = false;
   /** The first answer of each. */
   readonly #votes = new Map<NodeId, boolean>();

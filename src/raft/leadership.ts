@@ -59,10 +59,10 @@ export class Leadership {
   #hasCommitted = false;
   /** Set with the first TimeoutNow, for the rest of the term: it may arrive late, and voters then break their promise. */
   #leaseEnded = false;
-  /** When what a quorum answered had been sent; undefined: to be found out again. */
+  /** The send time of the newest message that a quorum has answered; undefined if it must be recomputed. */
   #leasedAtMs: number | undefined;
   #transfer: { readonly target: NodeId; readonly sinceMs: number; sent: boolean } | undefined;
-  /** What was accepted and is not yet both committed and durable here. */
+  /** Accepted entries that are not yet both committed and locally durable. */
   #open: { readonly index: number; readonly bytes: number }[] = [];
   #openBytes = 0;
   #snapshotWanted = false;
@@ -73,12 +73,15 @@ export class Leadership {
     this.#options = options;
     this.#uptimeMs = options.uptimeMs;
     this.#membersChanged();
-    // What older terms left is committed with it.
+    // Committing this entry also commits the entries of earlier terms.
     const { log, term } = options;
     this.#append([{ index: log.lastIndex + 1, term, kind: "command", payload: new Uint8Array(0) }]);
   }
 
-  /** Whether something of this term is committed: from then on the commit index is right, and reads and changes may go on. */
+  /**
+   * Whether an entry of this term is committed. From then on the commit index is current, and reads and changes may
+   * proceed.
+   */
   get hasCommitted(): boolean {
     return this.#hasCommitted;
   }
@@ -93,7 +96,7 @@ export class Leadership {
     return this.#peers;
   }
 
-  /** Appends commands, or says why it will not. A single proposal is never too large. */
+  /** Appends commands, or returns the reason for refusing them. A single proposal is never too large. */
   propose(payloads: readonly Uint8Array[]): Proposal {
     const { id, log, term, limits } = this.#options;
     if (this.#transfer !== undefined) return { accepted: false, reason: "transferring", leader: id };
@@ -146,7 +149,8 @@ export class Leadership {
   advanceCommit(): boolean {
     const { log, term } = this.#options;
     const index = this.#quorum(log.stableIndex, ({ match }) => match);
-    // An entry of an older term that a quorum holds may still be overwritten: it is committed by one of this term behind it.
+    // An older term's entry may still be overwritten even if a quorum has it, so only a later entry of this term
+    // commits it.
     const isNew = index > log.commit && log.term(index) === term;
     if (isNew) {
       log.commitTo(index);
@@ -179,10 +183,11 @@ export class Leadership {
     peer.answeredHeartbeat(this.#options.log.lastIndex);
   }
 
-  /** Whether the leader may answer reads on its own: a quorum answered what was sent less than a lease ago. */
+  /** Whether the leader may answer reads alone: a quorum has answered a message sent less than a lease ago. */
   mayRead(nowMs: number): boolean {
     if (!this.#hasCommitted || this.#leaseEnded) return false;
-    // Asked before every read, and changed by answers and memberships only. What this member says itself is never too old.
+    // Cached, because every read needs it and only responses and memberships change it. This member always counts as
+    // current.
     this.#leasedAtMs ??= this.#quorum(Number.POSITIVE_INFINITY, ({ leasedAtMs }) => leasedAtMs);
     return nowMs < this.#leasedAtMs + this.#options.config.leaseMs;
   }
@@ -205,13 +210,13 @@ export class Leadership {
     return this.#round;
   }
 
-  /** Sends every member what it lacks, as far as its window goes. */
+  /** Sends every member its missing entries, as far as its window allows. */
   replicate(nowMs: number): void {
     for (const [to, peer] of this.#peers) this.#replicateTo(to, peer, nowMs);
     this.#slice = undefined;
   }
 
-  /** One tick. `judge`: whether to draw conclusions from silence. Returns whether the leader has lost its quorum. */
+  /** Runs one tick. `judge`: whether silence counts as failure. Returns whether the leader has lost its quorum. */
   tick(elapsedMs: number, uptimeMs: number, nowMs: number, judge: boolean): boolean {
     const { heartbeatMs, electionTimeoutMs, snapshotTimeoutMs } = this.#options.config;
     this.#uptimeMs = uptimeMs;
@@ -265,7 +270,7 @@ export class Leadership {
     return candidates.sort(([, a], [, b]) => b.match - a.match)[0]?.[0];
   }
 
-  /** Whether a snapshot was needed and there was none since this was asked last. */
+  /** Whether a snapshot was needed but missing since the last call. */
   takeSnapshotWanted(): boolean {
     const wanted = this.#snapshotWanted;
     this.#snapshotWanted = false;
@@ -309,7 +314,10 @@ export class Leadership {
     return peer;
   }
 
-  /** What a quorum has reached. This member counts only if it votes: a leader may be on its way out. */
+  /**
+   * The value that a quorum has reached. This member counts only if it is a voter, because a leader may be removing
+   * itself.
+   */
   #quorum(own: number, valueOf: (peer: Progress) => number): number {
     const { id, membership } = this.#options;
     return quorumValue(membership.current, (voter) =>

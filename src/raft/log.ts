@@ -11,7 +11,7 @@ import { checkPosition, type Entry, entryBytes, type LogStorage } from "./types.
 
 export class RaftLog {
   readonly #storage: LogStorage;
-  /** Entries from `#offset` on; what the storage has from there on is void. */
+  /** Entries from `#offset` on. The storage's entries from there on are void. */
   #tail: Entry[] = [];
   #tailBytes = 0;
   #offset: number;
@@ -19,7 +19,7 @@ export class RaftLog {
   #takenIndex: number;
   #truncateFrom: number | undefined;
   readonly #writes: { readonly token: number; lastIndex: number }[] = [];
-  /** Of the last entry. Votes go by it, also while a snapshot replaces the storage, which cannot answer then. */
+  /** Term of the last entry. Votes need it even while a snapshot replaces the storage, which cannot answer then. */
   #lastTerm: number;
   #commit: number;
   /** Handed out to be applied; applied <= applying <= min(commit, stableIndex). */
@@ -72,7 +72,7 @@ export class RaftLog {
     return this.#applied;
   }
 
-  /** `undefined` if there is no such entry or it was cut. */
+  /** `undefined` if there is no such entry or it was compacted. */
   term(index: number): number | undefined {
     if (index >= this.#offset) return this.#tail[index - this.#offset]?.term;
     return this.#storage.term(index);
@@ -82,12 +82,14 @@ export class RaftLog {
     return this.term(index) === term;
   }
 
-  /** Whether a log that ends so holds at least what this one does. */
+  /** Whether a log with this last entry is at least as up to date as this one. */
   isUpToDate(lastIndex: number, lastTerm: number): boolean {
     return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);
   }
 
-  /** The last entry up to `index` whose term is at most `term`: terms only rise, so no later one can be shared. */
+  /**
+   * The last entry up to `index` whose term is at most `term`. Terms only increase, so no later entry can be shared.
+   */
   lastOfTerm(index: number, term: number): { readonly index: number; readonly term: number } {
     let low = Math.max(0, this.firstIndex - 1);
     let high = Math.min(index, this.lastIndex);
@@ -110,7 +112,10 @@ export class RaftLog {
     }
   }
 
-  /** Takes over a leader's entries that continue a shared one. Returns what is new, and where the old ended if it conflicts. */
+  /**
+   * Merges a leader's entries that continue a shared entry. Returns the new entries, and the old log's end if they
+   * conflict.
+   */
   merge(entries: readonly Entry[]): { readonly added: readonly Entry[]; readonly truncatedFrom: number | undefined } {
     const at = entries.findIndex(({ index, term }) => !this.matches(index, term));
     if (at < 0) return { added: [], truncatedFrom: undefined };
@@ -122,7 +127,7 @@ export class RaftLog {
     return { added, truncatedFrom };
   }
 
-  /** From `first` on, at least one if there is any, else as many as fit. */
+  /** Entries from `first` on: as many as fit, and at least one if there is any. */
   slice(first: number, maxBytes: number): readonly Entry[] | "compacted" | "loading" {
     if (first > this.lastIndex) return [];
     if (first < this.firstIndex) return "compacted";
@@ -145,7 +150,7 @@ export class RaftLog {
     this.#commit = index;
   }
 
-  /** What may be applied and was not handed out yet. */
+  /** Returns the entries that may be applied and were not returned before. */
   takeCommitted(maxBytes: number): readonly Entry[] {
     const end = Math.min(this.#commit, this.stableIndex);
     if (this.#applying >= end || this.#applying > this.#applied) return [];
@@ -168,7 +173,7 @@ export class RaftLog {
     return this.#takenIndex < this.lastIndex || this.#truncateFrom !== undefined;
   }
 
-  /** What has to be written next, as the write `token`. */
+  /** Returns the next write, identified by `token`. */
   takeUnwritten(token: number): { readonly truncateFrom: number | undefined; readonly entries: readonly Entry[] } {
     const entries = this.#tail.slice(this.#takenIndex + 1 - this.#offset);
     const truncateFrom = this.#truncateFrom;

@@ -33,7 +33,10 @@ export function membersOf({ voters, outgoing, learners }: Configuration): NodeId
   return [...new Set([...voters, ...outgoing, ...learners])].sort();
 }
 
-/** What the leader appends first: the joint configuration, or the final one if no voter changes. Throws `invalid`. */
+/**
+ * The configuration that the leader appends first: the joint one, or the final one if no voter changes. Throws
+ * `invalid`.
+ */
 export function changed(from: Configuration, changes: readonly MembershipChange[]): Configuration {
   assert(!isJoint(from), "a joint configuration is left before the next change");
   const voters = new Set(from.voters);
@@ -62,7 +65,7 @@ export function changed(from: Configuration, changes: readonly MembershipChange[
   return sameIds(from.voters, to.voters) ? to : { ...to, outgoing: from.voters };
 }
 
-/** The configuration behind a joint one. */
+/** The configuration that follows a joint one. */
 export function withoutOutgoing(joint: Configuration): Configuration {
   return { ...joint, outgoing: [] };
 }
@@ -86,7 +89,7 @@ export function decodeConfiguration(payload: Uint8Array): Configuration {
   }
 }
 
-/** Throws an error that names what is wrong. */
+/** Throws an error that names the defect. */
 export function configurationFromJson(json: unknown): Configuration {
   const value = (json ?? {}) as Record<string, unknown>;
   const { members } = value;
@@ -110,7 +113,7 @@ export function describeConfiguration({ voters, outgoing, learners }: Configurat
 export class Membership {
   #history: LoggedConfiguration[];
 
-  /** `history`: by rising index; the first is that of the snapshot, or what the cluster was formatted with (index 0). */
+  /** `history` is sorted by index. Its first element is the snapshot's configuration, or the initial one (index 0). */
   constructor(history: readonly LoggedConfiguration[]) {
     assert(history.length > 0, "a member knows the configuration of its snapshot");
     this.#history = [...history];
@@ -120,7 +123,7 @@ export class Membership {
     return this.#last().configuration;
   }
 
-  /** Of the entry that brought the current one. */
+  /** Index of the entry with the current configuration. */
   get index(): number {
     return this.#last().index;
   }
@@ -139,7 +142,7 @@ export class Membership {
     this.#history.push({ index, configuration });
   }
 
-  /** Forgets what entries from `index` on brought. Whether anything was. */
+  /** Forgets the configurations from `index` on. Returns whether there were any. */
   truncate(index: number): boolean {
     const before = this.#history.length;
     while (this.#history.length > 1 && this.index >= index) this.#history.pop();
@@ -155,7 +158,7 @@ export class Membership {
     return this.#history.findLast((item) => item.index <= index)?.configuration;
   }
 
-  /** Forgets what was in force only before `index`. */
+  /** Forgets the configurations that were in force only before `index`. */
   forgetBefore(index: number): void {
     const keep = this.#history.findLastIndex((item) => item.index <= index);
     if (keep > 0) this.#history.splice(0, keep);

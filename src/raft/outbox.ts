@@ -10,13 +10,13 @@ import type { AppendWork, HardState, Message, NodeId } from "./types.ts";
 export class Outbox {
   readonly #id: NodeId;
   readonly #log: RaftLog;
-  /** As the last write that was handed out has it. */
+  /** The hard state of the last issued write. */
   #writtenHardState: HardState;
   #lastToken = 0;
-  /** Writes under way, with the uptime when they were handed out. */
+  /** Writes in flight, with the uptime at which they were issued. */
   readonly #writes: { readonly token: number; readonly sinceMs: number }[] = [];
   #messages: Message[] = [];
-  /** Held for the next write, or for the last one if there is none. */
+  /** Messages held until the next write is durable, or the last one if no other follows. */
   #heldNew: Message[] = [];
   readonly #held: { readonly token: number; readonly message: Message }[] = [];
 
@@ -31,7 +31,10 @@ export class Outbox {
     this.#messages.push(message);
   }
 
-  /** Sends when all that the member knows now is durable, its term and vote included. It may write to itself. */
+  /**
+   * Sends a message once the member's current state, including term and vote, is durable. It may be addressed to
+   * itself.
+   */
   hold(message: Message): void {
     this.#heldNew.push(message);
   }
@@ -86,14 +89,14 @@ export class Outbox {
     return toSelf;
   }
 
-  /** Whether a write has been under way for `timeoutMs` or longer. */
+  /** Whether a write has been in flight for `timeoutMs` or longer. */
   isHung(uptimeMs: number, timeoutMs: number): boolean {
     const oldest = this.#writes[0];
     return oldest !== undefined && uptimeMs - oldest.sinceMs >= timeoutMs;
   }
 }
 
-/** Acknowledgements are cumulative: of several that one flush made true, the last says all. */
+/** Acknowledgements are cumulative, so the last one that a flush releases supersedes the others. */
 function isSuperseded(message: Message, next: Message | undefined): boolean {
   return (
     message.type === "append-ok" &&

@@ -21,11 +21,11 @@ export class Progress {
   #match = 0;
   /** The first entry that the next append carries. */
   #next: number;
-  /** In `probe`: an append is on its way. */
+  /** In `probe`: an append is in flight. */
   #probing = false;
-  /** In `replicate`: send once even if there is nothing new, to find out what was lost. */
+  /** In `replicate`: send once even without new entries, to detect lost appends. */
   #nudged = false;
-  /** Of the appends under way: their last index and bytes. */
+  /** The last index and size of each append in flight. */
   #inflight: { readonly lastIndex: number; readonly bytes: number }[] = [];
   #inflightBytes = 0;
   #snapshotIndex = 0;
@@ -35,7 +35,7 @@ export class Progress {
   sentCommit = 0;
   /** When it last answered, by the leader's count of ticks. */
   activeAtMs: number;
-  /** When what it answered had been sent, by the leader's clock. */
+  /** The send time of the newest message that it has answered, by the leader's clock. */
   leasedAtMs = Number.NEGATIVE_INFINITY;
   /** Latest round of heartbeats that it answered. */
   round = 0;
@@ -68,7 +68,7 @@ export class Progress {
     return this.#state === "probe" || this.#nudged;
   }
 
-  /** An append with entries up to `lastIndex` (`next - 1`: none) is on its way. */
+  /** Records an append in flight with entries up to `lastIndex` (`next - 1` if it has none). */
   sent(lastIndex: number, bytes: number): void {
     assert(!this.isPaused, "nothing is sent to a paused member");
     this.#nudged = false;
@@ -97,7 +97,7 @@ export class Progress {
 
   /** The member lacks `prevIndex`; `hintIndex` is the last that may be shared. Whether to try again from there. */
   rejected(prevIndex: number, hintIndex: number): boolean {
-    // Appends overtake each other: what is known to be there cannot be missing.
+    // Appends can be reordered, so ignore a rejection of entries that are known to match.
     if (prevIndex <= this.#match || this.#state === "snapshot") return false;
     if (this.#state === "replicate") {
       this.#become("probe", this.#match + 1);
@@ -108,7 +108,7 @@ export class Progress {
     return true;
   }
 
-  /** It is alive: what it did not answer before was lost. */
+  /** The member is alive, so earlier unanswered appends were lost. */
   answeredHeartbeat(lastIndex: number): void {
     this.#probing = false;
     if (this.#state !== "replicate" || this.#match >= lastIndex) return;
@@ -116,7 +116,7 @@ export class Progress {
     this.#nudged = true;
   }
 
-  /** What was sent since the last answer may be lost. */
+  /** Messages sent since the last response may be lost. */
   unreachable(): void {
     if (this.#state === "replicate") this.#become("probe", this.#match + 1);
   }
@@ -131,7 +131,7 @@ export class Progress {
     this.#snapshotSinceMs = nowMs;
   }
 
-  /** All of it is there; being installed. */
+  /** The snapshot has arrived and is being installed. */
   snapshotSent(nowMs: number): void {
     if (this.#state !== "snapshot") return;
     this.#snapshotDelivered = true;

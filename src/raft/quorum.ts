@@ -7,7 +7,7 @@ import type { Configuration, NodeId } from "./types.ts";
 
 type Voters = Pick<Configuration, "voters" | "outgoing">;
 
-/** The highest value that a majority of each half has reached; `Infinity` if nobody votes. */
+/** The highest value that a majority of each half has reached; `Infinity` without voters. */
 export function quorumValue({ voters, outgoing }: Voters, valueOf: (id: NodeId) => number): number {
   const incoming = majorityValue(voters, valueOf);
   return outgoing.length === 0 ? incoming : Math.min(incoming, majorityValue(outgoing, valueOf));

@@ -54,7 +54,7 @@ export class Raft {
   #nowMs: number;
   #lastTickMs: number;
   #wasLate = false;
-  /** Sum of all ticks: stands still while the process does. */
+  /** Sum of all ticks. It does not advance while the process is paused. */
   #uptimeMs = 0;
   #unknown: UnknownRange | undefined;
   #shownRole: RoleChange;
@@ -84,9 +84,9 @@ export class Raft {
     assert(this.#membership.index <= lastIndex, "configurations come from the log");
   }
 
-  // What goes in.
+  // Inputs.
 
-  /** Takes one message, which came in before `nowMs` was read. Throws an assertion if it is impossible. */
+  /** Handles one message that arrived before `nowMs` was read. An impossible message fails an assertion. */
   step(message: Message, nowMs: number): void {
     this.#observe(nowMs);
     assert(message.to === this.id, () => `${this.id} was given ${describeMessage(message)}`);
@@ -94,7 +94,7 @@ export class Raft {
     this.#handle(message);
   }
 
-  /** Called every `tickMs`, after the messages that are there have been given. */
+  /** Called every `tickMs`, after all pending messages have been passed to `step`. */
   tick(nowMs: number): void {
     const gapMs = Math.max(0, nowMs - this.#lastTickMs);
     const elapsedMs = Math.min(gapMs, this.#config.tickMs);
@@ -110,7 +110,7 @@ export class Raft {
     else this.#tickFollower(elapsedMs, judge);
   }
 
-  /** Appends commands to the leader's log, in order, without gaps. The payloads must not change any more. */
+  /** Appends commands to the leader's log, in order, without gaps. The payloads must not be modified afterwards. */
   propose(payloads: readonly Uint8Array[], nowMs: number): Proposal {
     this.#observe(nowMs);
     assert(payloads.length > 0 && payloads.every(({ length }) => length > 0), "a proposal is not empty");
@@ -129,7 +129,10 @@ export class Raft {
     return this.#leadership?.transfer(target) ?? this.#notLeading();
   }
 
-  /** Asks for a read index; `ready` grants or refuses it under `context`. The read came in before `nowMs` was read. */
+  /**
+   * Asks for a read index; `ready` grants or refuses it under `context`. The read must have arrived before `nowMs` was
+   * read.
+   */
   readIndex(context: number, nowMs: number): void {
     this.#observe(nowMs);
     if (this.#reads.pendingCount >= this.#limits.pendingReads) return this.#reads.refuse(context, "overloaded");
@@ -138,7 +141,7 @@ export class Raft {
     this.#reads.forward(context, this.leader, this.term, this.#uptimeMs);
   }
 
-  /** What `readIndex` would grant at once, without the detour; `undefined` if it would not. */
+  /** The index that `readIndex` would grant at once, without a `ready` round; otherwise `undefined`. */
   leaseIndex(nowMs: number): number | undefined {
     this.#observe(nowMs);
     return this.#leadership?.mayRead(this.#nowMs) === true ? this.#log.commit : undefined;
@@ -184,7 +187,7 @@ export class Raft {
     this.#leadership?.peers.get(peer)?.snapshotFailed();
   }
 
-  /** The connection to `peer` broke: what was sent may be lost. */
+  /** The connection to `peer` broke, so sent messages may be lost. */
   unreachable(peer: NodeId): void {
     this.#leadership?.peers.get(peer)?.unreachable();
     if (peer === this.#election.leader) this.#election.lostLeader();
@@ -201,14 +204,14 @@ export class Raft {
     this.#election.admit();
   }
 
-  /** Whether this member may stand for election; it votes and follows all the same. A leader goes on. */
+  /** Whether this member may campaign. It still votes and follows, and a current leader stays leader. */
   set mayStand(mayStand: boolean) {
     this.#election.mayStand = mayStand;
   }
 
-  // What comes out.
+  // Outputs.
 
-  /** Takes what is to be done. Called after every input, or after a few. */
+  /** Returns the pending work. Call it after every input, or after a few. */
   ready(): Ready {
     const leadership = this.#leadership;
     if (leadership !== undefined) {
@@ -223,7 +226,7 @@ export class Raft {
     const unknown = this.#unknown;
     this.#unknown = undefined;
     const { reads, refusedReads } = this.#reads.take();
-    // No spread: V8 defines each field behind one by itself, in native code.
+    // No spread: V8 defines each field after a spread separately, in slow native code.
     return {
       append,
       install: this.#following.takeInstall(),
@@ -291,7 +294,7 @@ export class Raft {
     };
   }
 
-  /** Of an entry in the log, durable or not. */
+  /** The term of an entry in the log, durable or not. */
   termAt(index: number): number | undefined {
     return this.#log.term(index);
   }
@@ -314,7 +317,8 @@ export class Raft {
       return false;
     }
     const asksForVote = type === "vote" || type === "pre-vote";
-    // The leader may be reading under a lease that counts on this. It gave the lease up before it asked for a transfer.
+    // The leader may be serving reads under a lease that relies on this. It drops the lease before it requests a
+    // transfer.
     const isTransfer = type === "vote" && message.transfer;
     if (asksForVote && !isTransfer && this.#election.isPromised(this.#nowMs)) return false;
     // Pre-vote messages carry a prospective term.
@@ -396,14 +400,14 @@ export class Raft {
     else if (lostQuorum) this.#follow(this.term, undefined);
   }
 
-  /** Steps down, and asks the member that has most to take over at once. */
+  /** Steps down, and asks the most up-to-date member to take over at once. */
   #stepDownAndTransfer(leadership: Leadership): void {
     const { successor } = leadership;
     this.#follow(this.term, undefined);
     if (successor !== undefined) this.#outbox.send({ type: "timeout-now", ...this.#envelope(successor) });
   }
 
-  /** Something was acknowledged: commits what that decides, and does what waited for it. */
+  /** After an acknowledgement: advances the commit index, and runs what waited for it. */
   #advance(leadership: Leadership): void {
     const hadCommitted = leadership.hasCommitted;
     if (leadership.advanceCommit()) {

@@ -27,7 +27,7 @@ export class Reads {
   #asked: (Indexed & { readonly round: number })[] = [];
   /** For the leader's answer, by request number. */
   readonly #forwarded = new Map<number, { readonly context: number; readonly sinceMs: number }>();
-  /** Never used again, so that an old answer answers nothing new. */
+  /** Request numbers are never reused, so that an old response cannot match a new read. */
   #lastRequest: number;
   #granted: ReadGrant[] = [];
   #refused: ReadRefusal[] = [];
@@ -66,7 +66,7 @@ export class Reads {
     return this.#roundless.length > 0;
   }
 
-  /** `round` begins now, after all reads that are waiting for one came in. */
+  /** `round` starts now, after all waiting reads have arrived. */
   beginRound(round: number): void {
     for (const read of this.#roundless) this.#asked.push({ ...read, round });
     this.#roundless = [];
@@ -104,7 +104,7 @@ export class Reads {
     this.#refused.push({ context, reason });
   }
 
-  /** Gives up what was asked of a leader more than `timeoutMs` ago. */
+  /** Fails the requests that were sent to a leader more than `timeoutMs` ago. */
   expire(uptimeMs: number, timeoutMs: number): void {
     for (const [request, { context, sinceMs }] of this.#forwarded) {
       if (uptimeMs - sinceMs <= timeoutMs) return;

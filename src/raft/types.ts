@@ -8,7 +8,7 @@ import { HeadpondError } from "../base/errors.ts";
 import type { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
 
-/** Names one member for ever. A member that lost its disk comes back under another id. */
+/** A member's permanent id. A member that has lost its disk returns under another id. */
 export type NodeId = string;
 
 export type Entry = {
@@ -20,14 +20,14 @@ export type Entry = {
   readonly payload: Uint8Array;
 };
 
-/** What a member must remember across a crash before it lets others know. */
+/** The state that must be durable before a member reveals it to others. */
 export type HardState = { readonly term: number; readonly vote: NodeId | undefined };
 
 /** Carried for the journal; means nothing here. */
 export type MemberDescription = {
-  /** Where the member's consensus is reached, `host:port`. */
+  /** `host:port` for the member's Raft traffic. */
   readonly address: string;
-  /** Of its disk; empty: not known yet. */
+  /** The id of its disk; empty if not known yet. */
   readonly incarnation: string;
   /** For clients and workers. */
   readonly rpc?: string;
@@ -36,7 +36,7 @@ export type MemberDescription = {
 
 export type Configuration = {
   readonly voters: readonly NodeId[];
-  /** The voters of the configuration that is being left. Not empty: joint state, both majorities decide. */
+  /** The voters of the outgoing configuration. If not empty, the configuration is joint and needs both majorities. */
   readonly outgoing: readonly NodeId[];
   /** Receive the log and decide nothing. */
   readonly learners: readonly NodeId[];
@@ -61,7 +61,7 @@ export type Message = Envelope &
   (
     | { readonly type: "pre-vote"; readonly lastIndex: number; readonly lastTerm: number }
     | { readonly type: "pre-vote-reply"; readonly granted: boolean }
-    /** `transfer`: the leader itself asked for this election and has given up its lease. */
+    /** `transfer`: the leader itself asked for this election and has dropped its lease. */
     | { readonly type: "vote"; readonly lastIndex: number; readonly lastTerm: number; readonly transfer: boolean }
     | { readonly type: "vote-reply"; readonly granted: boolean }
     | {
@@ -88,9 +88,9 @@ export type Message = Envelope &
     | { readonly type: "commit"; readonly commit: number }
     /** The journal sends the checkpoint along with it, and hands it to the receiver's core when all has arrived. */
     | { readonly type: "snapshot"; readonly snapshot: SnapshotPoint; readonly sentAtMs: number }
-    /** To a leader of the past: its term is over. */
+    /** Informs a deposed leader that its term is over. */
     | { readonly type: "stale-term" }
-    /** To a voter that has everything: hold an election now. */
+    /** Asks an up-to-date voter to start an election now. */
     | { readonly type: "timeout-now" }
     /** A follower asks for a read index. */
     | { readonly type: "read"; readonly request: number }
@@ -123,7 +123,7 @@ export const defaultRaftConfig: RaftConfig = {
 export type RaftLimits = {
   /** Maximum entry bytes per message. A larger entry is sent alone. */
   readonly messageBytes: number;
-  /** Unanswered appends to one member. */
+  /** Maximum unanswered appends per member. */
   readonly inflightMessages: number;
   readonly inflightBytes: number;
   /** Maximum proposals that are not yet both committed and durable on the leader. More are refused as `overloaded`. */
@@ -143,7 +143,7 @@ export const defaultRaftLimits: RaftLimits = {
   pendingReads: 65_536,
 };
 
-/** What an entry counts for beside its payload, in all limits. */
+/** The size that all limits count for an entry in addition to its payload. */
 const entryOverheadBytes = 32;
 
 export function entryBytes(entry: Entry): number {
@@ -200,7 +200,7 @@ export type RoleChange = { readonly role: Role; readonly term: number; readonly 
 /** Entries that a deposed leader had accepted. They may or may not be committed. */
 export type UnknownRange = { readonly term: number; readonly firstIndex: number; readonly lastIndex: number };
 
-/** What the core wants done. Everything in it is handed out once. */
+/** The work that the core requests. Each item is returned only once. */
 export type Ready = {
   readonly messages: readonly Message[];
   readonly append: AppendWork | undefined;
@@ -219,12 +219,12 @@ export type Ready = {
 
 /** The durable log as it was at the last acknowledged write. Answers at once, from memory. */
 export interface LogStorage {
-  /** Of the first entry that is still there; `lastIndex + 1` if none is. */
+  /** Index of the first retained entry; `lastIndex + 1` if there is none. */
   readonly firstIndex: number;
   readonly lastIndex: number;
-  /** Of the entries, and of the one right before the first. */
+  /** The term of an entry, or of the one right before the first. */
   term(index: number): number | undefined;
-  /** From `first` to before `end`, at least one, then as many as fit. `loading`: ask again after `resume`. */
+  /** Entries in [`first`, `end`): as many as fit, and at least one. On `loading`, ask again after `resume`. */
   entries(first: number, end: number, maxBytes: number): readonly Entry[] | "compacted" | "loading";
   /** The newest checkpoint that could be sent. */
   readonly snapshot: SnapshotPoint | undefined;
@@ -245,9 +245,9 @@ export type RaftOptions = {
   readonly configurations: readonly LoggedConfiguration[];
   /** Last entry in the state: it is committed. */
   readonly appliedIndex: number;
-  /** The present, by the clock that all calls go by. */
+  /** The current time, by the clock that all calls use. */
   readonly restartedAtMs: number;
-  /** Whether it may vote and stand at once; by default yes. Else it waits for `admit`. */
+  /** Whether it may vote and campaign at once (the default). Otherwise it waits for `admit`. */
   readonly admitted?: boolean;
 };
 
@@ -256,7 +256,7 @@ export type LoggedConfiguration = { readonly index: number; readonly configurati
 export type PeerStatus = {
   readonly id: NodeId;
   readonly matchIndex: number;
-  /** When what it answered had been sent, by the leader's clock. */
+  /** The send time of the newest message that it has answered, by the leader's clock. */
   readonly leasedAtMs: number;
   readonly progress: string;
 };

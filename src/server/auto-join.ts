@@ -1,13 +1,14 @@
 /**
  * `headpond master --auto-join`: one command line for every start of a Raft master, as a StatefulSet needs. `master.id`
- * names a seat in `journal.raft.members`, and the directory decides the rest:
+ * names one of the configured masters in `journal.raft.members`, and the directory decides the rest:
  *
  * - A member's directory starts under the id that it stores, without waiting for other masters.
- * - An empty one joins under a new id if the cluster has a leader, and replaces the seat's previous member. This is an
- *   ordinary membership change, so it needs a majority and never reuses the votes of a lost disk.
- * - Empty directories bootstrap a cluster only if every other seat reports that it has not started either. Silence is
- *   never enough. The cluster id is random, so workers cannot mistake the new cluster for one whose disks were all lost.
- * - After a restore request, one seat restores where they would bootstrap (restore-request.ts), and the others join it.
+ * - An empty one joins under a new id if the cluster has a leader, and replaces the previous member of that name. This
+ *   is an ordinary membership change, so it needs a majority and never reuses the votes of a lost disk.
+ * - Empty directories bootstrap a cluster only if every other configured master reports that it has not started either.
+ *   Silence is never enough. The cluster id is random, so workers cannot mistake the new cluster for one whose disks
+ *   were all lost.
+ * - After a restore request, one master restores instead of bootstrapping (restore-request.ts), and the others join it.
  */
 
 import { randomBytes, randomUUID } from "node:crypto";
@@ -40,10 +41,13 @@ const membersTimeoutMs = 3000;
 /** An unchanged reason for waiting is logged again after this time. */
 const remindMs = 60_000;
 const suffixBytes = 3;
-/** Leaves room for the suffix in a master id. */
+/** Leaves space for the suffix in a master id. */
 const configuredIdLengthMax = 56;
 
-/** `seeds` are the RPC addresses of all seats. Waits, until `signal` aborts, while the master cannot start safely. */
+/**
+ * `seeds` are the RPC addresses of all configured masters. Waits, until `signal` aborts, while the master cannot start
+ * safely.
+ */
 export async function serveAutoJoining(
   config: Config,
   runtime: Runtime,
@@ -133,7 +137,7 @@ class ConfiguredMaster {
     });
   }
 
-  /** Answers the other seats' probes until this master has joined, or all initial members are formatted. */
+  /** Answers the other masters' probes until this master has joined, or all initial members are formatted. */
   async #wait(formattedFor: ClusterId | undefined, signal: AbortSignal): Promise<void> {
     let clusterId = formattedFor;
     const listener = await answerProbes(this.#runtime, this.#config["journal.raft.listen"], () => ({ clusterId }));
@@ -144,7 +148,7 @@ class ConfiguredMaster {
       if (silent.length > 0) {
         const cluster = await this.#members(signal);
         if (cluster === undefined) return `no master is running, and ${silent.join(", ")} did not respond`;
-        // An initial member that is running has seen all seats formatted.
+        // An initial member that is running has seen all configured masters formatted.
         return clusterId === undefined ? this.#formatToJoin(cluster, signal) : undefined;
       }
       if (this.#restore !== undefined) return this.#restoreIfAsked(this.#restore, signal);
@@ -160,7 +164,7 @@ class ConfiguredMaster {
     }
   }
 
-  /** All seats are empty. Returns the reason if this one has to wait. */
+  /** All configured masters are empty. Returns the reason if this one has to wait. */
   async #restoreIfAsked(request: RestoreRequest, signal: AbortSignal): Promise<string | undefined> {
     if (request.seat !== this.#name) return `${request.seat} is to restore the cluster: its log has the progress`;
     const address = journalAddress(this.#config);
@@ -168,7 +172,10 @@ class ConfiguredMaster {
     return undefined;
   }
 
-  /** The first seat chooses the cluster id, and the others adopt it. Undefined if it has not been chosen yet. */
+  /**
+   * The first configured master chooses the cluster id, and the others adopt it. Undefined if it has not been chosen
+   * yet.
+   */
   async #formatToBootstrap(others: readonly WaitingMaster[]): Promise<ClusterId | undefined> {
     const expected = this.#config["cluster.id"];
     if (expected !== undefined) {
@@ -209,7 +216,7 @@ class ConfiguredMaster {
     return new Joining(this.configOf(id), this.#runtime, { seeds: this.#seeds, replace, learner: false, signal });
   }
 
-  /** The member that had this seat before the master `id`. */
+  /** The member that had this configured name before the master `id`. */
   #predecessor(id: string, { members }: MemberList): MasterStatus | undefined {
     const address = journalAddress(this.#config);
     const others = members.filter((member) => member.id !== id);

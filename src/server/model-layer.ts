@@ -11,7 +11,7 @@ import type { Network } from "../io/network.ts";
 import type { ModelCaller, ModelLayer, OpenModelLayer } from "../master/http/model-layer.ts";
 import type { AnyMethod } from "../rpc/method.ts";
 
-/** As that of `connect`. */
+/** The same default as in `connect`. */
 const timeoutMsDefault = 30_000;
 
 export function modelLayerOf({ clock, network }: { readonly clock: Clock; readonly network: Network }): OpenModelLayer {
@@ -26,7 +26,7 @@ export function modelLayerOf({ clock, network }: { readonly clock: Clock; readon
       resolve: async (name) => {
         const model = await client().resolveModel(name, options());
         const path = loadablePath(model);
-        // A name without a commit may be of nothing at all.
+        // A name without a commit may not exist at all.
         if (model.commit === undefined) await client().stat(path, { signal: caller.signal });
         return model;
       },

@@ -21,9 +21,9 @@ import { hasUsedTls, requireTls } from "./stored-tls.ts";
 export type RestoreRequest = {
   /** Chosen by the operator, and never used twice. */
   readonly id: string;
-  /** The `master.id` of the seat that restores. */
+  /** The `master.id` of the master that restores. */
   readonly seat: string;
-  /** Absent: the directory that this seat set aside last. */
+  /** Absent: the directory that this master set aside last. */
   readonly backup?: BackupLocation & { readonly name: string };
   /** Wall time after which no restore begins, so that a later loss of all disks does not repeat it unasked. */
   readonly untilMs: number;
@@ -112,7 +112,9 @@ function recordOf(directory: string, id: string): string {
   return `${directory}.restore-${id}`;
 }
 
-/** After a restore that failed, the seat is empty, and its state is in the directory of that earlier request. */
+/**
+ * After a failed restore the directory is empty, and the state is in the directory that the earlier request set aside.
+ */
 function lastSetAside(directory: string): string | undefined {
   const prefix = basename(asideOf(directory, ""));
   const setAsideMs = (id: string): number => statSync(recordOf(directory, id), { throwIfNoEntry: false })?.mtimeMs ?? 0;

@@ -6,7 +6,7 @@ export type RemoveOptions = {
   readonly signal?: AbortSignal | undefined;
   /**
    * The version to act on. Throws `version-mismatch` if the file has another. Where the store can check it, the request
-   * carries the condition too, so that it leaves a file alone that was written while it was on its way.
+   * carries the condition too, so that it leaves a file alone that was written while it was in flight.
    */
   readonly ifEtag?: string | undefined;
 };

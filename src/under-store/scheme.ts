@@ -51,7 +51,7 @@ export const limitOptions: OptionTable = { requestsMax: "count", requestTimeout:
 /** The options of every store that is reached by http or https. */
 export const requestOptions: OptionTable = { ca: "text", ...limitOptions };
 export const requestTimeoutMsDefault = 30_000;
-/** Of uploads to object stores. */
+/** Default part size for uploads to object stores. */
 export const partSizeBytesDefault = 16 * MiB;
 
 export function bucketUri(

@@ -50,7 +50,7 @@ export type WorkerLimits = {
   readonly diskWatch: DiskWatchLimits;
   readonly repairs: FileRepairLimits;
   readonly files: ModelFilesLimits;
-  /** Of the data port. */
+  /** Limits of the data port. */
   readonly http: Partial<HttpLimits>;
   /** Stored blocks that stay in memory, so that the readers that waited for them need no disk read. */
   readonly warmBlocksMax: number;

@@ -64,7 +64,7 @@ export class ServerConnection {
     if (!this.#isClosed) this.#connection.write(frame);
   }
 
-  /** What was sent still goes out. */
+  /** Closes the connection after the queued bytes are sent. */
   end(): void {
     this.#connection.end();
   }

@@ -45,7 +45,7 @@ export class JuteWriter {
     return this;
   }
 
-  /** What was written, with its length in front: a frame. */
+  /** The written bytes as a frame, prefixed with their length. */
   frame(): Buffer {
     const frame = Buffer.allocUnsafe(4 + this.#length);
     frame.writeInt32BE(this.#length, 0);

@@ -36,7 +36,7 @@ export type CreateMode =
   | "ephemeral"
   | "persistent-sequential"
   | "ephemeral-sequential"
-  /** Goes by itself some time after its last child went. */
+  /** The server deletes it some time after its last child. */
   | "container";
 
 export const createFlags: Readonly<Record<CreateMode, number>> = {
@@ -117,7 +117,7 @@ export function watchEventType(number: number): WatchEventType | undefined {
   return eventTypes[number];
 }
 
-/** ZooKeeper's error numbers, by the names of KeeperException.Code, and what they are here. */
+/** ZooKeeper's error numbers, with their names from KeeperException.Code and the corresponding Headpond errors. */
 const failures: Readonly<Record<number, readonly [name: string, code: ErrorCode]>> = {
   [-1]: ["SYSTEMERROR", "unavailable"],
   [-2]: ["RUNTIMEINCONSISTENCY", "unavailable"],
@@ -150,13 +150,13 @@ const failures: Readonly<Record<number, readonly [name: string, code: ErrorCode]
 /** In a multi: another operation failed, so this one was not carried out. */
 export const rolledBack = -2;
 
-/** What an error number of a reply means. `details.zookeeper` has ZooKeeper's own name. */
+/** Translates a reply's error number. `details.zookeeper` has ZooKeeper's own name. */
 export function zookeeperError(number: number, what: string): HeadpondError {
   const [name, code] = failures[number] ?? [`error ${number}`, "unavailable"];
   return new HeadpondError(code, `ZooKeeper: ${what}: ${name}`, { details: { zookeeper: name } });
 }
 
-/** The connection went before the answer came. */
+/** The error for a connection that was lost before the response. */
 export function connectionLoss(what: string, outcome: Outcome): HeadpondError {
   const message = `ZooKeeper: ${what}: the connection was lost before the answer came`;
   const details = { zookeeper: "CONNECTIONLOSS" };
@@ -173,7 +173,7 @@ export function sessionExpired(what: string, outcome: Outcome): HeadpondError {
   });
 }
 
-/** What ends a request when its session does. */
+/** The error for requests whose session has ended. */
 export function endError(
   state: "expired" | "closed" | "auth-failed",
   what: string,
@@ -185,7 +185,7 @@ export function endError(
   return new HeadpondError(mayHaveChanged ? "unknown-outcome" : "unavailable", message, { outcome, retryable: false });
 }
 
-/** Throws `invalid` for what no server would take. */
+/** Throws `invalid` for a path that no server would accept. */
 export function checkNodePath(path: string): void {
   const wrong =
     !path.startsWith("/") ||

@@ -138,7 +138,7 @@ export class Session {
     });
   }
 
-  /** Ends the session at the servers, if they can be reached: ephemeral nodes go at once. */
+  /** Closes the session on the servers, if they are reachable, which deletes its ephemeral nodes at once. */
   async close(): Promise<void> {
     if (this.#state === "connected") {
       const write = (): void => {};
@@ -182,7 +182,7 @@ export class Session {
     return this.#state !== "connecting" && this.#state !== "connected";
   }
 
-  // Connections, one after the other.
+  // The reconnect loop.
 
   async #run(): Promise<void> {
     const { clock, random } = this.#options;
@@ -198,17 +198,17 @@ export class Session {
       if (this.#isOver) return;
       const nowMs = clock.monotonicMs();
       if (wasConnected) lostMs = nowMs;
-      // A server that takes up the session and refuses what comes next must not be asked again and again without a pause.
+      // Back off from a server that resumes the session but refuses the next request.
       if (wasConnected && nowMs - beganMs >= this.#limits.backoffMaxMs) failures = 0;
       failures++;
-      // A client that reaches no server cannot be told that its session expired, so it must assume so.
+      // A client that reaches no server cannot learn that its session expired, so it must assume so.
       if (this.#sessionId !== 0n && nowMs - lostMs >= this.#graceMs) {
         this.#logger.warn("no server was reached in time: the session is over", { sessionId: this.#sessionText });
         this.#finish("expired");
         return;
       }
       this.#giveUpWaiting(nowMs - this.#negotiatedMs);
-      // The next server is tried at once; a pause comes when all have been.
+      // Try the next server at once, and pause only after all have been tried.
       if (failures % this.#servers.length !== 0) continue;
       const { backoffMinMs, backoffMaxMs } = this.#limits;
       const rounds = failures / this.#servers.length - 1;

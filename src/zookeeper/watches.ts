@@ -17,7 +17,7 @@ const kinds = [...oneShotKinds, "persistent", "recursive"] as const satisfies re
 /** A request must stay below the servers' limit of 1 MiB; the Java client splits at this, too. */
 const setWatchesBytes = 128 * 1024;
 
-/** Which one-shot watches an event sets off. */
+/** The one-shot watches that each event triggers. */
 const kindsTriggeredBy: Readonly<Record<WatchEventType, readonly WatchKind[]>> = {
   created: ["data", "exists"],
   changed: ["data", "exists"],

@@ -232,7 +232,7 @@ export class ZooKeeper {
     });
   }
 
-  /** Ends the session: its ephemeral nodes go at once, if a server can be reached. */
+  /** Closes the session, which deletes its ephemeral nodes at once if a server is reachable. */
   close(): Promise<void> {
     return this.#session.close();
   }

@@ -83,7 +83,10 @@ export function distinctBytes(...groups: readonly Iterable<SizedFile>[]): number
   return [...sizes.values()].reduce((sum, bytes) => sum + bytes, 0);
 }
 
-/** A request that adds nothing is always allowed, so a lowered quota never keeps a team from what it has. */
+/**
+ * A request that adds nothing is always allowed, so a lowered quota never blocks a team's access to what it already
+ * has.
+ */
 export function exceedsQuota(heldBytes: number, totalBytes: number, limitBytes: number | undefined): boolean {
   return limitBytes !== undefined && totalBytes > heldBytes && totalBytes > limitBytes;
 }

@@ -8,7 +8,7 @@ export const PendingPod = Type.Object({
   /** `namespace/name` */
   pod: Type.String({ maxLength: 512 }),
   node: Type.String({ maxLength: 512 }),
-  /** As its volume names it. */
+  /** The model name as written in the pod's volume. */
   model: Type.String({ maxLength: 1024 }),
   /** When the pod was bound to its node. */
   sinceMs: TimeMs,

@@ -10,7 +10,7 @@ export const siteReportLimits = {
   versionsMax: 20_000,
   /** Of the versions in one request, as JSON. With the rest of a report they stay below the relay's limit. */
   pageBytesMax: 256 * 1024,
-  /** Of findings, and of waits. */
+  /** Maximum findings, and maximum waits, in one report. */
   listedMax: 50,
   textCharactersMax: 500,
 } as const;

@@ -35,7 +35,7 @@ export type MountRequests = Static<typeof MountRequests>;
 /** The last five minutes of one mount. */
 export const MountHealth = Type.Object({
   path: PathSchema,
-  /** Of all workers. */
+  /** Totals of all workers. */
   reads: StoreRequests,
   /** Listings and lookups of the responding master. */
   lookups: StoreRequests,

@@ -130,7 +130,7 @@ export class KeptMount {
   }
 }
 
-/** The previous keeper goes on until `retire`. */
+/** The previous keeper keeps running until `retire`. */
 export async function share(linux: Linux, previous: ControlChannel): Promise<SharedMount> {
   return adopt(linux, await previous.call("share", null));
 }

@@ -28,7 +28,7 @@ import { addToSeries, type Fetch, openSeries } from "./backup-series.ts";
 import { reachableAddress } from "./migrate.ts";
 import { isStoreUri, openStore, storeOptions, withSharedLog } from "./shared-log.ts";
 
-/** The source cannot know what was revoked after it was taken. */
+/** A restore revives credentials and grants that were revoked after its source was taken. */
 const accessWarning =
   "access control is restored as of that entry: tokens, S3 keys and grants that were revoked later are valid again, and " +
   "it is off if it was turned on later. Before clients connect, check `headpond tokens ls` and `headpond access ls`, " +

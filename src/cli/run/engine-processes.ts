@@ -1,6 +1,6 @@
 /**
- * Tells whether any process of an engine lives. A launcher such as `ray start` returns while its servers go on, and they
- * are then nobody's children. So the engine gets an environment variable, by which they are found in `/proc`.
+ * Detects whether any process of an engine is alive. A launcher such as `ray start` returns while its servers keep
+ * running as orphans. So the engine gets an environment variable, by which they are found in `/proc`.
  */
 
 import { randomBytes } from "node:crypto";

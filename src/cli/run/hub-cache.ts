@@ -120,7 +120,7 @@ export async function removeAbandonedCaches({ ownerFile }: OwnHubCache): Promise
   }
 }
 
-/** Of several runs that find the same unused cache, only the one that removes its owner's file goes on. */
+/** Of several runs that find the same unused cache, only the one that removes its owner's file continues. */
 async function removeIf(directory: string, isUnused: (touchedMs: number) => boolean): Promise<void> {
   const removed = join(dirname(directory), removedPrefix + randomUUID());
   try {

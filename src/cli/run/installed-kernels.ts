@@ -21,7 +21,7 @@ export async function installedKernels(environment: Environment): Promise<Instal
   return { cache, versions: versions.flat() };
 }
 
-/** That of `main` comes first. */
+/** The version of `main` comes first. */
 async function versionsIn(cache: string, name: string): Promise<NamedRepository[]> {
   const repository = repositoryOfDirectory(name);
   if (repository === undefined) return [];

@@ -250,7 +250,7 @@ function newestRecorded(model: FileStatus | undefined): string | undefined {
   return name !== undefined && isVersionName(name) ? name : undefined;
 }
 
-/** The record never goes back: if its version is removed, the masters take the newest one before it for `main`. */
+/** The record never moves back: if its version is removed, the masters take the newest one before it for `main`. */
 async function recordNewest(client: PublisherClient, model: Path, version: string, call: CallOptions): Promise<void> {
   for (let race = 0; ; race++) {
     const status = await client.stat(model, call);

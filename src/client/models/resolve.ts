@@ -25,7 +25,7 @@ import { attributedRevision, NamedCommits, type NamedCommitsClient } from "./nam
 /** The part of `HeadpondClient` that is needed here. */
 export type ResolverClient = NamedCommitsClient & Pick<ModelsApi, "revision" | "mounts">;
 
-/** What a revision of a repository means. */
+/** The commit that a revision of a repository resolves to. */
 export type FoundRevision = {
   readonly source: "cluster" | "hub";
   /** The directory with all versions. */

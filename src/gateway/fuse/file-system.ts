@@ -30,7 +30,7 @@ import {
 import type { Answer, CallContext, Handlers, Operations } from "./session.ts";
 import { contentOf, type Entry, type NamedEntry, type Opened, type Tree } from "./tree.ts";
 
-/** What a writable mount knows better than its tree. */
+/** The unpublished changes of a writable mount, which take precedence over its tree. */
 export type LocalChanges = {
   /** Monotonic time at which the mount last changed the tree. */
   readonly changedMs: number;
@@ -38,7 +38,7 @@ export type LocalChanges = {
   nodeAt(path: Path): number | undefined;
   /** The current attributes of a file that is being written. */
   entryOf(node: number): Entry | undefined;
-  /** What the readers of a file that is open for writing have, unless it has unpublished bytes. */
+  /** The content that readers of a file open for writing see, unless it has unpublished bytes. */
   openContentOf(node: number): OpenContent | undefined;
   /** The files that are being written in this directory. */
   entriesIn(directory: Path): readonly NamedEntry[];

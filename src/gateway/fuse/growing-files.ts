@@ -29,7 +29,7 @@ const growthLimits = {
   openedBytesMax: 64 * MiB,
   /** Without `-o live`, a file that has not changed for this long gets passthrough, and its readers do not follow it. */
   quietMs: 24 * 3_600_000,
-  /** A call gets the old size after this time, so that no reader waits for an outage. The check goes on. */
+  /** A call gets the old size after this time, so that no reader waits for an outage. The check continues. */
   waitMs: 1000,
 } as const;
 

@@ -44,7 +44,7 @@ export type MountStatus = Pick<
   readonly server?: ServerStatus;
 };
 
-/** What a keeper without credentials of its own needs to continue a mount. Null before 0.4.0. */
+/** The credentials that a keeper without its own needs to continue a mount. Null before 0.4.0. */
 export type Handover = Pick<MountCredentials, "hubToken"> | null;
 
 type Call<Takes, Gives = null> = { readonly takes: Takes; readonly gives: Gives };
@@ -71,7 +71,7 @@ export type ServerMethods = {
   readonly detach: Call<null>;
 };
 
-/** From a server to the keeper. */
+/** Calls from a server to the keeper. */
 export type KeeperMethods = {
   /** Takes a descriptor, and gives its backing id, or null if the kernel refuses it. */
   readonly openBacking: Call<null, number | null>;
@@ -86,7 +86,7 @@ export type KeeperMethods = {
   readonly hasOpen: Call<{ readonly thread: number; readonly ino: number; readonly name: string }, boolean>;
 };
 
-/** From a command to a keeper. */
+/** Calls from a command to a keeper. */
 export type ControlMethods = {
   readonly status: Call<null, MountStatus>;
   /** Gives the mount's descriptors. */

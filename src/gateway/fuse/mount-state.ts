@@ -173,7 +173,7 @@ export class StateTables {
         rows.set(key, value);
       },
       delete: (key) => {
-        // If the log is full, the compaction that made room has already left the row out.
+        // If the log is full, the compaction that made space has already left the row out.
         if (rows.delete(key)) this.#append(JSON.stringify([name, key]));
       },
     };

@@ -29,7 +29,7 @@ export interface ContentSource {
   closeBacking(id: number): Promise<void>;
 }
 
-/** What the readers of a node have now. */
+/** The content that the readers of a node currently see. */
 export type OpenContent = Pick<Content, "read"> & {
   /** The same object for as long as the node is open. */
   readonly owner: object;

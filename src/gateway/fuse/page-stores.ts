@@ -9,7 +9,7 @@ import { MemoryFile } from "../../io/fuse/memory-file.ts";
 import type { ChannelToKeeper, KeeperMethods } from "./messages.ts";
 import { readBehindLimits } from "./read-behind.ts";
 
-/** Stores that one mount runs at once. */
+/** Maximum concurrent page stores per mount. */
 const storesMax = 8;
 
 /** The bytes are read into `buffer`, and reach the keeper in `file`. */

@@ -45,7 +45,7 @@ export class ReadWindow {
   readonly #blocks = new Map<string, Block>();
   readonly #bytesMax: () => number;
   #bytes = 0;
-  /** Of the blocks without a `streak`. */
+  /** Bytes in blocks without a `streak`. */
   #unreadBytes = 0;
 
   constructor(bytesMax: () => number) {

@@ -13,7 +13,7 @@ export type Attributes = {
   readonly modifiedMs: number;
   readonly uid: number;
   readonly gid: number;
-  /** It has no name any more. */
+  /** The file has been unlinked. */
   readonly isRemoved?: boolean;
 };
 

@@ -49,7 +49,7 @@ export class RequestSlots {
     this.inherited = [...found].sort(([a], [b]) => Number(a - b)).map(([, slot]) => slot);
   }
 
-  /** Of the small slots. */
+  /** Number of free small slots. */
   get freeCount(): number {
     return this.#small.free.length + this.#small.countMax - this.#used(this.#small);
   }
@@ -137,7 +137,7 @@ export class RequestSlots {
 
   #setLength(slot: number, lengthBytes: number): void {
     const buffer = this.buffer(slot);
-    // One store, unlike `writeUInt32LE`.
+    // A single memory store, unlike `writeUInt32LE`.
     new Uint32Array(buffer.buffer, buffer.byteOffset, 1)[0] = lengthBytes;
   }
 

@@ -33,7 +33,9 @@ export type CallContext = {
   readonly isReplay: boolean;
   /** The server is stopping, and the next one will run the request again. */
   readonly isStopping: boolean;
-  /** The request is a step of a system call that makes a change, so it is given up only where a change would be. */
+  /**
+   * Marks the request as a step of a system call that makes a change, so it is aborted only where a change would be.
+   */
   joinChange(): void;
   /** Repeats an idempotent step through outages, for the mount's timeout. `needs`: the byte that it reads. */
   retrying<T>(step: () => Promise<T>, needs?: { readonly file: FileDescriptor; readonly position: number }): Promise<T>;

@@ -42,7 +42,7 @@ type Dependencies = EngineRepositoriesParts & {
 
 type Exchange = { readonly access: EngineAccess; readonly request: HttpRequest; readonly response: HttpResponse };
 
-/** Clients time out after ten seconds. They then download a copy of their own, while the load goes on. */
+/** Clients time out after ten seconds. They then download a copy of their own, while the load continues. */
 const leaseWaitMs = 6000;
 const firstBytesMs = 8000;
 /** Models that one engine leases by downloading them. It gets copies of further ones. */

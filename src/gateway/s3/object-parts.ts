@@ -9,7 +9,7 @@ import type { StoredObject } from "./object-facts.ts";
 import { partsMax } from "./query-numbers.ts";
 
 export const partsRecord = "s3.parts";
-/** Leaves room for the JSON around the values, within an attribute's 4 KiB. */
+/** Leaves space for the JSON around the values, within an attribute's 4 KiB. */
 const valueBytesMax = 4000;
 
 type Part = { readonly sizeBytes: number; readonly checksum?: string | undefined };

@@ -15,7 +15,7 @@ export function toFileStat(stats: fs.Stats): FileStat {
   return stats.nlink === 0 ? { ...stat, isUnlinked: true } : stat;
 }
 
-/** What an open file must keep to still have the same content. */
+/** The attributes that stay the same while an open file's content is unchanged. */
 export type FileVersion = Pick<FileStat, "sizeBytes" | "modifiedMs" | "changedMs">;
 
 /** Removing or replacing a file's last name sets its change time, but leaves its content readable. */

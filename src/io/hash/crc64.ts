@@ -57,7 +57,7 @@ function continueCrc(crc: bigint, piece: Uint8Array): bigint {
   // `set` and `copy` move shared memory word by word; `fill` is a memcpy.
   work.fill(piece, restBytes, end).fill(0, end, end + crcBytes);
   xor(restBytes, crc);
-  // What a piece of less than 8 bytes has not taken of the CRC stays in the register.
+  // After a piece of less than 8 bytes, the part of the CRC that it has not consumed stays in the register.
   if (piece.length < 2 * restBytes) return finish(restBytes, end) ^ work.readBigUInt64LE(end);
   // Folding needs a register of zeros, so the table's ones are added before it and cancelled after it.
   xor(restBytes, ones);

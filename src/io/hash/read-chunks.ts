@@ -19,7 +19,7 @@ export type ChunkedRead = {
 /** A copy from the page cache of this size is still in the CPU cache when it is used. */
 const copiedChunkBytes = MiB;
 const directChunkBytes = 4 * MiB;
-/** Further reads of a thread go through the page cache. */
+/** Maximum concurrent direct reads per thread. Further ones go through the page cache. */
 const directReadsMax = 2;
 /** Idle buffers for copies that a thread keeps. */
 const spareBuffersMax = 2;

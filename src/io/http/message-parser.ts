@@ -10,7 +10,7 @@ export type BodyHandlers = {
   readonly onEnd: (trailers: Readonly<Record<string, string>>) => void;
 };
 
-/** How the head says that the body ends. */
+/** The body framing that the head declares. */
 export type BodyFraming =
   | { readonly kind: "length"; left: number }
   | { readonly kind: "chunk-size" }

@@ -46,7 +46,7 @@ export class ServerConnection implements ExchangeConnection, RequestHandlers {
   #leftMs: number;
   /** Received, but not parsed yet. */
   readonly #input: Uint8Array[] = [];
-  /** Of the request that is arriving. */
+  /** Parser of the request that is arriving. */
   #parser: HttpRequestParser | undefined;
   #body: RequestBody | undefined;
   /** Both are present while `serving`. */

@@ -52,7 +52,7 @@ export class OtlpExporter implements SpanExporter {
   readonly #sampler: TraceIdRatioBasedSampler;
   readonly #outbound: OutboundSettings;
   readonly #http: HttpClient;
-  /** A batch stays at the front until it is sent or given up. */
+  /** A batch stays at the front until it is sent or dropped. */
   readonly #queue: FinishedSpan[] = [];
   #attempts = 0;
   #failures = 0;

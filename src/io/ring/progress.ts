@@ -22,7 +22,7 @@ export class Progress {
     this.#stepLeftBytes = options.stepBytes ?? Number.POSITIVE_INFINITY;
   }
 
-  /** The most that may be moved before the next call of `pace`. */
+  /** The most that may be moved before the next call of `backpressure`. */
   get allowedBytes(): number {
     return this.#stepLeftBytes;
   }
@@ -47,7 +47,7 @@ export class Progress {
     this.#call.notify(this.#take());
   }
 
-  /** Reports what is left. */
+  /** Reports the progress that has not been reported yet. */
   end(): void {
     const bytes = this.#take();
     if (bytes > 0) this.#call.notify(bytes);

@@ -17,7 +17,7 @@ declare const Atomics: typeof globalThis.Atomics & {
 /** A ring in a form that can be posted to another thread. */
 export type RingRef = {
   readonly blockBytes: number;
-  /** Of the whole run. Only its last block may be short. */
+  /** Length of the whole run. Only its last block may be short. */
   readonly lengthBytes: number;
   readonly slots: readonly BytesRef[];
   readonly state: SharedArrayBuffer;

@@ -59,7 +59,7 @@ export class RingWriter {
   /** Settles when the writes so far have, and never rejects. */
   #writes: Promise<void> = Promise.resolve();
   #allocated: Promise<void> | undefined;
-  /** What was left at `#heldAtMs`. */
+  /** The hold time that was left at `#heldAtMs`. */
   #holdLeftMs: number;
   #heldAtMs = performance.now();
 
@@ -89,7 +89,7 @@ export class RingWriter {
     return ring.bytesOf(block).subarray(ring.receivedOf(block));
   }
 
-  /** Accounts for bytes that were put at the start of the room. */
+  /** Accounts for bytes that were put at the start of the buffer from `nextBuffer`. */
   advance(bytes: Uint8Array): void {
     this.ring.set("received", this.ring.get("received") + bytes.length);
     this.#hash();

@@ -17,7 +17,7 @@ const inlinePieceBytes = MiB;
 /** Inline sends may use `inlineShareMs` of the main thread per window. */
 const inlineWindowMs = 100;
 const inlineShareMs = 40;
-/** What is charged for the part of a range that must wait for its socket. */
+/** The cost that is charged for the part of a range that must wait for its socket. */
 const inlineMsPerByte = 0.2 / MiB;
 
 export class FileSender {

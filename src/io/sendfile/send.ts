@@ -67,7 +67,7 @@ const directPieceBytes = 4 * MiB;
 const copiedPieceBytes = 256 * KiB;
 const crowdedPieceBytes = 64 * KiB;
 const crowdedSends = 64;
-/** What is written through Node to wait for space in a socket. */
+/** Bytes that are written through Node in order to wait for space in a socket. */
 const waitBytes = 4 * KiB;
 /** A file that is not in the page cache is read in windows, this many ahead. */
 const windowBytes = 4 * MiB;
@@ -191,7 +191,7 @@ class Send {
     return true;
   }
 
-  /** Resolves when [from, to) is in the page cache, with the following windows under way. */
+  /** Resolves when [from, to) is in the page cache, with the following windows being read. */
   async #readAhead(calls: SystemCalls, file: number, from: number, to: number, end: number): Promise<void> {
     const limit = Math.min(end, from + windowsAhead * windowBytes);
     for (let at = Math.max(from, this.#readAheadTo); at < limit; at = this.#readAheadTo) {

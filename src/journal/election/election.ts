@@ -3,7 +3,7 @@
  * commit and which reads are current (docs/internals/shared-journal.md). `zookeeper-election.ts` implements it.
  */
 
-/** A master that takes part. */
+/** A master that participates in the election. */
 export type Candidate = {
   readonly id: string;
   /** For clients and workers, `host:port`. */
@@ -25,7 +25,7 @@ export type ElectionView = {
   readonly absent?: readonly Candidate[];
   /** The service answers: a view that is not connected may be old. */
   readonly connected: boolean;
-  /** Why this master cannot take part, e.g. the service has the masters of another cluster there. */
+  /** Why this master cannot participate, e.g. the election service has another cluster's masters at that root. */
   readonly problem?: string | undefined;
 };
 

@@ -39,7 +39,7 @@ export class LeaderProbe {
   #attempt: AbortController | undefined;
   #timer: Timer | undefined;
   #hasResponded = false;
-  /** Counted in ticks: while this process itself stands still, its silence says nothing of the other. */
+  /** Counted in ticks, so that a pause of this process does not count as silence of the leader. */
   #silentMs = 0;
   #isGone = false;
 

@@ -25,7 +25,7 @@ export function electionPaths(root: string): ElectionPaths {
   return { root, cluster: below("cluster"), masters: below("masters"), known: below("known"), leader: below("leader") };
 }
 
-/** What a candidate's node holds. */
+/** The data of a candidate's node. */
 export type CandidateData = Candidate & {
   /** Identifies the master's locked directory. Another mark with the same incarnation belongs to a dead process. */
   readonly incarnation: string;

@@ -33,7 +33,7 @@ export class ElectionRecords {
   readonly #nodes = new Map<string, CandidateNode>();
   readonly #known = new Map<string, CandidateData>();
   #own: string | undefined;
-  /** A create was sent: it may have been carried out though nothing says so. */
+  /** A create was sent, so the node may exist even if no response confirms it. */
   #mayHaveEntered = false;
   #leader: ReadLeader | undefined;
   #watched: string | undefined;
@@ -53,7 +53,7 @@ export class ElectionRecords {
     return [...this.#nodes.values()];
   }
 
-  /** Makes the nodes that hold all others, once for a cluster. `invalid`: another cluster's are there. */
+  /** Creates the parent nodes, once per cluster. Throws `invalid` if they belong to another cluster. */
   async prepare(clusterId: string): Promise<void> {
     const { zookeeper, paths } = this.#options;
     let found: Buffer;
@@ -107,7 +107,7 @@ export class ElectionRecords {
     };
     const watched = watches && !this.#watchesAll ? watch : undefined;
     if (watched !== undefined) this.#watchesAll = true;
-    // They are answered in the order in which they are asked.
+    // ZooKeeper answers requests in order.
     const asked = Promise.all([zookeeper.sync(paths.masters), zookeeper.children(paths.masters, watched)]);
     const [, { names }] = await asked.catch((error: unknown) => {
       if (watched !== undefined) this.#watchesAll = false;
@@ -120,7 +120,7 @@ export class ElectionRecords {
     return this.nodes;
   }
 
-  /** The next `enter` makes a new node, after which the present one can go. */
+  /** Makes the next `enter` create a new node, after which the current one can be deleted. */
   renew(): void {
     this.#own = undefined;
     this.#mayHaveEntered = false;
@@ -171,7 +171,7 @@ export class ElectionRecords {
     }
   }
 
-  /** Goes behind all others, with a new mark; in the same step `leader`, if given, is written. */
+  /** Moves to the end of the line with a new mark, and writes `leader`, if given, in the same transaction. */
   async stepBack(mark: string, data: CandidateData, leader: LeaderData | undefined): Promise<void> {
     const { zookeeper, paths, acl } = this.#options;
     const own = this.#own;
@@ -195,7 +195,7 @@ export class ElectionRecords {
     if (result?.kind === "create") this.#own = nameOf(result.path);
   }
 
-  /** Of a process that is known to be dead, or of an earlier session. */
+  /** Removes the node of a process that is known to be dead, or of an earlier session. */
   async removeNode(name: string): Promise<void> {
     this.#nodes.delete(name);
     await this.#remove(`${this.#options.paths.masters}/${name}`);

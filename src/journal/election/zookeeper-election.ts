@@ -60,7 +60,7 @@ export const defaultZooKeeperElectionLimits: ZooKeeperElectionLimits = {
 };
 
 export type ZooKeeperElectionOptions = {
-  /** Begins a session: one after the other, never two at a time. */
+  /** Opens a session. There is never more than one at a time. */
   readonly connect: () => ZooKeeper;
   /** The way to the leader's RPC port. */
   readonly network: Network;
@@ -75,7 +75,7 @@ export type ZooKeeperElectionOptions = {
   readonly software: string;
   /** This master, as the others should see it. */
   readonly candidate: () => Candidate;
-  /** Of its directory, which no other process works on. */
+  /** The incarnation of this master's directory, which no other process uses. */
   readonly incarnation: string;
   /** 32 random hexadecimal digits. */
   readonly newMark: () => string;
@@ -101,7 +101,7 @@ export class ZooKeeperElection implements Election {
   #ranking: Ranking | undefined;
   /** The ranking was read on the current connection, so watches cover all later changes. */
   #isFresh = false;
-  /** The list is to be read again, at once or when its time has come. */
+  /** The list must be read again, at once or when it is due. */
   #mustList = true;
   #listDueMs = 0;
   /** The probe suspects the leader, and the list does not contradict it. */
@@ -209,7 +209,7 @@ export class ZooKeeperElection implements Election {
     this.#yield?.settle();
     this.#probe?.probe.close();
     this.#wake();
-    // Its node goes with the session, at once.
+    // Closing the session deletes its node at once.
     await this.#zookeeper?.close();
     await this.#loop;
   }
@@ -231,7 +231,7 @@ export class ZooKeeperElection implements Election {
       this.#records = records;
       this.#mustList = true;
       const forgetState = zookeeper.onState(() => {
-        // What was read is as old as the connection that it came by.
+        // The list may have changed while the connection was down.
         this.#mustList = true;
         this.#isFresh = false;
         this.#publish();
@@ -251,7 +251,7 @@ export class ZooKeeperElection implements Election {
     }
   }
 
-  /** As long as the session lasts. */
+  /** Participates in the election for as long as the session lasts. */
   async #takePart(zookeeper: ZooKeeper, records: ElectionRecords): Promise<void> {
     const { clusterId } = this.#options;
     const { problemRetryMs, retryMs } = this.#limits;
@@ -347,7 +347,7 @@ export class ZooKeeperElection implements Election {
     this.#wakeLoop();
   }
 
-  /** Not later than it was due before, unless it has just been read. */
+  /** Schedules the next listing. An earlier due time stays, unless the list has just been read. */
   #listWithin(durationMs: number, isRead = false): void {
     const { clock, random } = this.#options;
     const dueMs = clock.monotonicMs() + durationMs * (0.5 + random.float() / 2);

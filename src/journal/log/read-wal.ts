@@ -55,9 +55,9 @@ export type ReadWalOptions = {
   readonly clusterId: ClusterId | undefined;
   /** Bytes of the newest segments that are checked record by record. Older segments: only header and seal. */
   readonly walkBytes: number;
-  /** So are those in which the term changes, or that hold memberships. */
+  /** Also scan the segments in which the term changes, or that contain memberships. */
   readonly needsTerms?: boolean;
-  /** Receives each damage. What it throws ends the reading. */
+  /** Receives each finding of damage. If it throws, the scan ends. */
   readonly onFinding: (finding: Finding) => void;
   /** Sees every sound record of the walked segments, in the order of writing. Its payload is valid during the call. */
   readonly onRecord?: (record: DecodedRecord, segment: Segment, offset: number) => void;
@@ -68,9 +68,9 @@ export type WalState = {
   /** Older segments that a reset of the log has made void. */
   readonly voidPaths: readonly string[];
   readonly index: WalIndex;
-  /** Where the next record goes in the last segment, and what it continues. */
+  /** The offset of the next record in the last segment, and the CRC that it continues. */
   readonly tail: { readonly offset: number; readonly crc: number };
-  /** End of what a crash left behind the tail, if sound records are among it. */
+  /** End of the bytes that a crash left after the tail, if valid records are among them. */
   readonly tornEnd: number;
   /** The seal that an unfinished roll owes to the last segment but one. */
   readonly owedSeal: { readonly path: string; readonly offset: number; readonly bytes: Uint8Array } | undefined;
@@ -149,7 +149,7 @@ export async function readWal(options: ReadWalOptions): Promise<WalState> {
   return { segments, voidPaths, index, tail, tornEnd, owedSeal };
 }
 
-/** Takes what is found in one file. */
+/** Collects the findings in one file. */
 type Findings = {
   readonly damage: (offset: number, message: string, index?: number) => void;
   readonly note: (offset: number, message: string) => void;
@@ -162,7 +162,9 @@ function findingsIn(file: string, onFinding: (finding: Finding) => void): Findin
   };
 }
 
-/** Whether the log ends where the records of its last segment do. Returns where a torn batch behind them ends; 0: there is none. */
+/**
+ * Checks that the log ends where the records of its last segment do. Returns the end of a torn batch after them, or 0.
+ */
 function checkTail(
   source: RecordBuffer,
   { sequence }: SegmentHeader,
@@ -263,13 +265,13 @@ function isUniform(header: SegmentHeader, next: SegmentHeader): boolean {
   return header.previousTerm === next.previousTerm && header.configurationIndex === next.configurationIndex;
 }
 
-/** Whether the seal of `segment` is there, whole, and what `next` continues. */
+/** Whether the seal of `segment` exists, is intact, and is the one that `next` continues. */
 async function isSealed(disk: Disk, segment: Segment, next: Segment): Promise<boolean> {
   const { previousEnd, seed, sequence } = next.header;
   const offset = previousEnd - sealBytes - 4;
   if (offset < segmentHeaderBytes || previousEnd > segment.header.segmentBytes) return false;
   if (sequence !== segment.header.sequence + 1) return false;
-  // With the sum of the record before it, which it continues.
+  // Includes the previous record's CRC, which the seal's CRC continues.
   const buffer = recordBuffer(4 + sealBytes);
   const file = await disk.open(segment.path, "read");
   try {

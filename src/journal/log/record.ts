@@ -29,7 +29,7 @@ export function isEntryType(type: RecordType): boolean {
   return type === recordType.entry || type === recordType.configuration;
 }
 
-/** What is appended and read back. */
+/** A record as it is appended and read back. */
 export type WalRecord = {
   readonly type: RecordType;
   readonly index: number;
@@ -41,13 +41,13 @@ export type WalRecord = {
 export const recordHeaderBytes = 28;
 /** Header and CRC. */
 export const recordOverheadBytes = 32;
-/** Records begin at multiples of this, so that a search for them knows where to look. */
+/** Records start at multiples of this, so a search for them needs to test only those offsets. */
 export const recordAlignmentBytes = 8;
 
 /** Upper half of the type's word, "HP": few other bytes look like a record. */
 const typeTag = 0x50480000;
 
-/** Where in a record that half is, and its bytes. */
+/** The offset of that half in a record, and its bytes. */
 const tagOffset = 6;
 const tagBytes = Buffer.from("HP", "latin1");
 
@@ -105,12 +105,12 @@ export type DecodedRecord = WalRecord & {
   readonly end: number;
 };
 
-/** Why there is no record: `absent` (zeros), or what is wrong. */
+/** Why there is no record: `absent` (zeros), or the kind of defect. */
 export type RecordDefect = "absent" | "implausible" | "checksum";
 
 /**
- * Reads the record at `offset`, or says why there is none. The payload is a view of `bytes`. `origin` is where in the
- * segment the source begins.
+ * Decodes the record at `offset`, or returns its defect. The payload is a view of `bytes`. `origin` is the offset of
+ * the source within the segment.
  */
 export function decodeRecord(
   source: RecordBuffer,
@@ -137,7 +137,9 @@ export function decodeRecord(
   };
 }
 
-/** Where a record at `offset` would end if its header is plausible. Cheap: a search asks it at every eighth byte. */
+/**
+ * The end of a record at `offset`, if its header is plausible. Must be cheap: a search calls it at every eighth byte.
+ */
 function recordEnd({ view }: RecordBuffer, offset: number, origin = 0): number | undefined {
   if (offset + recordOverheadBytes > view.byteLength) return undefined;
   const type = view.getUint32(offset + 4, true) - typeTag;
@@ -165,7 +167,7 @@ export function searchBehind(
   const defectEnd = recordEnd(source, from);
   const computed = defectEnd === undefined ? 0 : crc32Of(bytes, view, from, defectEnd - 4, (previousCrc ^ salt) >>> 0);
   for (let offset = from + recordOverheadBytes; offset + recordOverheadBytes <= view.byteLength; ) {
-    // Most of what lies behind the tail is zeros, 64 MiB of them: the search for the tag passes over them at once.
+    // Most of the up to 64 MiB after the tail are zeros, which a search for the tag skips quickly.
     const tagAt = bytes.indexOf(tagBytes, offset + tagOffset);
     if (tagAt < 0) break;
     offset = Math.ceil((tagAt - tagOffset) / recordAlignmentBytes) * recordAlignmentBytes;

@@ -39,11 +39,11 @@ export type SegmentHeader = {
   readonly firstIndex: number;
   /** Term of the entry before `firstIndex`; 0 if there is none. */
   readonly previousTerm: number;
-  /** What the CRC of the first record continues: the CRC of the seal of the segment before. */
+  /** The initial value for the first record's CRC: the CRC of the previous segment's seal. */
   readonly seed: number;
-  /** Where the seal of the segment before ends; 0 if `fresh`. */
+  /** Where the previous segment's seal ends; 0 if `fresh`. */
   readonly previousEnd: number;
-  /** This segment begins a log; what lies before it is void. */
+  /** This segment starts a new log, and all earlier segments are void. */
   readonly fresh: boolean;
   /** The hard state when the segment began. */
   readonly hardState: HardState;
@@ -122,7 +122,7 @@ export function decodeSegmentHeader(source: RecordBuffer, file: string): Segment
 }
 
 export type SegmentWalk = {
-  /** Where the sound records end, and the CRC that the next one would continue. */
+  /** Where the valid records end, and the CRC that the next one would continue. */
   readonly end: number;
   readonly crc: number;
   readonly sealed: boolean;
@@ -130,7 +130,7 @@ export type SegmentWalk = {
   readonly defect: RecordDefect | undefined;
 };
 
-/** Visits the sound records of a whole segment in order. `crc` at the visit is what the visited record continues. */
+/** Visits the valid records of a whole segment in order. During a visit, `crc` is the CRC that the record continues. */
 export function walkSegment(
   source: RecordBuffer,
   header: SegmentHeader,

@@ -12,7 +12,7 @@ export type Segment = {
   readonly header: SegmentHeader;
   /** Whether its records are marked, or only its beginning is known. */
   walked: boolean;
-  /** Reads under way: such a segment must not be overwritten. */
+  /** Reads in progress. A segment with readers must not be overwritten. */
   readers: number;
 };
 
@@ -20,23 +20,23 @@ export type Mark = {
   readonly index: number;
   readonly segment: Segment;
   readonly offset: number;
-  /** What the record at `offset` continues. */
+  /** The CRC that the record at `offset` continues. */
   readonly crc: number;
   /** Where the last record under this mark ends. */
   end: number;
 };
 
 export class WalIndex {
-  /** By index, strictly rising. Each covers the entries from its own up to the next mark's. */
+  /** Sorted by strictly increasing index. Each mark covers the entries up to the next one. */
   #marks: Mark[] = [];
   /** The next entry stands apart from the last mark's: behind a truncation. */
   #apart = false;
   /** Lowest index that can be read; `lastIndex + 1` if the log is empty. */
   firstIndex = 1;
-  /** Of the entry right before `firstIndex`; 0 if there was none. */
+  /** Term of the entry right before `firstIndex`; 0 if there was none. */
   previousTerm = 0;
   lastIndex = 0;
-  /** Of the entry at `lastIndex`. */
+  /** Term of the entry at `lastIndex`. */
   lastTerm = 0;
   hardState: HardState = initialHardState;
   /** Lowest index that a truncation in the current segment made void, 0 if none. */
@@ -45,19 +45,19 @@ export class WalIndex {
   #terms: { readonly fromIndex: number; readonly term: number }[] = [];
   /** Memberships among the walked entries, by rising index. */
   #configurations: { readonly index: number; readonly payload: Uint8Array }[] = [];
-  /** Of the newest membership before the first segment. */
+  /** Index of the newest membership entry before the first segment. */
   #configurationBase = 0;
 
   get configurations(): readonly { readonly index: number; readonly payload: Uint8Array }[] {
     return this.#configurations;
   }
 
-  /** Of the newest membership in the log, also when it has been cut; 0 if there was none. */
+  /** Index of the newest membership entry in the log, even if it has been compacted; 0 if there was none. */
   get configurationIndex(): number {
     return this.#configurations.at(-1)?.index ?? this.#configurationBase;
   }
 
-  /** Goes on in a new segment: its header repeats what is known, or begins a new log. */
+  /** Continues in a new segment, whose header either repeats the known state or starts a new log. */
   enter(segment: Segment): void {
     const { header } = segment;
     const last = this.#marks.at(-1);
@@ -79,7 +79,7 @@ export class WalIndex {
     this.#push(segment, header.firstIndex, segmentHeaderBytes, header.seed);
   }
 
-  /** Adds the record at `offset`. Returns what is wrong with it, if anything. */
+  /** Adds the record at `offset`. Returns its defect, if it has one. */
   add(segment: Segment, record: WalRecord, offset: number, previousCrc: number, end: number): string | undefined {
     if (isEntryType(record.type)) {
       if (record.index !== this.lastIndex + 1) return `has index ${record.index}, expected ${this.lastIndex + 1}`;
@@ -121,8 +121,8 @@ export class WalIndex {
   }
 
   /**
-   * Of an entry, or of the one right before the first. Of segments that were not walked only the last entry's is right, unless the log was
-   * opened for its terms: then those in which the term changes were walked.
+   * The term of an entry, or of the one right before the first. In segments that were not scanned, only the last
+   * entry's term is right. A log that was opened with `needsTerms` has scanned all segments in which the term changes.
    */
   term(index: number): number | undefined {
     if (index < this.firstIndex - 1 || index > this.lastIndex) return undefined;
@@ -160,12 +160,12 @@ export class WalIndex {
     coarse.segment.walked = true;
   }
 
-  /** Forgets what stands before `segment`. */
+  /** Forgets the entries before `segment`. */
   cutBefore(segment: Segment): void {
     const keep = this.#marks.findIndex((mark) => mark.segment.header.sequence >= segment.header.sequence);
     this.#marks = keep < 0 ? [] : this.#marks.slice(keep);
     this.firstIndex = segment.header.firstIndex;
-    // What the header says was true when it was written; a truncation may have come since.
+    // The header was right when it was written, but the log may have been truncated since.
     this.previousTerm = this.term(this.firstIndex - 1) ?? segment.header.previousTerm;
     while ((this.#terms[1]?.fromIndex ?? this.firstIndex) < this.firstIndex) this.#terms.shift();
   }

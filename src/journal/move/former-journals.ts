@@ -10,7 +10,7 @@ import type { MoveCut } from "./gate.ts";
 
 export type OpenJournal<Result = unknown> = {
   readonly journal: Journal<Result>;
-  /** What is to be closed after it. */
+  /** Releases resources after the journal has closed. */
   readonly release?: () => Promise<void>;
 };
 
@@ -28,7 +28,7 @@ export class FormerJournals {
     this.#options = options;
   }
 
-  /** It ended at `cut`. */
+  /** Registers a journal that ended at `cut`. */
   add(journal: OpenJournal, cut: MoveCut): void {
     const { clock, limits } = this.#options;
     const endMs = clock.monotonicMs() + limits.lingerForAbsentMs;

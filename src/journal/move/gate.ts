@@ -17,11 +17,11 @@ export type MoveCut = {
 export type MoveGateOptions<Result> = {
   readonly machine: StateMachine<Result>;
   readonly marks: MoveMarks;
-  /** Of the journal on this side. */
+  /** Generation of the journal that this gate serves. */
   readonly generation: number;
-  /** Where it began; 0 if no move brought it. */
+  /** The index at which that journal began; 0 if no move created it. */
   readonly beganIndex: number;
-  /** Of entries that are void. */
+  /** The result of void entries. */
   readonly voidResult: Result;
   /** Called once, in the turn in which the mark was applied. */
   readonly onCut: (cut: MoveCut) => void;
@@ -93,7 +93,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
     const both = signal === undefined ? this.#closing.signal : AbortSignal.any([signal, this.#closing.signal]);
     if (beganIndex > 0 && machine.applied.index <= beganIndex) throw tooEarly(beganIndex);
     const made = await machine.writeCheckpoint(path, both);
-    // It may be of the new journal's entries by now.
+    // The state may include entries of the new journal by now.
     this.#closing.signal.throwIfAborted();
     if (beganIndex > 0 && made.index <= beganIndex) throw tooEarly(beganIndex);
     return made;
@@ -119,7 +119,7 @@ export class MoveGate<Result> implements StateMachine<Result> {
     const { index, term } = machine.applied;
     this.#position = { index, term };
     this.#cut = { mark, index, term, digest: machine.digest() };
-    // Not before the journal knows that the mark is applied.
+    // Wait until the journal knows that the mark is applied.
     const cut = this.#cut;
     queueMicrotask(() => onCut(cut));
   }

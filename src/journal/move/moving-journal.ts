@@ -51,7 +51,7 @@ export type JournalPlace = {
   readonly generation: number;
   /** Over the configuration's; empty unless a move brought it. */
   readonly settings: MoveSettings;
-  /** It takes the place of another one at this moment, which this master led or followed; `undefined`: it is a start. */
+  /** Set if it is replacing a journal that this master led or followed; `undefined` at process start. */
   readonly succession: "led" | "followed" | undefined;
 };
 
@@ -74,7 +74,7 @@ type MovingJournalOptions<Result> = {
   readonly current: JournalPlace;
   /** Makes a journal over `machine`; it is not started. */
   readonly open: (place: JournalPlace, machine: StateMachine<Result>) => Promise<InnerJournal<Result>>;
-  /** Where the log of a new journal is made. Throws when the plan makes no sense on this master. */
+  /** Opens the target in which a new journal's log is built. Throws if the plan is invalid on this master. */
   readonly openTarget: (plan: PreparedFile, directory: string) => Promise<MoveTarget>;
   readonly newIncarnation: () => string;
   readonly limits?: Partial<MovingJournalLimits>;
@@ -123,13 +123,13 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   #leaderEpoch: LeaderEpoch<Result> | undefined;
   #role: Role = "standby";
   #copy: MoveCopy | undefined;
-  /** From the mark's proposal until it is known what became of it. */
+  /** Set from the mark's proposal until its outcome is known. */
   #seal: PromiseWithResolvers<void> | undefined;
   #held = 0;
-  /** From the cut until the new journal is open. */
+  /** Set from the cut until the new journal is open. */
   #moving: Promise<void> | undefined;
   #leftBehind: string | undefined;
-  /** What this master had prepared is known: the log may bring the mark while it is being opened. */
+  /** Resolves once this master's prepared move is known. The log may deliver the mark while it is being opened. */
   readonly #resumed = Promise.withResolvers<void>();
 
   constructor(options: MovingJournalOptions<Result>) {
@@ -181,7 +181,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     return this.#leaderEpoch?.journal.cluster;
   }
 
-  /** As `JournalCluster.onMembersChange`, of this journal and those to come. */
+  /** Like `JournalCluster.onMembersChange`, for this journal and all later ones. */
   onMembersChange(listener: () => void): void {
     this.#memberListeners.push(listener);
   }
@@ -208,7 +208,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
       this.#requireHere();
       const leaderEpoch = this.#current();
       if (leaderEpoch.gate.cut === undefined) await leaderEpoch.journal.readBarrier();
-      // The mark came meanwhile: what was acknowledged since is in the new journal.
+      // If the mark arrived meanwhile, later acknowledged commands are in the new journal.
       if (leaderEpoch.gate.cut === undefined) return;
       await this.#passed(leaderEpoch);
     }
@@ -258,7 +258,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     this.#setRole("standby");
   }
 
-  /** Where the journal in force is. */
+  /** The location of the active journal. */
   get place(): JournalPlace {
     return this.#leaderEpoch?.place ?? this.#options.current;
   }
@@ -268,7 +268,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     return this.#leftBehind ?? this.#arrivals.differs ?? this.#leaderEpoch?.alarm();
   }
 
-  // The move, as its driver asks for it.
+  // The state of the move, for its driver.
 
   report(): MoveReport {
     const { id, machine, marks } = this.#options;
@@ -458,7 +458,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     await copy.finish(cut, () => writeMoved(disk, directory, about), this.#closing.signal);
     await copy.close();
     await writeCurrent(disk, master, targetDirectory(move));
-    // Those of earlier moves: the new one may need what they listen on.
+    // Close the journals of earlier moves, because the new one may need their ports.
     await this.#former.close();
     const succession = mark.leader === id ? "led" : "followed";
     this.#former.add(former, cut);

@@ -30,7 +30,7 @@ export type SharedMoveTargetOptions = MoveTargetOptions & {
   readonly prepareElection?: (signal: AbortSignal) => Promise<void>;
 };
 
-/** Epochs of the new journal begin so far above the terms of the old one, so that terms never run backwards. */
+/** The new journal's epochs start this far above the old journal's terms, so that terms never decrease. */
 const epochsAbove = 1000;
 const recordTimeoutMs = 15_000;
 const recordPollMs = 100;
@@ -41,7 +41,7 @@ export class SharedMoveTarget implements MoveTarget {
   readonly #objects: SharedObjects;
   readonly #closing = new AbortController();
   #trouble: string | undefined;
-  /** What is written next. */
+  /** The position of the next write. */
   #cursor: Cursor = { epoch: 1, slot: 1, index: 0 };
 
   constructor(options: SharedMoveTargetOptions) {
@@ -172,7 +172,7 @@ export class SharedMoveTarget implements MoveTarget {
     await claimEpoch(this.#objects, epoch - 1, { mark, about: { id } }, signal);
   }
 
-  /** Reads what is there already. */
+  /** Reads the existing slots to find the end. */
   async #toEnd(): Promise<void> {
     const { signal } = this.#closing;
     for (;;) {
@@ -211,7 +211,7 @@ export class SharedMoveTarget implements MoveTarget {
   }
 }
 
-/** As many of the first ones as go into one slot; at least one. */
+/** The longest prefix of the entries that fits into one slot; at least one entry. */
 export function oneSlotOf(entries: readonly Entry[]): readonly Entry[] {
   const { slotBytesMax, slotEntriesMax } = defaultSharedJournalLimits;
   let bytes = 0;
@@ -224,7 +224,7 @@ export function oneSlotOf(entries: readonly Entry[]): readonly Entry[] {
   return entries.slice(0, count);
 }
 
-/** Throws `unavailable` for a seal: the new journal has begun already, without what was to be written. */
+/** Throws `unavailable` for a seal: the new journal has already begun without the entries that were to be written. */
 function decodeEntriesOf(name: string, content: Parameters<typeof decodeEntries>[1], epoch: number): readonly Entry[] {
   if (content.kind === objectKind.slot) return decodeEntries(name, content, epoch);
   throw new HeadpondError(

@@ -21,9 +21,9 @@ import { StateTrust } from "../state/trust.ts";
 import type { MoveCut } from "./gate.ts";
 
 export interface MoveTarget {
-  /** It cannot begin at the beginning. */
+  /** The target cannot start at the first entry, and needs a checkpoint. */
   readonly needsBase: boolean;
-  /** Why what it waits for does not come; absent: it does not wait. */
+  /** Why the target is waiting; absent if it is not. */
   readonly trouble?: string | undefined;
   /** Restarts after a checkpoint of the old journal, or from index 0. Resolves with the target's last index. */
   begin(base: SavedCheckpoint | undefined): Promise<number>;
@@ -41,7 +41,7 @@ export type MoveTargetOptions = {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly logger: Logger;
-  /** Of the new journal on this master. */
+  /** The new journal's directory on this master. */
   readonly directory: string;
   readonly clusterId: ClusterId;
   readonly id: string;
@@ -71,7 +71,8 @@ export class DirectoryTarget implements MoveTarget {
     const log = { disk, directory: walDirectory(directory), clusterId };
     await Wal.create({ ...log, segmentBytes }, (base?.index ?? 0) + 1, base?.term ?? 0);
     const limits = { ...defaultWalLimits, segmentBytes, reserveBytes: 0 };
-    // Now, and not at the cut: what fills a segment keeps the disk busy, and the new journal takes over what is there.
+    // Create spare segments now instead of at the cut: filling one keeps the disk busy, and the new journal reuses
+    // them.
     const spares = new SpareSegments({ ...log, ...limits, clock, logger });
     await spares.open();
     await spares.close();
@@ -115,7 +116,7 @@ export class DirectoryTarget implements MoveTarget {
   }
 }
 
-/** The state goes on where it is: it is the one that the new log has. */
+/** The state stays in place, because it matches the new log. */
 export async function trustState(
   options: Pick<MoveTargetOptions, "disk" | "directory" | "bootId" | "logger">,
 ): Promise<void> {

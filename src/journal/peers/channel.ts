@@ -24,7 +24,7 @@ type PeerChannelOptions = {
   readonly onOpen: (connection: PeerConnection, peer: PeerIdentity) => void;
   /** After every attempt and every connection that ended, but not by `close`. */
   readonly onEnd: (end: DialEnd) => void;
-  /** Where else the peer may be. */
+  /** An alternative address of the peer. */
   readonly elsewhere: () => Address | undefined;
 };
 
@@ -43,12 +43,12 @@ export class PeerChannel {
     this.#loop = this.#run();
   }
 
-  /** `undefined`: there is none at the moment. */
+  /** `undefined` while disconnected. */
   get connection(): PeerConnection | undefined {
     return this.#connection?.isClosed === false ? this.#connection : undefined;
   }
 
-  /** Where it is dialled, and was reached if there is a connection. */
+  /** The address that is being dialled, or that is connected. */
   get address(): Address {
     return this.#address;
   }
@@ -102,7 +102,7 @@ export class PeerChannel {
     else logger.info("a peer cannot be reached, and is tried again", fields);
   }
 
-  /** The first attempt after a break is made almost at once; a refusal will not pass by itself soon. */
+  /** The first retry after a break comes almost at once. A refusal is unlikely to end soon, so it waits longer. */
   #pause(failures: number, wasRefused: boolean): Promise<void> {
     const { backoff, random, dial } = this.#options;
     const { backoffMinMs, backoffMaxMs } = backoff;

@@ -256,7 +256,7 @@ function decodeEntries(bytes: Uint8Array, firstIndex: number, count: number): En
   return entries;
 }
 
-/** Reads fields one after the other. Every method throws `corrupt` when there is not enough, or no such value. */
+/** Reads fields sequentially. Every method throws `corrupt` for truncated input or an invalid value. */
 class HeadReader {
   readonly #bytes: Buffer;
   readonly #view: DataView;

@@ -27,7 +27,7 @@ export class PeerConnection {
   readonly remote: string;
   /** Called with each frame but pings; the head is only valid during the call. */
   onFrame: (frame: Frame) => void = () => {};
-  /** Called when all frames of what came in one piece have been handed out. */
+  /** Called after all frames of one received chunk have been delivered. */
   onPieceEnd: () => void = () => {};
   onDrain: () => void = () => {};
   /** Called once. `reason` is for people. */
@@ -76,7 +76,7 @@ export class PeerConnection {
     return this.#gatheredBytes + this.#connection.pendingBytes;
   }
 
-  /** Leaves with the next `flush`. The head is copied, the body must not be changed any more. */
+  /** Queues a frame for the next `flush`. The head is copied; the body must not be modified afterwards. */
   write(kind: FrameKind, head: Uint8Array, body?: FrameBody): void {
     if (this.#isClosed) return;
     this.#gather(this.#writer.encode(kind, head, body));

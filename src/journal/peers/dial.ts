@@ -22,7 +22,7 @@ export type DialOptions = {
   readonly helloTimeoutMs: number;
   readonly silentTicksMax: number;
   readonly refuses: (peer: PeerIdentity) => string | undefined;
-  /** Called when both have accepted each other, in the turn in which the answer came: handlers are set here. */
+  /** Called in the tick in which the response arrived, once both sides have accepted each other. Set handlers here. */
   readonly onOpen: (connection: PeerConnection, peer: PeerIdentity) => void;
 };
 
@@ -63,7 +63,7 @@ function greet(options: DialOptions, stream: Connection, signal: AbortSignal): P
     let wasOpen = false;
     let refusal: DialEnd["refusal"];
     const timer = clock.timer(helloTimeoutMs, () => {
-      // After a pause of the own process the timer comes before what arrived meanwhile.
+      // After a pause of this process, the timer fires before the data that arrived meanwhile is read.
       void clock.nextTurn().then(() => {
         if (!wasOpen) connection.destroy(`no answer to the hello within ${helloTimeoutMs} ms`);
       });

@@ -57,7 +57,7 @@ export function frameBody(bytes: Uint8Array): FrameBody {
   return { bytes, crc: crc32(bytes) };
 }
 
-/** A head of named fields; `undefined`: it is none. */
+/** Parses a JSON head; `undefined` if it is not an object. */
 export function readJson(head: Uint8Array): Readonly<Record<string, unknown>> | undefined {
   try {
     const value: unknown = JSON.parse(new TextDecoder("utf-8", { fatal: true }).decode(head));
@@ -71,7 +71,7 @@ export function readJson(head: Uint8Array): Readonly<Record<string, unknown>> | 
 export class FrameWriter {
   #number = 0;
 
-  /** Header and head of the next frame; the body, if there is one, goes right behind. */
+  /** Encodes the next frame's header and head. The body, if any, follows them directly. */
   encode(kind: FrameKind, head: Uint8Array, body: FrameBody = noBody): Buffer {
     const frame = Buffer.allocUnsafe(frameHeaderBytes + head.length);
     this.#number = (this.#number + 1) & numberMask;
@@ -87,7 +87,7 @@ export class FrameWriter {
   }
 }
 
-/** A frame whose body is on its way. */
+/** A frame whose body is still arriving. */
 type Filling = { readonly header: Header; readonly head: Buffer; readonly body: Uint8Array; filledBytes: number };
 
 type Header = {
@@ -150,7 +150,7 @@ export class FrameReader {
     return at;
   }
 
-  /** Keeps what is there of the next `neededBytes`. */
+  /** Buffers the available part of the next `neededBytes`. */
   #hold(bytes: Buffer, at: number, neededBytes: number): number {
     if (this.#held.length < neededBytes) {
       const larger = Buffer.allocUnsafe(neededBytes);
@@ -197,7 +197,7 @@ export class FrameReader {
     }
     this.#filling = {
       header,
-      // The chunk that it lies in is gone when the rest of the body comes.
+      // Copy the head, because its chunk is gone when the rest of the body arrives.
       head: isHeadKept ? head : Buffer.from(head),
       body: new Uint8Array(header.bodyBytes),
       filledBytes: 0,

@@ -12,8 +12,8 @@ import type { PeerIdentity } from "./peers.ts";
 export const peerProtocol = { min: 1, max: 1 } as const;
 
 /**
- * What a connection is for. Entries have one of their own, so that heartbeats and votes never wait behind megabytes of
- * them; so has the transfer of a checkpoint.
+ * The purpose of a connection. Entries and checkpoint transfers each have their own, so that heartbeats and votes never
+ * wait behind megabytes of data.
  */
 export const channelKinds = ["control", "log", "snapshot"] as const;
 export type ChannelKind = (typeof channelKinds)[number];

@@ -29,7 +29,7 @@ type PeerListenerOptions = {
   readonly limits: ListenerLimits;
   readonly silentTicksMax: Readonly<Record<ChannelKind, number>>;
   readonly refuses: (peer: PeerIdentity) => string | undefined;
-  /** Called in the turn in which the hello came: handlers of frames are set here. */
+  /** Called in the tick in which the hello arrived. Set frame handlers here. */
   readonly onOpen: (connection: PeerConnection, hello: Hello) => void;
   readonly onClosed: (id: string, channel: ChannelKind) => void;
 };
@@ -37,7 +37,7 @@ type PeerListenerOptions = {
 export class PeerListener {
   readonly #options: PeerListenerOptions;
   readonly #unidentified = new Map<PeerConnection, Timer>();
-  /** Inbound connections, by `lane id`. */
+  /** Inbound connections, by `channel id`. */
   readonly #guests = new Map<string, PeerConnection>();
   #listener: Listener | undefined;
   #isClosing = false;
@@ -51,12 +51,12 @@ export class PeerListener {
     return this.#listener.address;
   }
 
-  /** The connection that the peer `id` has dialled for `lane`. */
+  /** The connection that the peer `id` has dialled for `channel`. */
   inbound(id: string, channel: ChannelKind): PeerConnection | undefined {
     return this.#guests.get(`${channel} ${id}`);
   }
 
-  /** Peers that have dialled for small messages. */
+  /** Peers that have an inbound control connection. */
   inboundIds(): string[] {
     return [...this.#guests.keys()].filter((key) => key.startsWith("control ")).map((key) => key.slice(8));
   }
@@ -65,7 +65,7 @@ export class PeerListener {
     for (const connection of this.#guests.values()) connection.tick();
   }
 
-  /** The peer is not to be talked to any more. */
+  /** Closes the peer's inbound connections. */
   disconnect(id: string, reason: string): void {
     for (const channel of channelKinds) this.inbound(id, channel)?.destroy(reason);
   }
@@ -91,7 +91,7 @@ export class PeerListener {
       silentTicksMax: silentTicksMax.control,
     });
     const timer = clock.timer(helloTimeoutMs, () => {
-      // After a pause of the own process the timer comes before what arrived meanwhile.
+      // After a pause of this process, the timer fires before the data that arrived meanwhile is read.
       void clock.nextTurn().then(() => {
         if (this.#unidentified.has(connection)) connection.destroy(`no hello within ${helloTimeoutMs} ms`);
       });

@@ -13,9 +13,12 @@ import type { SavedCheckpoint } from "../journal.ts";
 export type PeerIdentity = {
   readonly clusterId: string;
   readonly id: NodeId;
-  /** Random, made by `format`: one disk, one incarnation. */
+  /** A random id that `format` gives each disk. */
   readonly incarnation: string;
-  /** `host:port` where it can be reached by the other masters, if it knows: it may have moved since the configuration was made. */
+  /**
+   * `host:port` at which other masters can reach it, if it knows. It may have moved since the configuration was
+   * written.
+   */
   readonly address?: string;
 };
 
@@ -32,23 +35,24 @@ export type PeerReport = {
   readonly software: string;
   readonly featureLevel: number;
   /**
-   * Set by a founder that is still bootstrapping and has an unused disk (empty log, term 0): the incarnations that it
-   * sees, by member, including its own. The other founders wait for this (docs/internals/raft-journal.md).
+   * Set by an initial member that is still bootstrapping and has an unused disk (empty log, term 0): the incarnations
+   * that it sees, by member, including its own. The other initial members wait for this
+   * (docs/internals/raft-journal.md).
    */
   readonly sees?: Readonly<Record<NodeId, string>> | undefined;
-  /** As a founder that has met all others: the disks that founded the cluster, by member. Absent: it has not, or is no founder. */
+  /** Set by an initial member that has met all others: the incarnations that bootstrapped the cluster, by member. */
   readonly founded?: Readonly<Record<NodeId, string>> | undefined;
   /** The log's disk has no space for more. Absent: false. */
   readonly full?: boolean;
   /** Members that it found elsewhere than the membership says: `host:port` by id. Absent: none. */
   readonly moved?: Readonly<Record<NodeId, string>>;
-  /** What its wall clock shows. Absent: it does not say. */
+  /** Its wall-clock time, if it reports one. */
   readonly wallMs?: number;
 };
 
 export type SnapshotMessage = Extract<Message, { readonly type: "snapshot" }>;
 
-/** A checkpoint as a file, with what proves that it arrived whole. */
+/** A checkpoint file with its size and checksum. */
 export type CheckpointFile = Omit<SavedCheckpoint, "configuration">;
 
 /** Called by the transport. None of them throws. */
@@ -57,17 +61,17 @@ export interface PeerEvents {
   refuses(peer: PeerIdentity): string | undefined;
   /** `movedTo`: `host:port` where it was found, if not where `setMembers` says. */
   onConnected(peer: PeerIdentity, movedTo?: string): void;
-  /** All that came in one chunk, in order. */
+  /** All messages of one received chunk, in order. */
   onMessages(messages: readonly Message[]): void;
   onReport(id: NodeId, report: PeerReport): void;
-  /** The connection to this peer broke: what was sent may be lost. */
+  /** The connection to this peer broke, so sent messages may be lost. */
   onUnreachable(id: NodeId): void;
   /** The peer refused us, e.g. because it knows another incarnation of us. */
   onRefused(id: NodeId, reason: string): void;
   onSnapshotProgress(to: NodeId): void;
   onSnapshotSent(to: NodeId): void;
   onSnapshotFailed(to: NodeId, reason: string): void;
-  /** A checkpoint has arrived whole, is durable at `file.path` and verified. */
+  /** A checkpoint has arrived complete, is verified, and is durable at `file.path`. */
   onSnapshotReceived(message: SnapshotMessage, file: CheckpointFile): void;
 }
 
@@ -76,11 +80,14 @@ export interface Peers {
   start(self: PeerIdentity, events: PeerEvents): Promise<Address>;
   /** Sets the peers and their addresses: all members but this one. Others are disconnected. */
   setMembers(members: ReadonlyMap<NodeId, Address>): void;
-  /** Sends immediately, so call it once per turn. Drops what does not fit the bounded queues. */
+  /** Sends immediately, so call it once per tick. Drops messages that do not fit into the bounded queues. */
   send(messages: readonly Message[]): void;
-  /** The newest report goes to all, now and at every new connection. */
+  /** Sends the newest report to all peers, now and on every new connection. */
   report(report: PeerReport): void;
-  /** Streams a checkpoint, then hands `message` to the peer. One at a time to each peer; a newer order replaces an older one. */
+  /**
+   * Streams a checkpoint, then hands `message` to the peer. Each peer has one transfer at a time, and a newer one
+   * replaces it.
+   */
   sendSnapshot(message: SnapshotMessage, file: CheckpointFile): void;
   close(): Promise<void>;
 }

@@ -13,10 +13,10 @@ export type SenderLimits = {
   readonly queueMessages: number;
 };
 
-/** Twice what a leader sends ahead to a member by default. */
+/** Twice a leader's default in-flight limit per member. */
 export const defaultSenderLimits: SenderLimits = { queueBytes: 16 * MiB, queueMessages: 16_384 };
 
-/** Small messages of one frame. */
+/** Maximum size of the small messages in one frame. */
 const headBytesMax = 32 * KiB;
 
 export class PeerSender {
@@ -39,7 +39,7 @@ export class PeerSender {
     const sizeBytes = sizeOf(message);
     const pendingBytes = connection.pendingBytes + this.#gatheredBytes;
     if (pendingBytes === 0) this.#pendingMessages = 0;
-    // A message larger than the whole queue goes alone, or it would never go.
+    // A message larger than the whole queue is accepted when the queue is empty, or it could never be sent.
     if (pendingBytes > 0 && pendingBytes + sizeBytes > this.#limits.queueBytes) return false;
     if (this.#pendingMessages >= this.#limits.queueMessages) return false;
     this.#messages.push(message);
@@ -75,7 +75,7 @@ function sizeOf(message: Message): number {
   return sizeBytes;
 }
 
-/** Entries that go to several peers in one turn are encoded and summed for the first of them. */
+/** Encodes and checksums entries once for all peers that get them in the same tick. */
 export class EntriesCache {
   /** For heads, which are copied at once. */
   readonly scratch = Buffer.allocUnsafeSlow(headBytesMax);

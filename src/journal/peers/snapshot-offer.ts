@@ -26,7 +26,7 @@ export function readOffer(head: Uint8Array): SnapshotOffer {
     xxh64: textOf(value, "xxh64"),
     leaderTerm: countOf(value, "leaderTerm"),
   };
-  // It becomes part of a file's name.
+  // The checksum becomes part of a file name.
   if (!/^[0-9a-f]{16}$/.test(offer.xxh64)) throw malformed(`xxh64 is ${JSON.stringify(offer.xxh64)}`);
   return offer;
 }

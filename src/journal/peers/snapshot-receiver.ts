@@ -16,13 +16,13 @@ import { type Frame, frameKind } from "./frame.ts";
 import type { CheckpointFile, SnapshotMessage } from "./peers.ts";
 import { chunkBytes, isSameCheckpoint, readOffer, type SnapshotOffer } from "./snapshot-offer.ts";
 
-/** Chunks that came and are not written yet; with more the sender is held back. */
+/** Maximum received chunks that are not written yet. Beyond it the sender gets backpressure. */
 const queuedChunksMax = 4;
-/** Bytes that may be lost by a crash, and that the last flush has to write. */
+/** Maximum unsynced bytes, which bounds both the loss in a crash and the final flush. */
 const unsyncedBytesMax = 32 * MiB;
 const partSuffix = ".part";
 
-/** What has arrived of a checkpoint: its first `bytes` are in the file, and in the sum. */
+/** A partly received checkpoint: its first `bytes` are in the file and in the checksum. */
 type Partial = { readonly offer: SnapshotOffer; readonly hash: Xxh64; bytes: number };
 
 export class SnapshotReceiver {
@@ -31,7 +31,7 @@ export class SnapshotReceiver {
   readonly #self: NodeId;
   readonly #logger: Logger;
   readonly #onReceived: (message: SnapshotMessage, file: CheckpointFile) => void;
-  /** The transfer that goes on, if any, and the promise of its end. */
+  /** The current transfer, if any, and a promise for its end. */
   #current: { readonly incoming: Incoming; readonly done: Promise<void> } | undefined;
   #partial: Partial | undefined;
   #isClosed = false;
@@ -59,7 +59,7 @@ export class SnapshotReceiver {
     }
   }
 
-  /** A peer has dialled to send a checkpoint. Called in the turn in which it was let in. */
+  /** Accepts a peer's connection for a checkpoint. Called in the tick in which the handshake completed. */
   accept(connection: PeerConnection, from: NodeId): void {
     const incoming = new Incoming(connection);
     const onClose = connection.onClose;
@@ -122,14 +122,14 @@ export class SnapshotReceiver {
     } catch (error) {
       const reason = reasonOf(error, offer);
       this.#partial = undefined;
-      // If even that fails there is nothing more to do; the next start removes it, or the next offer.
+      // If this fails too, the next start or the next offer removes the file.
       await this.#disk.removeTree(this.#partPath(offer)).catch(() => {});
       incoming.refuse(reason);
       this.#logger.warn("a checkpoint cannot be received", { ...fields, reason });
     }
   }
 
-  /** What is there of this checkpoint already. */
+  /** Finds the part of this checkpoint that has already been received. */
   async #resume(incoming: Incoming, offer: SnapshotOffer): Promise<Partial> {
     const path = this.#partPath(offer);
     for (const name of await this.#disk.list(this.#directory)) {
@@ -176,7 +176,7 @@ export class SnapshotReceiver {
         const frame = await incoming.next();
         if (frame === undefined) return undefined;
         if (frame.kind === frameKind.finish) {
-          // Whatever else had this name before may have been longer.
+          // An earlier file with this name may have been longer.
           if ((await file.stat()).sizeBytes > partial.bytes) await file.truncate(partial.bytes);
           await file.datasync();
           return readFinish(frame, from, this.#self, partial.offer);
@@ -205,7 +205,7 @@ export class SnapshotReceiver {
     partial.bytes += body.length;
   }
 
-  /** Checks the whole and gives it its name. */
+  /** Verifies the complete file and renames it to its final name. */
   async #complete({ offer, hash, bytes }: Partial): Promise<CheckpointFile> {
     const { index, term, digest, xxh64 } = offer;
     if (bytes !== offer.bytes) throw new HeadpondError("corrupt", `it ended after ${bytes} of ${offer.bytes} bytes`);
@@ -232,7 +232,7 @@ export class SnapshotReceiver {
   }
 }
 
-/** One connection by which a checkpoint comes, as a queue of its frames. */
+/** The connection of one checkpoint transfer, as a queue of frames. */
 class Incoming {
   readonly #connection: PeerConnection;
   readonly #frames: Frame[] = [];
@@ -248,7 +248,7 @@ class Incoming {
 
   listen(): void {
     this.#connection.onFrame = (frame) => {
-      // The head is only valid now, and this frame may wait.
+      // Copy the head: it is valid only during this call, and the frame may be queued.
       this.#frames.push({ ...frame, head: Buffer.from(frame.head) });
       if (this.#frames.length >= queuedChunksMax && !this.#isPaused) {
         this.#isPaused = true;
@@ -258,7 +258,7 @@ class Incoming {
     };
   }
 
-  /** `undefined`: the connection is over. What had come before its end is not waited for any more. */
+  /** `undefined` once the connection has ended. Frames that were still queued are dropped. */
   async next(): Promise<Frame | undefined> {
     while (this.#frames.length === 0 && !this.isOver) {
       await new Promise<void>((resolve) => {

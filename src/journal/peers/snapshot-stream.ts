@@ -93,7 +93,7 @@ export class SnapshotSending {
     };
     const end = await dialPeer(options, this.#ending.signal);
     this.#connection = undefined;
-    // A read that is under way, or a wait for the throttle, ends with the connection.
+    // A pending read or throttle wait ends with the connection.
     this.#ending.abort(new Error("the connection is over"));
     this.#onDrain?.();
     await sending;
@@ -139,7 +139,7 @@ export class SnapshotSending {
     let buffer = new Uint8Array(chunkBytes);
     for (let at = start; at < this.#file.bytes && !signal.aborted; ) {
       const wantedBytes = Math.min(chunkBytes, this.#file.bytes - at);
-      // As long as the connection has anything left, it may still hold the chunk before.
+      // While the connection has pending bytes, it may still reference the previous chunk.
       if (connection.pendingBytes > 0) buffer = new Uint8Array(chunkBytes);
       const chunk = buffer.subarray(0, wantedBytes);
       const count = await file.read(chunk, at);
@@ -185,7 +185,7 @@ export class SnapshotSending {
   }
 }
 
-/** Where in the file a chunk belongs, as its frame's head says it. */
+/** Encodes a chunk's file offset as a frame head. */
 export function offsetHead(offset: number): Uint8Array {
   const head = Buffer.alloc(8);
   head.writeUInt32LE(offset % 2 ** 32, 0);

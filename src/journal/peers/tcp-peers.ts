@@ -57,7 +57,7 @@ export const defaultTcpPeersLimits: TcpPeersLimits = {
   stalledTicksMax: 120,
 };
 
-/** Of one member: how it is reached, and what it has been sent by which connection. */
+/** The connections to one member, and what has been sent on each. */
 type Link = {
   readonly address: Address;
   readonly channels: Readonly<Record<"control" | "log", PeerChannel>>;
@@ -89,7 +89,7 @@ export class TcpPeers implements Peers {
   readonly #reportedAddresses = new Map<NodeId, Address>();
   readonly #senders = new Map<PeerConnection, PeerSender>();
   readonly #entries = new EntriesCache();
-  /** Connections and transfers that were given up and are not over yet. */
+  /** Aborted connections and transfers that have not finished closing. */
   readonly #ending = new Set<Promise<void>>();
   #self: PeerIdentity | undefined;
   #events: PeerEvents | undefined;
@@ -162,7 +162,7 @@ export class TcpPeers implements Peers {
       if (sender.add(message)) dirty.add(sender);
       else overflowed.add(message.to);
     }
-    // Now, so that the others' disks begin to work before the own one does.
+    // Flush now, so that the followers' disks start writing before this master's does.
     for (const sender of dirty) sender.flush(this.#entries);
     this.#entries.clear();
     // Deferred, so that the callback does not reenter the sender.
@@ -272,7 +272,7 @@ export class TcpPeers implements Peers {
     this.#await(channels.log.close());
   }
 
-  /** Something that was given up and ends soon: `close` waits for it. */
+  /** Tracks an aborted operation, so that `close` waits for it. */
   #await(ending: Promise<void>): void {
     this.#ending.add(ending);
     void ending.then(() => this.#ending.delete(ending));
@@ -347,7 +347,7 @@ export class TcpPeers implements Peers {
     };
   }
 
-  /** By which connection `id` gets this: our own, else the one by which it has dialled us. */
+  /** The connection for sending to `id`: the outbound one, else the one that the peer has dialled. */
   #path(id: NodeId, channel: "control" | "log"): PeerSender | undefined {
     const link = this.#links.get(id);
     let connection = link?.channels[channel].connection;
@@ -362,7 +362,7 @@ export class TcpPeers implements Peers {
     return sender;
   }
 
-  /** One connection to each peer for small messages. */
+  /** One control connection per peer. */
   *#controls(): Generator<PeerConnection> {
     const ids = new Set([...this.#links.keys(), ...(this.#listener?.inboundIds() ?? [])]);
     for (const id of ids) {
@@ -397,7 +397,7 @@ function isOpen({ channels }: Link): boolean {
   return channels.control.connection !== undefined && channels.log.connection !== undefined;
 }
 
-/** As it arrives; other releases may know more fields. Throws `corrupt`. */
+/** Parses a report, ignoring the fields of other releases. Throws `corrupt`. */
 function readReport(head: Uint8Array): PeerReport {
   const value = readJson(head);
   if (value === undefined) throw new HeadpondError("corrupt", `a report of ${head.length} bytes is no JSON`);

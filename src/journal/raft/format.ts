@@ -22,7 +22,7 @@ export type FormatJournalOptions = {
 };
 
 export type RaftFormat = {
-  /** Names this master in its cluster, for ever. */
+  /** This master's permanent id in its cluster. */
   readonly id: string;
   /** Random: names this disk. */
   readonly incarnation: string;
@@ -79,7 +79,7 @@ export async function syncParents(disk: Disk, directory: string): Promise<void> 
     try {
       await disk.syncDirectory(end === 0 ? "/" : directory.slice(0, end));
     } catch (error) {
-      // What we may not open we did not make.
+      // A directory that cannot be opened was not created here.
       if ((error as { code?: unknown }).code !== "EACCES") throw error;
     }
     if (end === 0) return;

@@ -2,9 +2,9 @@
  * Raft member identity. `raft.json` (docs/formats/wal.md) binds a master id to a disk through a random incarnation. A
  * wiped disk gets a new incarnation, so it cannot pass for the member that voted or acknowledged entries.
  *
- * Bootstrap: an initial member ("founder") does not vote until it knows that no other disk has voted or acknowledged
- * under a founder's id. That is certain when all founders report the same disks while those are still unused. A founder
- * that has established this informs the others (docs/internals/raft-journal.md).
+ * Bootstrap: an initial member (`founders` in stored files) does not vote until it knows that no other disk has voted
+ * or acknowledged under an initial member's id. That is certain when all initial members report the same disks while
+ * those are still unused. A member that has established this informs the others (docs/internals/raft-journal.md).
  */
 
 import { defined } from "../../base/defined.ts";
@@ -23,13 +23,13 @@ const fileName = "raft.json";
 /** Incarnations by member. */
 type Disks = Readonly<Record<NodeId, string>>;
 
-/** What `format` wrote, and what founding added. */
+/** The identity that `format` wrote, with the result of the bootstrap. */
 export type RaftIdentityFile = {
   readonly id: NodeId;
   readonly incarnation: string;
-  /** The founders' configuration, in force at index 0; `undefined`: this master joins a cluster that exists. */
+  /** The initial configuration, in force at index 0; `undefined` if this master joins an existing cluster. */
   readonly founders: Configuration | undefined;
-  /** The disks of all founders, once they have met. */
+  /** The incarnations of all initial members, once they have met. */
   readonly met: Disks | undefined;
 };
 
@@ -89,7 +89,7 @@ export function checkNoMember(
   );
 }
 
-/** Durable when it resolves: the journal is a local one again. */
+/** Turns the journal back into a local one. Durable when it resolves. */
 export async function removeIdentity(disk: Disk, directory: string): Promise<void> {
   await disk.unlink(`${directory}/${fileName}`);
   await disk.syncDirectory(directory);
@@ -101,11 +101,13 @@ export class RaftIdentity {
   readonly #clusterId: ClusterId;
   readonly #address: string | undefined;
   #file: RaftIdentityFile;
-  /** Its own disk, and the peers' as of their last connection; a new object whenever that changes. */
+  /** This master's incarnation, and each peer's as of its last connection. Replaced by a new object on every change. */
   #view: Disks;
-  /** The same, as the others last reported. Absent: that one has not said that it is fresh. */
+  /** The same view as each peer last reported it. Absent if the peer has not reported an unused disk. */
   readonly #views = new Map<NodeId, Disks>();
-  /** The founders' disks, once they are sure; no other one is talked to from then on. */
+  /**
+   * The initial members' incarnations, once they are certain. Any other disk under those ids is refused from then on.
+   */
   #met: Disks | undefined;
 
   constructor(options: {
@@ -149,12 +151,12 @@ export class RaftIdentity {
     return this.isFounded || configuration?.members[id]?.incarnation === incarnation;
   }
 
-  /** As the configuration has it, else as the founders met, else as it was seen last; empty: not known. */
+  /** The incarnation from the configuration, else from the bootstrap, else as last seen; empty if unknown. */
   incarnationOf(id: NodeId, configuration: Configuration): string {
     return this.#known(id, configuration) ?? this.#view[id] ?? "";
   }
 
-  /** Why this peer must not be talked to. */
+  /** The reason for refusing this peer, if any. */
   refuses(peer: PeerIdentity, configuration: Configuration): string | undefined {
     const { clusterId, id, incarnation } = this.self;
     if (peer.clusterId !== clusterId) {
@@ -174,12 +176,15 @@ export class RaftIdentity {
     );
   }
 
-  /** The disks that founded the cluster, as sent to the others. */
+  /** The incarnations that bootstrapped the cluster, as sent to the others. */
   get founded(): Disks | undefined {
     return this.#file.met;
   }
 
-  /** As a founder that has not met all others: the disks that it sees. The others wait for it, and may hear it only while this disk is fresh. */
+  /**
+   * For an initial member that has not met all others: the incarnations that it sees. The others wait for this, and it
+   * may be sent only while this disk is unused.
+   */
   get sees(): Disks | undefined {
     return this.founders === undefined || this.#met !== undefined ? undefined : this.#view;
   }
@@ -190,7 +195,7 @@ export class RaftIdentity {
     this.#view = { ...this.#view, [id]: incarnation };
   }
 
-  /** What the peer says of itself. Whether all founders have been met now, for the first time. */
+  /** Records a peer's report. Returns true the first time that all initial members have been met. */
   reported(id: NodeId, { sees, founded }: Pick<PeerReport, "sees" | "founded">): boolean {
     if (this.founders === undefined || this.#met !== undefined) return false;
     if (sees === undefined) this.#views.delete(id);
@@ -199,7 +204,7 @@ export class RaftIdentity {
     return this.hasMetAll;
   }
 
-  /** Whether all founders see the same disks, or one of them has found that out already. */
+  /** Whether all initial members see the same incarnations, or one of them has already established that. */
   get hasMetAll(): boolean {
     const { founders, id } = this.#file;
     if (founders === undefined) return false;
@@ -209,7 +214,7 @@ export class RaftIdentity {
     return this.#met !== undefined || voters.every((voter) => voter === id || agrees(this.#views.get(voter)));
   }
 
-  /** Writes down that bootstrap complete: all initial members have connected. Durable when it resolves: only then this disk may promise something. */
+  /** Records that the bootstrap is complete. Durable when it resolves; only then may this disk vote or acknowledge. */
   async found(): Promise<void> {
     const voters = this.founders?.voters ?? [];
     this.#met ??= Object.fromEntries(Object.entries(this.#view).filter(([id]) => voters.includes(id)));

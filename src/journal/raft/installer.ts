@@ -52,7 +52,7 @@ export class RaftInstaller {
     core.step(message, clock.monotonicMs());
   }
 
-  /** Once per turn, with what the core wants. */
+  /** Called once per tick with the snapshot that the core wants installed. */
   turn(wanted: SnapshotPoint | undefined): void {
     if (wanted !== undefined) this.#install(wanted);
     if (this.#received.size === 0) return;

@@ -15,18 +15,18 @@ import type { Wal } from "../log/wal.ts";
 
 const noBytes = new Uint8Array(0);
 
-/** Pieces of the log that were read from the disk and are kept: several followers that are behind need one each. */
+/** Number of cached log ranges that were read from disk. Each lagging follower needs one. */
 const loadedPieces = 8;
 
 export type RaftLogOptions = {
   readonly wal: Wal;
-  /** Of the newest entries, beyond which they are read from the disk. */
+  /** Memory for the newest entries. Older ones are read from disk. */
   readonly memoryBytes: number;
-  /** Of those up to `appliedIndex`: only members that are behind ask for them, and each one that stays keeps the garbage collector busy. */
+  /** Memory for entries up to `appliedIndex`. Only lagging members need them, and each adds garbage collection work. */
   readonly appliedBytes: number;
   readonly appliedIndex: () => number;
   readonly snapshot: () => SnapshotPoint | undefined;
-  /** What was `loading` is there. */
+  /** Entries that were `loading` are now available. */
   readonly onLoaded: () => void;
   /** The log could not be read. */
   readonly onFatal: (error: HeadpondError) => void;
@@ -37,16 +37,16 @@ type Piece = { readonly first: number; readonly entries: readonly Entry[] };
 export class RaftLogStorage implements LogStorage {
   readonly #options: RaftLogOptions;
   readonly #wal: Wal;
-  /** As acknowledged. */
+  /** The last index whose write has been acknowledged. */
   #lastIndex: number;
-  /** The newest entries: from `#memoryFirst` to `#lastIndex`, behind `#dead` that are not counted any more. */
+  /** The newest entries, from `#memoryFirst` to `#lastIndex`. They follow `#dead` evicted entries. */
   #memory: Entry[] = [];
   #dead = 0;
   #memoryFirst: number;
   #memoryBytes = 0;
   #pieces: Piece[] = [];
   readonly #loading = new Set<number>();
-  /** Counts the changes that make what is being read void. */
+  /** Incremented by every change that invalidates reads in progress. */
   #generation = 0;
 
   constructor(options: RaftLogOptions) {
@@ -88,7 +88,7 @@ export class RaftLogStorage implements LogStorage {
     return "loading";
   }
 
-  /** The writes have ended, in this order; the core is notified next. */
+  /** Records completed writes, in order. The core is notified next. */
   wrote(works: readonly AppendWork[]): void {
     for (const { truncateFrom, entries } of works) {
       if (truncateFrom !== undefined) this.#truncate(truncateFrom);
@@ -131,7 +131,7 @@ export class RaftLogStorage implements LogStorage {
       this.#dead++;
       this.#memoryFirst++;
     }
-    // Seldom, so that each entry is moved about once.
+    // Compact rarely, so that each entry is moved about once.
     if (this.#dead > 1024 && this.#dead * 2 > this.#memory.length) {
       this.#memory = this.#memory.slice(this.#dead);
       this.#dead = 0;
@@ -160,7 +160,7 @@ export class RaftLogStorage implements LogStorage {
         settle();
       },
       (error: unknown) => {
-        // Cut meanwhile: the core finds that out by itself.
+        // The core notices by itself that the entries were compacted meanwhile.
         if (isHeadpondError(error, "compacted")) settle();
         else this.#options.onFatal(toHeadpondError(error));
       },
@@ -172,7 +172,7 @@ export function toEntry({ type, index, term, payload }: WalRecord): Entry {
   return { index, term, kind: type === recordType.configuration ? "configuration" : "command", payload };
 }
 
-/** As the state gets them: memberships mean nothing to it, but their indexes do. */
+/** Converts entries for the state machine, which ignores memberships but must count their indexes. */
 export function toCommands(entries: readonly Entry[]): readonly CommittedEntry[] {
   return entries.some(isConfiguration) ? entries.map(toCommand) : entries;
 }

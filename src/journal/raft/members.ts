@@ -29,7 +29,7 @@ export type RaftMembersOptions = {
   readonly featureLevel: number;
   readonly limits: RaftMembersLimits;
   readonly addresses: () => { readonly rpc: string; readonly http: string };
-  /** What this master says of its state. */
+  /** This master's report about its state. */
   readonly state: () => Pick<PeerReport, "appliedIndex" | "digestIndex" | "digest" | "sees" | "full">;
   /** The core has something to do. */
   readonly wake: () => void;
@@ -69,7 +69,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
   readonly #reports = new Map<NodeId, Reported>();
   readonly #connected = new Set<NodeId>();
   readonly #refused = new Map<NodeId, { readonly reason: string; readonly atMs: number }>();
-  /** Where members were found that are not where the membership says. */
+  /** The actual addresses of members that are not at their configured ones. */
   #moved: Readonly<Record<NodeId, string>> = {};
   readonly #listeners: (() => void)[] = [];
   /** Conditions that are rechecked after every turn of the core. */
@@ -131,7 +131,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     this.#listeners.push(listener);
   }
 
-  /** Where clients find a member. */
+  /** A member's RPC address. */
   rpcOf(id: NodeId | undefined): string | undefined {
     const { core, identity, addresses } = this.#options;
     if (id === undefined) return undefined;
@@ -317,7 +317,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     });
   }
 
-  /** Nothing is waited for any more. */
+  /** Ends all waits. */
   close(): void {
     this.#closed = true;
     for (const watcher of this.#watchers) watcher();
@@ -327,7 +327,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     const { core, clock, limits } = this.#options;
     let outcome = core.changeMembership([change], clock.monotonicMs());
     this.#options.wake();
-    // The leader describes members by itself, and a new one has to commit first: that is over soon.
+    // Wait briefly: the leader may be updating member descriptions, and a new leader must commit an entry first.
     const began = await this.until(
       () => {
         if (!outcome.accepted && (outcome.reason === "pending-change" || outcome.reason === "not-ready")) {
@@ -361,7 +361,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     );
   }
 
-  /** A change of the membership is under way. */
+  /** Whether a membership change is in progress. */
   #isChanging(): boolean {
     const { index, configuration } = this.#options.core.configuration;
     return isJoint(configuration) || index > this.#options.core.commitIndex;
@@ -372,7 +372,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     const lag = (): number | undefined => {
       const peer = core.status.peers.find((other) => other.id === id);
       if (peer === undefined) return undefined;
-      // It votes only when it knows the membership that names its disk, however short the log is.
+      // A member votes only once it has the membership entry that names its disk, however short the log is.
       const { index, configuration } = core.configuration;
       const knowsItself = peer.matchIndex >= index && configuration.members[id]?.incarnation !== "";
       return knowsItself ? core.lastIndex - peer.matchIndex : Number.POSITIVE_INFINITY;
@@ -409,7 +409,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     });
   }
 
-  /** Brings what the log says of the members up to date: disks that were met, addresses that changed. */
+  /** Updates the members' incarnations and addresses in the log. */
   #describe(): void {
     const { core, identity, clock, wake } = this.#options;
     if (core.role !== "leader" || !core.hasCommitted) return;

@@ -15,7 +15,7 @@ type CommitMessage = Extract<Message, { readonly type: "commit" }>;
 
 export class MessageSender {
   readonly #peers: Peers;
-  /** At most one for each peer: the newest says all. */
+  /** At most one per peer, because the newest supersedes the others. */
   readonly #held = new Map<NodeId, CommitMessage>();
 
   constructor(peers: Peers) {
@@ -52,11 +52,11 @@ export class MessageSender {
         this.#held.set(message.to, message);
         continue;
       }
-      // Both carry the commit index, as far as the follower has the entries: at least what is held.
+      // Both carry the commit index up to the follower's last entry, which covers the held update.
       if (message.type === "append" || message.type === "heartbeat") this.#held.delete(message.to);
       now.push(message);
     }
-    // Last, because the core may have said first that a read may go on, and then what it waits for.
+    // Do this last, because the core may grant a read before it emits the commit that the read waits for.
     for (const message of messages) {
       if (message.type !== "read-reply") continue;
       const commitUpdate = this.#held.get(message.to);

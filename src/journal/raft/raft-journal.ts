@@ -47,7 +47,7 @@ export class RaftJournal<Result> implements Journal<Result> {
   #parts: RaftParts<Result> | undefined;
   #state: State = "new";
   #role: Role = "standby";
-  /** As a leader: the state holds all that was committed before when it has this entry. */
+  /** For a leader: once this entry is applied, the state has everything that was committed before its term. */
   #leadsFromIndex = 0;
   #failure: HeadpondError | undefined;
   #isAwake = false;
@@ -256,7 +256,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     return parts;
   }
 
-  // What comes in.
+  // Handlers for events from peers.
 
   #peerEvents(parts: RaftParts<Result>): PeerEvents {
     const { core, identity, members, installer, digests } = parts;
@@ -355,7 +355,7 @@ export class RaftJournal<Result> implements Journal<Result> {
   }
 
   #checkpointLater(): void {
-    // The log goes on growing and the next threshold tries again; nothing is lost.
+    // The log keeps growing and the next threshold retries, so nothing is lost.
     this.checkpoint().catch((error: unknown) => {
       if (this.#state === "open") this.#logger.error("checkpoint failed", { error: toHeadpondError(error).message });
     });
@@ -425,7 +425,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     if (unknown !== undefined) {
       this.#proposals.endAppended(refusals.leadershipLost(), unknown.firstIndex, unknown.lastIndex);
     }
-    // Before the own disk is asked: it works while the others' do.
+    // Send before the local write, so that all disks work in parallel.
     this.#sender.send(parts, ready.messages);
     if (ready.append !== undefined) writer.write(ready.append);
     if (ready.install !== undefined) this.#barriers.forgetFreshness();
@@ -437,7 +437,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     members.turn();
   }
 
-  /** Gives the core what waits, in portions, so that it is refused in portions. */
+  /** Passes queued proposals to the core in batches, so that a refusal affects only one batch. */
   #offer(core: Raft, nowMs: number): void {
     if (this.#gathering.holdMs(this.#proposals, nowMs) > 0) return;
     while (this.#proposals.queued > 0) {
@@ -476,7 +476,7 @@ export class RaftJournal<Result> implements Journal<Result> {
 
   // Roles.
 
-  /** A leader acts as one when its state holds all that was committed before it. */
+  /** A leader serves only when its state has everything that was committed before its term. */
   #updateRole(core: Raft): void {
     const { index } = this.#options.machine.applied;
     const leads = core.role === "leader" && core.hasCommitted && this.diverged === undefined;

@@ -49,7 +49,7 @@ export type RaftPlace = {
 const lossMeans =
   "this disk has lost entries that it acknowledged. Restore the log; or remove this master from the cluster, and add it under a new id with an empty directory";
 
-/** What is open is closed again if it throws. */
+/** Closes what it has opened if it throws. */
 export async function openRaftPlace(options: RaftRecoveryOptions): Promise<RaftPlace> {
   const { disk, clock, logger, directory, clusterId, id, machine, onFatal } = options;
   const cluster = await clusterOf(disk, directory, clusterId);

@@ -27,7 +27,7 @@ export type RaftJournalOptions<Result> = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics: Metrics;
-  /** As made by `formatJournal` with `raft`. */
+  /** A directory that `formatJournal` has created with `raft`. */
   readonly directory: string;
   /** If given, the journal must be this cluster's. */
   readonly clusterId?: ClusterId;
@@ -38,7 +38,7 @@ export type RaftJournalOptions<Result> = {
   readonly machine: StateMachine<Result>;
   readonly peers: Peers;
   readonly random: Random;
-  /** Where clients and workers find this master; empty while that is not known. */
+  /** This master's addresses for clients and workers; empty until they are known. */
   readonly addresses: () => { readonly rpc: string; readonly http: string };
   readonly limits?: Partial<RaftJournalLimits>;
   /**
@@ -53,7 +53,7 @@ export type RaftJournalOptions<Result> = {
   readonly bootId?: string;
   /** Called once, when the log or the state can no longer be trusted: the process should end, and not by `close`. */
   readonly onFatal: (error: HeadpondError) => void;
-  /** The state differs from the other masters': this one serves and leads no more, until it is repaired. */
+  /** The state differs from the other masters'. This master stops serving and leading until it is repaired. */
   readonly onDiverged?: (details: string) => void;
   /** Another master does not accept this one, e.g. because it knows it with another disk. */
   readonly onRefused?: (id: NodeId, reason: string) => void;
@@ -136,7 +136,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     trust: place.trust,
     logger,
     onRaised: (details) => {
-      // It votes all the same, for its log is right.
+      // It still votes, because its log is correct.
       core.mayStand = false;
       all.onDiverged(details);
     },

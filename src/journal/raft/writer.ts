@@ -45,13 +45,13 @@ export class RaftWriter {
     return this.#running === undefined;
   }
 
-  /** Begins at once if nothing is under way. */
+  /** Starts at once if no write is in progress. */
   write(work: AppendWork): void {
     this.#queue.push(work);
     if (!this.#held) this.#running ??= this.#run();
   }
 
-  /** Runs `task` after all that was given; what is given meanwhile is written afterwards. */
+  /** Runs `task` after all queued writes. Writes that are queued meanwhile follow it. */
   async pausedFor(task: () => Promise<void>): Promise<void> {
     // No write may start between the last check and the pause, so `drained` is not enough.
     while (this.#running !== undefined) await this.#running;
@@ -69,7 +69,7 @@ export class RaftWriter {
     while (this.#running !== undefined) await this.#running;
   }
 
-  /** Gives up what waits for a full disk. */
+  /** Abandons writes that wait for a full disk. */
   async close(): Promise<void> {
     this.#end.abort();
     await this.drained();
@@ -148,7 +148,10 @@ function pushRecords(records: WalRecord[], { hardState, truncateFrom, entries }:
   for (const entry of entries) records.push(toRecord(entry));
 }
 
-/** Of the entry before a truncation, if that is among what is written just now: what the log has there is void then. */
+/**
+ * The term of the entry before a truncation, if that entry is in the current batch. The log's own entry there is then
+ * void.
+ */
 function termBefore(records: readonly WalRecord[], index: number): number | undefined {
   return records.findLast((record) => record.index === index - 1 && isEntryType(record.type))?.term;
 }

@@ -34,9 +34,9 @@ export type SharedCheckpointerOptions = {
   readonly rankDelay: number;
   /** How many masters are more fit to make the next one. */
   readonly rank: () => number;
-  /** The state is as good as the others'. */
+  /** Whether this master's state is as trustworthy as the others'. */
   readonly mayMake: () => boolean;
-  /** Asks the others whether it is. Throws why others must not go on from it. */
+  /** Compares the state with the other masters'. Throws if it must not be published. */
   readonly confirm: () => Promise<void>;
   readonly nextMark: () => string;
   readonly signal: AbortSignal;
@@ -56,7 +56,7 @@ export class SharedCheckpointer {
     this.#options = options;
   }
 
-  /** So much was applied: makes a checkpoint if one is due. */
+  /** Counts applied entries and bytes, and makes a checkpoint if one is due. */
   applied(entries: number, bytes: number): void {
     const { records, machine, history, everyBytes, everyEntries, everySlots } = this.#options;
     const { rankDelay, rank, mayMake, logger, signal } = this.#options;
@@ -86,7 +86,7 @@ export class SharedCheckpointer {
     return this.#mutex.run(() => this.#make());
   }
 
-  /** Waits for what is under way, which the journal's signal ends. */
+  /** Waits for a running checkpoint, which the journal's signal aborts. */
   async close(): Promise<void> {
     await this.#mutex.drained();
   }
@@ -116,7 +116,8 @@ export class SharedCheckpointer {
     const { index, term, digest, bytes, xxh64, path } = own;
     const mark = nextMark();
     const state = stateName(index, (mark.split(".").at(-1) ?? "").slice(0, 16));
-    // "exists" is an earlier attempt of this one whose answer was lost: the name is random, and objects appear whole.
+    // "exists" can only be an earlier attempt whose response was lost: the name is random, and objects appear
+    // atomically.
     await objects.repeat(() => objects.store.upload(state, path, signal), signal);
     const upTo = history.placeOf(index);
     const createdMs = clock.wallMs();

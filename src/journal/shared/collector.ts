@@ -8,7 +8,7 @@ import type { SharedObjects } from "./objects.ts";
 import { recordOf, type SharedRecords } from "./records.ts";
 
 const listedAtOnce = 1000;
-/** Removals under way at once. */
+/** Maximum concurrent removals. */
 const removalsAtOnce = 8;
 /** Epochs covered by a record this far back are no longer listed. */
 const recordsBack = 3;
@@ -58,7 +58,7 @@ async function removeBelow(
       await Promise.all(some.map(({ name }) => objects.repeat(() => store.remove(name, signal), signal)));
       removed += some.length;
     }
-    // Names are in order: behind one that stays nothing goes.
+    // Names are sorted, so nothing after a retained object is garbage.
     if (page.length < listedAtOnce || garbage.length < page.length) return removed;
     after = page.at(-1)?.name ?? "";
   }

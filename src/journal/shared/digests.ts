@@ -20,7 +20,7 @@ export type SharedDigestsOptions = {
   readonly logger: Logger;
   readonly waitMs: number;
   readonly signal: AbortSignal;
-  /** Of all masters that take part. */
+  /** Ids of all participating masters. */
   readonly ids: () => readonly string[];
   readonly leaderId: () => string | undefined;
   readonly nextMark: () => string;

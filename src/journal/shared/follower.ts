@@ -21,7 +21,7 @@ export type SharedFollowerOptions = {
   readonly history: SharedHistory;
   readonly applier: Applier<unknown>;
   readonly machine: StateMachine<unknown>;
-  /** The state was replaced by a later one: what lay between was not seen. */
+  /** A checkpoint has replaced the state, so the entries in between were skipped. */
   readonly onJump: () => void;
 };
 
@@ -33,12 +33,12 @@ export class SharedFollower {
     this.#options = options;
   }
 
-  /** What comes next. All before it is in the state, or about to be. */
+  /** The next position to read. Everything before it is applied, or about to be. */
   get cursor(): Cursor {
     return this.#cursor;
   }
 
-  /** Brings the state level with what is in the store. Throws `corrupt`, `cancelled`. */
+  /** Catches the state up with the store. Throws `corrupt`, `cancelled`. */
   async open(signal: AbortSignal): Promise<void> {
     const { records, state, machine } = this.#options;
     await records.open(signal);
@@ -51,8 +51,8 @@ export class SharedFollower {
   }
 
   /**
-   * Reads and applies some of what is there. True: all that was there at the call is in the state, and, unless the state is ahead of the log,
-   * nothing is at the cursor.
+   * Reads and applies some slots. Returns true if everything that existed at the call is applied and, unless the state
+   * is ahead of the log, the cursor's slot does not exist.
    */
   async step(signal: AbortSignal): Promise<boolean> {
     const { reader, applier, history } = this.#options;
@@ -75,7 +75,7 @@ export class SharedFollower {
     return ahead.atEnd;
   }
 
-  /** Ends, at the cursor, an epoch that is over. What is there already is left for the next step. */
+  /** Seals a finished epoch at the cursor. If that slot exists already, the next step reads it. */
   async seal(mark: string, signal: AbortSignal): Promise<void> {
     const { objects, records } = this.#options;
     const at = this.#cursor;
@@ -88,7 +88,7 @@ export class SharedFollower {
     else this.#cursor = { epoch: at.epoch + 1, slot: 1, index: at.index };
   }
 
-  /** A slot of the own epoch is committed. */
+  /** Records a committed slot of this master's epoch. */
   committed(slot: Omit<SharedSlot, "mark">): void {
     const { applier, history } = this.#options;
     const { epoch, slot: number, entries } = slot;
@@ -97,7 +97,7 @@ export class SharedFollower {
     applier.add(entries);
   }
 
-  /** Why the state is not of this log; it has applied entries that come again. */
+  /** For a slot with entries that the state has already applied: why the state does not belong to this log. */
   #mismatch({ entries }: SharedSlot): string | undefined {
     const { index, term } = this.#options.machine.applied;
     const same = entries[index - (entries[0]?.index ?? 0)];

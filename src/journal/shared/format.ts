@@ -20,7 +20,7 @@ export type FormatSharedJournalOptions = {
   readonly directory: string;
   /** Names this master in its cluster. */
   readonly id: string;
-  /** Of a new cluster, or of the one whose journal the store holds: this master then joins it. */
+  /** The id of a new cluster, or of the cluster whose journal is in the store, which this master then joins. */
   readonly clusterId: ClusterId;
   readonly usesTls?: boolean | undefined;
 };

@@ -35,7 +35,7 @@ export class SharedHistory {
     this.#options = options;
   }
 
-  /** Of remembered slots. */
+  /** Total size of the remembered slots. */
   get bytes(): number {
     return this.#bytes;
   }
@@ -61,7 +61,7 @@ export class SharedHistory {
     this.#drop(kept < 0 ? this.#slots.length : kept);
   }
 
-  /** The last slot that a state at `index` holds as a whole. */
+  /** The last slot that a state at `index` contains completely. */
   placeOf(index: number): Place {
     const at = this.#find(index);
     if (at === undefined) {
@@ -71,7 +71,7 @@ export class SharedHistory {
     return { epoch: at.epoch, slot: at.lastIndex === index ? at.slot : at.slot - 1 };
   }
 
-  /** Some entries from `fromIndex` on. They must be there. Throws `compacted`. */
+  /** Reads some entries from `fromIndex` on, which must exist. Throws `compacted`. */
   async read(fromIndex: number): Promise<readonly Entry[]> {
     const { objects, records, signal } = this.#options;
     const remembered = this.#find(fromIndex);

@@ -51,7 +51,7 @@ export class SharedLeaderEpoch {
   /** When the pending periodic epoch check started. */
   #askedAtMs: number | undefined;
   #isOver = false;
-  /** Takes no proposals any more: it is being ended cleanly. */
+  /** The epoch is being ended cleanly, and accepts no more proposals. */
   isHandingOver = false;
 
   private constructor(options: SharedLeaderEpochOptions, epoch: number) {

@@ -5,7 +5,7 @@
 /** A slot of the log, or, with slot 0, the beginning of an epoch. */
 export type Place = { readonly epoch: number; readonly slot: number };
 
-/** Where a reader stands: what it reads next, and the index of the last entry before. */
+/** A reader's position: the next slot to read, and the index of the last entry before it. */
 export type Cursor = Place & { readonly index: number };
 
 export const clusterName = "cluster";

@@ -127,7 +127,7 @@ export function damaged(name: string, offset: number, message: string): Headpond
   });
 }
 
-/** Of everything but the place of the sum itself. */
+/** The checksum of all bytes except the checksum field. */
 function sumOf(bytes: Buffer): number {
   return crc32(bytes.subarray(12), crc32(bytes.subarray(0, 8)));
 }

@@ -30,7 +30,7 @@ export type SharedObjectsOptions = {
   readonly onStoreError: (error: HeadpondError | undefined) => void;
 };
 
-/** Whose object has the name now: what was to be created, or another's. */
+/** Whether the name now has the object that was to be created, or another master's. */
 export type Created = { readonly own: true } | { readonly own: false; readonly found: SharedObjectContent };
 
 export class SharedObjects {
@@ -99,12 +99,12 @@ export class SharedObjects {
       if (answer === "created") return { own: true };
       const found = await this.readOnce(name, signal);
       if (found !== undefined) return outcomeOfMark(found, mark);
-      // It was removed meanwhile: the next attempt tells.
+      // The object was removed meanwhile, so the next attempt decides.
       throw new HeadpondError("unavailable", `${name} is said to exist and cannot be read`);
     }, signal);
   }
 
-  /** Repeats what fails for a while. */
+  /** Retries transient failures. */
   async repeat<T>(attempt: () => Promise<T>, signal: AbortSignal): Promise<T> {
     const { clock, random } = this.#options;
     const { retryMinMs, retryMaxMs } = this.#options.limits;

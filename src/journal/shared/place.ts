@@ -16,7 +16,7 @@ import type { Cursor } from "./names.ts";
 const identityFile = "shared.json";
 const positionFile = "position.json";
 
-/** Where in the log a state is that has applied `index`, of `term`. */
+/** The log position of a state that has applied `index` in `term`. */
 export type Position = Cursor & { readonly term: number };
 
 export type SharedPlaceOptions = {
@@ -32,7 +32,7 @@ export class SharedPlace {
   readonly clusterId: ClusterId;
   readonly trust: StateTrust;
   readonly checkpoints: Checkpoints;
-  /** As of some earlier moment: the state may be further on. */
+  /** The last saved position. The state may be further on. */
   readonly position: Position | undefined;
   /** An earlier run found that the state has diverged. */
   readonly diverged: string | undefined;
@@ -77,7 +77,7 @@ export class SharedPlace {
     }
   }
 
-  /** Where a checkpoint arrives. */
+  /** The path to which a checkpoint is downloaded. */
   get incomingPath(): string {
     return `${checkpointDirectory(this.#directory)}/incoming`;
   }
@@ -109,7 +109,7 @@ export async function writePosition(disk: Disk, directory: string, position: Pos
   await writeCheckedJson(disk, directory, positionFile, position);
 }
 
-/** Not knowing it is no damage: then a checkpoint or the beginning of the log takes its place. */
+/** A missing position is not damage: a checkpoint or the start of the log replaces it. */
 async function readPosition(disk: Disk, directory: string, logger: Logger): Promise<Position | undefined> {
   try {
     const value = await readCheckedJson(disk, `${directory}/${positionFile}`);

@@ -32,7 +32,7 @@ export class SharedPositions {
     this.#options = options;
   }
 
-  /** From now on, until it is closed. */
+  /** Starts saving periodically, until it is closed. */
   begin(): void {
     this.#timer = this.#options.clock.timer(this.#options.everyMs, () => {
       if (this.#isClosed) return;
@@ -42,13 +42,13 @@ export class SharedPositions {
     });
   }
 
-  /** The state was replaced: what is known of the former one's place means nothing. */
+  /** Forgets the position, because the state was replaced. */
   reset(): void {
     this.#before = undefined;
     this.#saved = 0;
   }
 
-  /** Of this moment; the state must be durable from here on, or be marked as in doubt. */
+  /** Saves the current position. The state must be durable from here on, or be marked as untrusted. */
   async save(): Promise<void> {
     this.#write(this.#current);
     await this.#writes.drained();

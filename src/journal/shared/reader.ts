@@ -20,7 +20,7 @@ export type SharedSlot = Cursor & {
 
 export type ReadAhead = {
   readonly slots: readonly SharedSlot[];
-  /** Where to go on. */
+  /** The next position to read. */
   readonly next: Cursor;
   /** There is nothing at `next`, as of some moment after the call. */
   readonly atEnd: boolean;
@@ -35,10 +35,10 @@ export type SharedReaderOptions = {
   readonly aheadBytesMax: number;
 };
 
-/** What was asked for already, from a place on. */
+/** Slot reads that are already in flight, starting at `from`. */
 type Asked = { readonly from: Cursor; readonly contents: Promise<readonly (SharedObjectContent | undefined)[]> };
 
-/** What is asked for ahead shrinks by this when less is found, so that one pause in between is not taken for the end. */
+/** The read-ahead shrinks by this factor when fewer slots are found, so that one pause is not mistaken for the end. */
 const aheadKept = 0.8;
 
 export class SharedReader {
@@ -52,8 +52,8 @@ export class SharedReader {
   }
 
   /**
-   * What is there from the cursor on, in part. "gone": a checkpoint covers this place and its slots may be removed already, so the way
-   * on is by that checkpoint. Throws `corrupt`, `cancelled`.
+   * Reads some of the slots from the cursor on. "gone": a checkpoint covers this position and its slots may have been
+   * removed, so the caller must continue from that checkpoint. Throws `corrupt`, `cancelled`.
    */
   async read(from: Cursor, signal: AbortSignal): Promise<ReadAhead | "gone"> {
     const { records } = this.#options;
@@ -87,7 +87,7 @@ export class SharedReader {
     return { slots, next, atEnd: false };
   }
 
-  /** Twice as many slots as were whole at once, but not too many bytes. */
+  /** The next read-ahead: twice the number of consecutive slots found, within a byte limit. */
   #nextAhead(contents: readonly (SharedObjectContent | undefined)[]): number {
     const { aheadMax, aheadBytesMax } = this.#options;
     const bytes = contents.reduce((sum, content) => sum + (content?.body.length ?? 0), 0);

@@ -41,7 +41,7 @@ export class SharedReads {
     return this.#barriers.add(this.#options.clock.monotonicMs());
   }
 
-  /** Of a primary: all that were asked for in one turn share one read of the epoch. */
+  /** For a primary: all reads of one tick share one check of the epoch. */
   answer({ fence, writer }: SharedLeaderEpoch): void {
     const { appliedIndex, notLeader } = this.#options;
     const context = this.#barriers.takeRequest();
@@ -55,7 +55,9 @@ export class SharedReads {
     }, refuse);
   }
 
-  /** Of a standby: `step` reads and applies some of the log, and says whether that was all that was there at its call. */
+  /**
+   * For a standby: `step` reads and applies some of the log, and returns whether that was all that existed at its call.
+   */
   async during(step: () => Promise<boolean>): Promise<boolean> {
     const askedAtMs = this.#options.clock.monotonicMs();
     const context = this.#barriers.takeRequest();
@@ -75,12 +77,12 @@ export class SharedReads {
     this.#barriers.applied(index);
   }
 
-  /** What they wait for may never be written, or is another's to write now. */
+  /** Restarts waiting reads, whose entries may never be written, or are now another master's to write. */
   askAgain(): void {
     this.#barriers.askAgain();
   }
 
-  /** The state is another one now. */
+  /** Called when the state has been replaced. */
   forgetFreshness(): void {
     this.#barriers.forgetFreshness();
   }

@@ -12,7 +12,7 @@ const listedAtOnce = 1000;
 
 export type SharedRecord = {
   readonly number: number;
-  /** The state holds all slots up to here, and of the next one what is up to `index`. */
+  /** The state has all slots up to here, and the next slot's entries up to `index`. */
   readonly upTo: Place;
   readonly index: number;
   readonly term: number;
@@ -21,10 +21,10 @@ export type SharedRecord = {
   readonly xxh64: string;
   /** Name of the object with the state. */
   readonly state: string;
-  /** Whose. */
+  /** The master that made the checkpoint. */
   readonly id: string;
   readonly createdMs: number;
-  /** The log begins here: it goes on where another journal ended (docs/internals/migration.md). Only of the first record. */
+  /** The log starts here, continuing another journal (docs/internals/migration.md). Only in the first record. */
   readonly begins?: boolean;
 };
 
@@ -43,18 +43,18 @@ export class SharedRecords {
     return this.#newest;
   }
 
-  /** The one before the newest: what it covers may be gone. */
+  /** The second newest record. The slots that it covers may have been removed. */
   get before(): SharedRecord | undefined {
     return this.#before;
   }
 
-  /** Where the log begins, as long as nothing of it was taken away. */
+  /** The start of the log, as long as none of it has been removed. */
   get beginning(): Cursor | undefined {
     if (this.#before !== undefined) return undefined;
     return this.#newest?.begins === true ? cursorBehind(this.#newest) : { epoch: 1, slot: 1, index: 0 };
   }
 
-  /** Finds the newest from scratch. */
+  /** Finds the newest record from scratch. */
   async open(signal: AbortSignal): Promise<void> {
     const objects = this.#objects;
     let hint = 0;
@@ -67,7 +67,7 @@ export class SharedRecords {
       for (const { name } of page) hint = Math.max(hint, numberOf(name) ?? 0);
       if (page.length === 0 || hint === after) break;
     }
-    // The two newest are wanted; one more, should a hint be of something that is not there yet.
+    // Read the two newest, and one more in case the listing shows a record that does not exist yet.
     this.#lastRead = Math.max(0, hint - 3);
     if (this.#lastRead > 0 && (await this.#read(this.#lastRead, signal)) === undefined) this.#lastRead = 0;
     await this.refresh(signal);
@@ -88,12 +88,12 @@ export class SharedRecords {
     }
   }
 
-  /** Whether the place may have been taken away by garbage collection, as of the last refresh. */
+  /** Whether garbage collection may have removed this slot, as of the last refresh. */
   mayBeGone(place: Place): boolean {
     return this.#before !== undefined && isAtOrBefore(place, this.#before.upTo);
   }
 
-  /** Whether it counts now. False: another one came before, or covers as much. Durable when it resolves. */
+  /** Adds a record, durably. Returns false if another master's came first, or covers as much. */
   async add(about: Omit<SharedRecord, "number">, mark: string, signal: AbortSignal): Promise<SharedRecord | undefined> {
     await this.refresh(signal);
     if (this.#newest !== undefined && !coversMore(about, this.#newest)) return undefined;
@@ -113,7 +113,7 @@ export class SharedRecords {
   }
 }
 
-/** Where a reader of the log goes on behind it. Entries up to `index` are in the state already. */
+/** The position at which a reader continues after this checkpoint. Entries up to `index` are already in the state. */
 export function cursorBehind({ upTo, index }: Pick<SharedRecord, "upTo" | "index">): Cursor {
   return { epoch: upTo.epoch, slot: upTo.slot + 1, index };
 }

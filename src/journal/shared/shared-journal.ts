@@ -48,7 +48,7 @@ export class SharedJournal<Result> implements Journal<Result> {
   #role: Role = "standby";
   #failure: HeadpondError | undefined;
   #isAwake = false;
-  /** Of the last epoch in which something was read or written. */
+  /** The last epoch in which something was read or written. */
   #epoch = 0;
   /** No attempt to lead before. */
   #notBeforeMs = Number.NEGATIVE_INFINITY;
@@ -177,7 +177,7 @@ export class SharedJournal<Result> implements Journal<Result> {
 
   get checkpoints(): readonly SavedCheckpoint[] {
     const { place, records } = this.#parts ?? {};
-    // One that ends before the log begins is nothing to go on from.
+    // A checkpoint that ends before the log starts is unusable.
     return place?.checkpoints.known.filter(({ index }) => index >= (records?.before?.index ?? 0)) ?? [];
   }
 
@@ -213,11 +213,11 @@ export class SharedJournal<Result> implements Journal<Result> {
     const { machine, election } = this.#options;
     const leaderEpoch = this.#leaderEpoch;
     if (leaderEpoch !== undefined && this.#failure === undefined) {
-      // What cannot be written in time is of unknown outcome; the next primary looks for the tail then.
+      // Proposals that are not written in time have an unknown outcome, and the next primary searches for the tail.
       await leaderEpoch
         .handOver(undefined, () => election.close())
         .catch((error: unknown) => this.#logger.warn("not ended cleanly", { error: String(error) }));
-      // What is written is answered when it is applied.
+      // Written proposals are answered when they are applied.
       await parts.applier.drained();
     }
     await election.close();
@@ -366,7 +366,7 @@ export class SharedJournal<Result> implements Journal<Result> {
     this.#setRole("standby");
     this.#proposals.refuseQueued(this.#members.notLeader());
     this.#proposals.endAppended(leadershipLost());
-    // As a standby's, these reads may yet be answered.
+    // These reads may still be answered as a standby.
     this.#reads.askAgain();
     this.#wakeUp.signal();
     this.#logger.info("leads no more", { epoch: leaderEpoch.epoch, ...end });
@@ -401,7 +401,7 @@ export class SharedJournal<Result> implements Journal<Result> {
         return this.#options.election.yieldTo(id, signal);
       });
     } finally {
-      // One that only could not write in time goes on.
+      // A primary that merely could not write in time continues.
       if (leaderEpoch.isHandingOver) leaderEpoch.end({ why: "handed-over" });
     }
     await this.#members.otherLeads(signal);

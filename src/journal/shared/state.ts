@@ -30,7 +30,7 @@ export class SharedState {
     this.#options = options;
   }
 
-  /** A place in the log from which the state can go on: entries that it has already may come again. */
+  /** Returns a log position from which the state can continue. Entries that it already has may be read again. */
   async open(signal: AbortSignal): Promise<Cursor> {
     const { place, machine, records } = this.#options;
     const doubt = await place.trust.doubt();
@@ -43,7 +43,7 @@ export class SharedState {
     return found;
   }
 
-  /** Replaces the state by the newest checkpoint that is sound; by the empty state if the log is whole. */
+  /** Replaces the state with the newest valid checkpoint, or with the empty state if the log is complete. */
   async rebuild(reason: string, signal: AbortSignal): Promise<Cursor> {
     const { machine, records, logger } = this.#options;
     if (machine.applied.index > 0) logger.warn("the state is replaced by checkpoint and log", { reason });
@@ -53,7 +53,7 @@ export class SharedState {
       for (const record of [newest, before]) {
         if (record !== undefined && (await this.#install(record, signal))) return cursorBehind(record);
       }
-      // A checkpoint that was the newest may be gone because there are newer ones.
+      // The checkpoint may have been removed because newer ones exist.
       if (await records.refresh(signal)) continue;
       const { beginning } = records;
       if (beginning?.index === 0) {
@@ -68,13 +68,13 @@ export class SharedState {
     }
   }
 
-  /** Where a trusted state goes on, or why it cannot. */
+  /** The position at which a trusted state continues, or the reason why it cannot. */
   #known(): Cursor | string {
     const { place, machine, records } = this.#options;
     const { index, term } = machine.applied;
     const candidates: (Cursor & { readonly term: number })[] = [];
     const { beginning } = records;
-    // Of a log that another journal's precedes the first record is the beginning.
+    // If the log continues another journal, its first record marks the start.
     if (beginning?.index === 0) candidates.push({ ...beginning, term: 0 });
     for (const record of [records.before, records.newest]) {
       if (record !== undefined) candidates.push({ ...cursorBehind(record), term: record.term });
@@ -92,7 +92,7 @@ export class SharedState {
     return { epoch: best.epoch, slot: best.slot, index: best.index };
   }
 
-  /** Whether it was sound and is the state now. */
+  /** Returns whether the checkpoint was valid and has become the state. */
   async #install(record: SharedRecord, signal: AbortSignal): Promise<boolean> {
     const { logger } = this.#options;
     try {
@@ -115,7 +115,7 @@ export class SharedState {
     await place.trust.markInUse();
   }
 
-  /** The own copy, or a new one. `undefined`: it is not in the store any more. Throws `corrupt`. */
+  /** Returns the local copy, or downloads one. `undefined` if the store no longer has it. Throws `corrupt`. */
   async #fetchCheckpoint(record: SharedRecord, signal: AbortSignal): Promise<Checkpoint | undefined> {
     const { disk, place, objects } = this.#options;
     const { checkpoints } = place;

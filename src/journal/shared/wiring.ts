@@ -31,7 +31,7 @@ export type SharedJournalOptions<Result> = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly metrics: Metrics;
-  /** As made by `formatSharedJournal`. */
+  /** A directory that `formatSharedJournal` has created. */
   readonly directory: string;
   /** If given, the journal must be this cluster's. */
   readonly clusterId?: ClusterId;
@@ -42,7 +42,7 @@ export type SharedJournalOptions<Result> = {
   readonly store: SharedStore;
   /** The journal starts and closes it. */
   readonly election: Election;
-  /** The state is level with the log, or nearly: this master takes part in the election while the rest is being opened. */
+  /** The state is at or near the end of the log, so this master joins the election while the rest is being opened. */
   readonly isLevel?: boolean;
   readonly random: Random;
   /** Asks another master by its RPC address how far its state is: for status. */
@@ -52,7 +52,7 @@ export type SharedJournalOptions<Result> = {
   readonly bootId?: string;
   /** Called once, when the log or the state can no longer be trusted: the process should end, and not by `close`. */
   readonly onFatal: (error: HeadpondError) => void;
-  /** The state differs from the other masters': this one serves and leads no more, until it is repaired. */
+  /** The state differs from the other masters'. This master stops serving and leading until it is repaired. */
   readonly onDiverged?: (details: string) => void;
 };
 
@@ -85,7 +85,7 @@ export type SharedPartsOptions<Result> = {
   readonly onFatal: (error: HeadpondError) => void;
 };
 
-/** Names what this master writes: never the same twice, and never another master's. */
+/** Generates unique marks for the objects that this master writes, distinct from every other master's. */
 export class Marks {
   readonly #id: string;
   readonly #random: Random;
@@ -101,7 +101,9 @@ export class Marks {
   }
 }
 
-/** Opens the local directory, and finds that the store is this cluster's. What is open is closed again if it throws. */
+/**
+ * Opens the local directory, and checks that the store belongs to this cluster. Closes what it has opened if it throws.
+ */
 export async function openSharedParts<Result>(given: SharedPartsOptions<Result>): Promise<SharedParts<Result>> {
   const { options, limits, logger, signal, members } = given;
   const { disk, clock, directory, id, machine, store, random } = options;

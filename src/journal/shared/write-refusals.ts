@@ -39,7 +39,7 @@ export class WriteRefusals {
     return `nothing can be changed: ${this.#full.message}`;
   }
 
-  /** By whatever was to be created. */
+  /** Records that a create has found the store full. */
   foundFull({ message }: HeadpondError): void {
     this.#full = { message, atMs: this.#options.clock.monotonicMs() };
   }

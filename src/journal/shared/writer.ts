@@ -32,7 +32,7 @@ export type SharedWriterOptions = {
   readonly limits: WriterLimits;
   readonly epoch: number;
   readonly mark: string;
-  /** Of the log before this epoch. */
+  /** The log's last index before this epoch. */
   readonly lastIndex: number;
   readonly signal: AbortSignal;
   /** In order. */
@@ -55,18 +55,18 @@ type Slot = CommittedSlot & {
 export class SharedWriter {
   readonly #options: SharedWriterOptions;
   readonly #gathering: Gathering;
-  /** Not committed, in order. */
+  /** Uncommitted slots, in order. */
   #slots: Slot[] = [];
   #nextSlot = 1;
   #lastIndex: number;
   #sending = 0;
   #sentAtMs = Number.NEGATIVE_INFINITY;
-  /** How long a slot takes, smoothed. */
+  /** Smoothed write latency of a slot. */
   #latencyMs = 0;
   #timer: Timer | undefined;
   #resendTimer: Timer | undefined;
   #isEnding = false;
-  /** Up to this slot a check is under way or over. */
+  /** The last slot that a running or finished epoch check covers. */
   #checking = 0;
   #drained: (() => void)[] = [];
 
@@ -76,17 +76,17 @@ export class SharedWriter {
     this.#lastIndex = options.lastIndex;
   }
 
-  /** Of what was sent. */
+  /** Index of the last entry that was sent. */
   get lastIndex(): number {
     return this.#lastIndex;
   }
 
-  /** Since when the oldest slot that is not committed is under way. */
+  /** When the oldest uncommitted slot was sent. */
   get oldestSentAtMs(): number | undefined {
     return this.#slots[0]?.sentAtMs;
   }
 
-  /** Sends what waits, as far as there is space. */
+  /** Sends queued proposals, as far as the in-flight limit allows. */
   pump(): void {
     const { proposals, limits, clock, signal } = this.#options;
     if (signal.aborted) return;
@@ -115,7 +115,7 @@ export class SharedWriter {
     });
   }
 
-  /** Ends the epoch behind the last slot; nothing may be under way. Whether it is ended for certain. */
+  /** Seals the epoch after the last slot. No write may be in flight. Returns whether the seal is certain. */
   async seal(): Promise<boolean> {
     const { objects, epoch, mark, signal } = this.#options;
     assert(this.#slots.length === 0, "an epoch is ended behind its last slot");
@@ -184,7 +184,7 @@ export class SharedWriter {
     this.pump();
   }
 
-  /** Slots for which there was no space: they were never sent, or, if a later one is there, are sent again. */
+  /** Settles slots that found no space: they count as never sent, or are sent again if a later slot exists. */
   #settle(): void {
     const { proposals, clock, limits, onNoSpace } = this.#options;
     const first = this.#slots.findIndex(({ state }) => typeof state === "object");
@@ -211,7 +211,7 @@ export class SharedWriter {
     this.#notifyIfDrained();
   }
 
-  /** What is there without a hole is committed if an epoch read that begins now finds no later epoch. */
+  /** The contiguous written slots are committed if an epoch read that starts now finds no later epoch. */
   #check(): void {
     const { fence, signal, onCommitted, onFatal } = this.#options;
     const hole = this.#slots.findIndex(({ state }) => state !== "durable");

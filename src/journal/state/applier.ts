@@ -24,7 +24,7 @@ export type ApplierOptions<Result> = {
   readonly onTurn?: () => void;
   /** These are in the state now. */
   readonly onApplied: (entries: readonly Entry[], results: readonly Result[]) => void;
-  /** All that was given is. */
+  /** Called when all queued entries are applied. */
   readonly onDone?: (lastIndex: number) => void;
   readonly onFatal: (error: HeadpondError) => void;
 };
@@ -46,7 +46,7 @@ export class Applier<Result> {
     return this.#running === undefined;
   }
 
-  /** Behind what was given before. If nothing waits, the first slice is applied before this returns. */
+  /** Queues entries in order. If none are waiting, the first slice is applied before this returns. */
   add(entries: readonly Entry[]): void {
     if (this.#closing.signal.aborted || entries.length === 0) return;
     this.#waiting.push(entries);
@@ -82,7 +82,7 @@ export class Applier<Result> {
       else this.#closing.abort();
       await this.#level();
     } while (from < entries.length || this.#waiting.length > 0);
-    // Also after a single slice: only then `add` has taken down that this runs.
+    // Yield even after a single slice, so that `add` has recorded that this is running.
     await Promise.resolve();
     this.#running = undefined;
     if (signal.aborted) return;
@@ -90,7 +90,7 @@ export class Applier<Result> {
     else this.#options.onDone?.((entries.at(-1) as Entry).index);
   }
 
-  /** What came in small portions shares a slice. */
+  /** Small batches are merged into one slice. */
   #takeWaiting(entries: readonly Entry[], from: number): readonly Entry[] {
     const waiting = this.#waiting;
     this.#waiting = [];
@@ -98,14 +98,14 @@ export class Applier<Result> {
     return waiting.length === 1 ? (waiting[0] as readonly Entry[]) : waiting.flat();
   }
 
-  /** What is applied and not yet on the state's own disk is in memory: that must not grow without end. */
+  /** Applies backpressure: applied changes stay in memory until the state has flushed them. */
   async #level(): Promise<void> {
     const { machine, clock, standby } = this.#options;
     const { signal } = this.#closing;
     while (standby?.isStandby() === true && !signal.aborted) {
       const pressure = machine.backPressure?.();
       if (pressure === undefined) return;
-      // A disk that refuses is asked again: the master says meanwhile that it cannot write its state.
+      // A failed write is retried. The master reports meanwhile that it cannot write its state.
       await Promise.race([pressure, this.#closed]).catch(() => clock.sleep(standby.retryMs, signal).catch(() => {}));
     }
   }

@@ -28,7 +28,7 @@ export type CheckpointerOptions = {
   readonly everyEntries: number;
   readonly logKeepBytes: number;
   readonly logMaxBytes: number;
-  /** Of several masters: the membership in force at an index; `undefined` if that is not known any more. */
+  /** For several masters: the membership in force at an index; `undefined` if it is no longer known. */
   readonly configurationAt?: (index: number) => Configuration | undefined;
 };
 
@@ -67,7 +67,7 @@ export class Checkpointer {
     return newest?.configuration === undefined ? undefined : { ...newest, configuration: newest.configuration };
   }
 
-  /** So much was applied; whether a checkpoint is due. */
+  /** Counts applied entries and bytes. Returns whether a checkpoint is due. */
   applied(entries: number, bytes: number): boolean {
     const { everyBytes, everyEntries, wal, logMaxBytes, checkpoints } = this.#options;
     this.#entries += entries;
@@ -77,7 +77,10 @@ export class Checkpointer {
     return wal.bytes > logMaxBytes && wal.bytesBehind(checkpoints.newest?.index ?? 0) > logMaxBytes / 2;
   }
 
-  /** Whether to make one for a member that lacks what was cut. The core asks for it in every turn until it is there. */
+  /**
+   * Whether to make a checkpoint for a member that needs compacted entries. The core asks in every tick until it
+   * exists.
+   */
   get canHelp(): boolean {
     return this.#mutex.isIdle && this.#options.clock.monotonicMs() - this.#failedAtMs >= retryMs;
   }
@@ -100,7 +103,7 @@ export class Checkpointer {
     return this.#mutex.run(() => this.#install(point, file));
   }
 
-  /** Gives up what is being written, and waits for what must not be left half done. */
+  /** Aborts the checkpoint being written, and waits for steps that must not be left half done. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("cancelled", "the journal was closed while a checkpoint was made"));
     await this.#mutex.drained();

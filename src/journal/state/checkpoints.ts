@@ -27,7 +27,7 @@ export type Checkpoint = {
   readonly path: string;
   /** The membership in force at `index`; `undefined` in a local journal. */
   readonly configuration?: Configuration | undefined;
-  /** It came from another master: the log need not reach up to it. */
+  /** It came from another master, so the local log need not reach up to it. */
   readonly received?: boolean;
 };
 
@@ -100,7 +100,7 @@ export class Checkpoints {
     return this.#count({ index, term, digest, bytes, xxh64, path, configuration });
   }
 
-  /** Takes over a file that came from another master, whole and durable at `from`; its name is this checkpoint's afterwards. */
+  /** Adopts a checkpoint from another master, complete and durable at `from`, by renaming the file. */
   async adopt(
     from: string,
     about: Pick<Checkpoint, "index" | "term" | "digest" | "bytes" | "xxh64"> & {
@@ -149,7 +149,7 @@ export class Checkpoints {
     return checkpoint;
   }
 
-  /** Removes all but the newest two. Returns the index behind which the log may be cut: the older kept one's. */
+  /** Removes all but the newest two. Returns the older one's index, up to which the log may be compacted. */
   async prune(): Promise<number> {
     while (this.#known.length > keptCheckpoints) {
       const [oldest, ...rest] = this.#known as [Checkpoint, ...Checkpoint[]];
@@ -159,7 +159,7 @@ export class Checkpoints {
     return this.#known.length < keptCheckpoints ? 0 : (this.#known[0]?.index ?? 0);
   }
 
-  /** Throws `corrupt` unless the file is what its manifest says. */
+  /** Throws `corrupt` unless the file matches its manifest. */
   async verify(checkpoint: Checkpoint): Promise<void> {
     await verifyCheckpoint(this.#disk, checkpoint);
   }

@@ -6,7 +6,7 @@
 
 import type { Clock } from "../../io/clock.ts";
 
-/** Of each master, the newest that are kept. */
+/** Number of newest digests that are kept per master. */
 const keptDigests = 8;
 
 export type DigestsOptions = {
@@ -20,7 +20,7 @@ export type DigestsOptions = {
   readonly onDiverged: (details: string) => void;
 };
 
-/** As of which entry the state is, and its digest. */
+/** A state's applied index and digest. */
 export type DigestedState = { readonly index: number; readonly digest: () => string };
 
 export class Digests {
@@ -37,7 +37,7 @@ export class Digests {
     this.#options = options;
   }
 
-  /** Of the own state, for the others. */
+  /** This master's newest digest, for the others. */
   get newest(): { readonly digestIndex: number; readonly digest: string } {
     return this.#newest;
   }
@@ -117,7 +117,7 @@ export class Digests {
   }
 }
 
-/** What more than half of `count` say. */
+/** The digest that more than half of `count` masters report. */
 function majorityOf(digests: readonly string[], count: number): string | undefined {
   return digests.find((digest) => digests.filter((other) => other === digest).length * 2 > count);
 }

@@ -64,7 +64,7 @@ export class CommittedFeed {
     this.#wake();
   }
 
-  /** From `fromIndex` on until the signal fires or the journal closes. */
+  /** Streams entries from `fromIndex` on, until the signal fires or the journal closes. */
   async *stream(fromIndex: number, signal: AbortSignal): AsyncGenerator<Entry, void, void> {
     const wake = (): void => this.#wake();
     signal.addEventListener("abort", wake);

@@ -23,7 +23,7 @@ export class Gathering {
     this.#limits = limits;
   }
 
-  /** How long the next batch waits at most; 0: it leaves. To be asked again whenever more came or something was answered. */
+  /** How long the next batch may still wait; 0 means send now. Call again after every new proposal or response. */
   holdMs({ count, queued }: Pick<Proposals<unknown>, "count" | "queued">, nowMs: number): number {
     const { fromInFlight, waitMs } = this.#limits;
     const inFlight = count - queued;

@@ -13,7 +13,7 @@ export type JournalCounts = {
   readonly applied: (bytes: number) => void;
 };
 
-/** From a local disk to a bucket far away. */
+/** The range covers a local disk up to a distant bucket. */
 const flushBuckets = [0.0001, 0.0003, 0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1, 3, 10];
 
 export function journalMetrics(metrics: Metrics, { queuedBytes, status }: JournalGauges): JournalCounts {

@@ -14,7 +14,7 @@ export type JournalPlace = {
   readonly checkpoints: Checkpoints;
 };
 
-/** The cluster whose journal it is. Throws `invalid` unless it is the `expected` one, if one is. */
+/** The id of the journal's cluster. Throws `invalid` if `expected` is given and differs. */
 export async function clusterOf(disk: Disk, directory: string, expected: ClusterId | undefined): Promise<ClusterId> {
   const { clusterId } = await readMeta(disk, directory);
   if (expected === undefined || clusterId === expected) return clusterId;
@@ -34,7 +34,7 @@ export function checkMaster(directory: string, found: string, id: string): void 
 export async function lockPlace(options: {
   readonly disk: Disk;
   readonly directory: string;
-  /** By default the kernel is asked. */
+  /** By default it is read from the kernel. */
   readonly bootId: string | undefined;
   readonly logger: Logger;
 }): Promise<JournalPlace> {

@@ -30,7 +30,7 @@ export class Proposals<Result> {
   #count = 0;
   #bytes = 0;
 
-  /** Not answered yet. */
+  /** Number of unanswered proposals. */
   get count(): number {
     return this.#count;
   }
@@ -39,7 +39,7 @@ export class Proposals<Result> {
     return this.#bytes;
   }
 
-  /** Of those, the ones that wait for the log. */
+  /** Number of unanswered proposals that are not in the log yet. */
   get queued(): number {
     return this.#queue.length;
   }
@@ -71,7 +71,7 @@ export class Proposals<Result> {
     return count === all.length ? all : all.slice(0, count);
   }
 
-  /** What was taken is in the log, behind all that was appended before. */
+  /** The taken proposals are in the log, after all that were appended before. */
   appended(pending: readonly Pending<Result>[], term: number, firstIndex: number): void {
     this.#batches.push({ pending, term, firstIndex, answered: 0, end: pending.length });
   }
@@ -86,7 +86,7 @@ export class Proposals<Result> {
     this.#queue = [...back, ...this.#queue];
   }
 
-  /** What was taken is not in the log and never will be. */
+  /** The taken proposals are not in the log and never will be. */
   refuse(pending: readonly Pending<Result>[], error: HeadpondError): void {
     for (const one of pending) {
       this.#left(one);
@@ -138,7 +138,7 @@ export class Proposals<Result> {
     this.#batches = this.#batches.filter(({ answered, end }) => answered < end);
   }
 
-  /** Nothing is answered any more by what happens to the log. */
+  /** Fails all proposals, because the log will no longer answer them. */
   endAll(refusal: HeadpondError, unknown: HeadpondError): void {
     this.refuseQueued(refusal);
     this.endAppended(unknown);

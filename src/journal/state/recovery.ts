@@ -18,7 +18,7 @@ export type RecoverStateOptions = {
   readonly trust: StateTrust;
   readonly machine: StateMachine<unknown>;
   readonly logger: Logger;
-  /** What it means that the log has lost its end, and what to do: reported with the evidence. */
+  /** The consequence and the remedy if the log has lost its tail. Reported with the evidence. */
   readonly lossMeans: string;
 };
 

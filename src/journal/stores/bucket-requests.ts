@@ -32,7 +32,7 @@ export const sharedBucketLimitsDefault: SharedBucketLimits = {
   callTimeoutMs: 10_000,
 };
 
-/** The settings that buckets of every protocol have. */
+/** Settings common to the buckets of all protocols. */
 export type BucketSettings = {
   readonly outbound?: OutboundSettings | undefined;
   readonly requestsMax: number;
@@ -41,7 +41,7 @@ export type BucketSettings = {
 
 export type BucketDependencies<Settings extends BucketSettings = BucketSettings> = {
   readonly settings: Settings;
-  /** Has the files that `upload` reads and `download` writes. */
+  /** The disk with the files that `upload` reads and `download` writes. */
   readonly disk: Disk;
   readonly clock: Clock;
   readonly metrics: Metrics;
@@ -51,14 +51,14 @@ export type BucketDependencies<Settings extends BucketSettings = BucketSettings>
 
 /** One call, with all its requests. */
 export type BucketCall = {
-  /** It may have taken effect, though no answer says so. */
+  /** The call may have taken effect, although no response confirms it. */
   mayHaveHappened: boolean;
   readonly signal: AbortSignal;
 };
 
 export type PreparedRequest = {
   readonly url: string;
-  /** As it goes out, where that is not the URL's normal form. */
+  /** The request target as sent, if it differs from the URL's normal form. */
   readonly target?: string;
   readonly headers: Readonly<Record<string, string>>;
   readonly body?: Uint8Array | AsyncIterable<Uint8Array>;
@@ -66,13 +66,13 @@ export type PreparedRequest = {
 
 export type BucketRequest<T> = {
   readonly operation: string;
-  /** Of the object. */
+  /** The object's name. */
   readonly name: string;
   readonly call: BucketCall;
   readonly method: "GET" | "HEAD" | "PUT" | "POST" | "DELETE";
   /** Called for each attempt. */
   readonly prepare: () => Promise<PreparedRequest>;
-  /** Throws what may be tried again. */
+  /** Interprets the response. Throws for a failure that may be retried. */
   readonly answer: (response: HttpClientResponse) => Promise<T>;
 };
 
@@ -113,7 +113,7 @@ export class BucketRequests {
     await this.http.close();
   }
 
-  /** Errors as the interface of shared stores has them, and none later than the timeout. */
+  /** Runs a call within the timeout, and translates its errors to those of the shared store interface. */
   async run<T>(
     what: string,
     name: string,
@@ -147,7 +147,7 @@ export class BucketRequests {
     }
   }
 
-  /** One request until it is answered. */
+  /** Sends one request, with retries, until it is answered. */
   send<T>({ operation, name, call, method, prepare, answer }: BucketRequest<T>): Promise<T> {
     const { uri } = this;
     const { requestTimeoutMs } = this.#options.settings;

@@ -16,16 +16,16 @@ type Headers = Readonly<Record<string, string | undefined>>;
 
 export type BucketContent = { readonly sizeBytes: number; readonly chunks: () => AsyncIterable<Uint8Array> };
 
-/** An object as it is now: a download that goes on later gets the same one or fails. */
+/** One version of an object. A resumed download gets the same version or fails. */
 export type BucketObject = { readonly version: string; readonly sizeBytes: number };
 
-/** How a store is asked. The names that it gets are checked. */
+/** The requests of one bucket protocol. Names are validated before they get here. */
 export interface BucketProtocol {
-  /** What makes a create exclusive, for people. */
+  /** The condition that makes a create exclusive, for error messages. */
   readonly condition: string;
   create(name: string, bytes: Uint8Array, call: BucketCall): Promise<"created" | "exists">;
   upload(name: string, content: BucketContent, call: BucketCall): Promise<"created" | "exists">;
-  /** Absent is only what the store itself calls so, not any 404. */
+  /** An object is absent only if the store itself says so, not on any 404. */
   read(name: string, call: BucketCall): Promise<Uint8Array | undefined>;
   list(directory: string, after: string, limit: number, call: BucketCall): Promise<readonly SharedObject[]>;
   remove(name: string, call: BucketCall): Promise<void>;
@@ -45,11 +45,11 @@ export class Bucket implements SharedStore {
   readonly parallelCalls = 16;
   readonly #protocol: BucketProtocol;
   readonly #requests: BucketRequests;
-  /** Of the files that `upload` reads and `download` writes. */
+  /** The disk with the files that `upload` reads and `download` writes. */
   readonly #disk: Disk;
   /** Whether the store refuses a second create of a name: fulfilled once it has done so. */
   #proof: Promise<void> | undefined;
-  /** What the proof left behind is being removed. */
+  /** The running removal of the probe's object. */
   #cleaning: Promise<void> | undefined;
 
   constructor(options: {
@@ -170,7 +170,7 @@ export class Bucket implements SharedStore {
     const call: BucketCall = { mayHaveHappened: false, signal: this.#requests.closing };
     await this.#protocol.create(name, new TextEncoder().encode("first"), call);
     const second = await this.#protocol.create(name, new TextEncoder().encode("second"), call);
-    // Google takes one change of a name a second, and the first create must not wait for that.
+    // Google allows one change per name and second, and the first create must not wait for that.
     this.#cleaning = this.#requests
       .run("remove", name, undefined, (by) => this.#protocol.remove(name, by), cleaningTimeoutMs)
       .catch(() => {});

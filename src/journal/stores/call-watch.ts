@@ -8,7 +8,7 @@ import { cancellation, HeadpondError, throwIfCancelled } from "../../base/errors
 import type { Clock } from "../../io/clock.ts";
 
 export type WatchedCall = {
-  /** From now on it may have taken effect, whatever comes of it. */
+  /** From now on the call may have taken effect, whatever its result. */
   mayHaveHappened: boolean;
   /** Restarts the timeout. Throws if the call was abandoned. */
   progress(): void;
@@ -30,7 +30,7 @@ export class CallWatch {
     this.#deps = dependencies;
   }
 
-  /** Errors of `body` go through `translate`, which is told whether the call may have happened. */
+  /** Errors of `body` go through `translate`, which learns whether the call may have happened. */
   async run<T>(
     what: string,
     signal: AbortSignal | undefined,

@@ -8,11 +8,11 @@ import { errnoOf } from "../../base/errors.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 
 type Directory = {
-  /** Names made or seen so far. */
+  /** Number of names created or seen so far. */
   marks: number;
-  /** Of them durable. */
+  /** Number of those that are durable. */
   durable: number;
-  /** Of them covered by the sync that runs. */
+  /** Number of those that the running sync covers. */
   covered: number;
   running: Promise<void> | undefined;
 };
@@ -54,7 +54,7 @@ export class DurableNames {
     }
   }
 
-  /** As `settle`, of all directories. */
+  /** Like `settle`, for all directories. */
   async settleAll(): Promise<void> {
     if (this.#directories.size === 1) {
       for (const path of this.#directories.keys()) await this.settle(path);

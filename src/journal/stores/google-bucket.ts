@@ -22,7 +22,7 @@ import type { SharedObject } from "./shared-store.ts";
 
 export type GoogleBucketSettings = BucketSettings & {
   readonly bucket: string;
-  /** Without slashes around it; `""`: the whole bucket. */
+  /** Without surrounding slashes; `""` for the whole bucket. */
   readonly prefix: string;
   /** `https://host[:port]`. */
   readonly endpoint: string;
@@ -48,7 +48,7 @@ class GoogleProtocol implements BucketProtocol {
   readonly #settings: GoogleBucketSettings;
   readonly #clock: Clock;
   readonly #requests: BucketRequests;
-  /** Of the latest request. */
+  /** The token of the latest request. */
   #token: string | undefined;
 
   constructor(settings: GoogleBucketSettings, clock: Clock, requests: BucketRequests) {
@@ -76,7 +76,7 @@ class GoogleProtocol implements BucketProtocol {
     return this.#request("create", name, call, "POST", url, answer, () => multipart(about, content));
   }
 
-  /** `undefined`: there is none, as the store itself says. */
+  /** `undefined` if the store itself reports that the object does not exist. */
   find(name: string, call: BucketCall): Promise<BucketObject | undefined> {
     const url = `${this.#urlOf(name)}?fields=size,generation`;
     return this.#request("head", name, call, "GET", url, async (response) => {
@@ -102,7 +102,7 @@ class GoogleProtocol implements BucketProtocol {
     });
     if (found === "absent") return undefined;
     if (found !== "unclear") return found;
-    // Of anything else than the store, e.g. a proxy before it, a 404 says nothing.
+    // A 404 from anything but the store, such as a proxy, proves nothing.
     if ((await this.find(name, call)) === undefined) return undefined;
     throw new HeadpondError("under-store", `${this.#requests.uri}: ${name} is there, and a 404 was answered`);
   }
@@ -114,7 +114,7 @@ class GoogleProtocol implements BucketProtocol {
       const query: URLSearchParams = new URLSearchParams({
         prefix: `${this.#keyOf(directory)}${directory === "" ? "" : "/"}`,
         delimiter: "/",
-        // The name itself is shown again, too.
+        // The listing includes the start name itself.
         maxResults: String(Math.min(listPageMax, limit - found.length + 1)),
         fields: "items(name,size),nextPageToken",
         ...(after === "" ? {} : { startOffset: this.#keyOf(after) }),

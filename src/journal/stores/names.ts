@@ -3,7 +3,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 
 const nameBytesMax = 200;
-/** A leading dot is for what a store keeps beside the objects. */
+/** Names with a leading dot are reserved for a store's own files. */
 const partPattern = /^[a-z0-9-][a-z0-9.-]*$/;
 
 /** Throws `invalid`. */

@@ -1,8 +1,8 @@
 /**
- * An S3-compatible bucket as the shared store of a journal. An object is created by a PUT that the store refuses if the name exists
- * (`If-None-Match: *`); a large one in parts, of which the completion is refused.
+ * An S3-compatible bucket as the shared store of a journal. An object is created by a PUT that the store refuses if the
+ * name exists (`If-None-Match: *`); for a multipart upload, the store refuses the completion.
  *
- * Requests go through our own HTTP client, those of large files and listings by the AWS SDK.
+ * Requests use Headpond's HTTP client, except that large files and listings use the AWS SDK.
  */
 
 import { ListObjectsV2Command } from "@aws-sdk/client-s3";
@@ -64,7 +64,7 @@ class S3Protocol implements BucketProtocol {
       const error = this.#connection.failure(failure, name);
       // A conflict with another create of the name: nothing was written by this one.
       if (failure.status === 409) throw new HeadpondError("under-store", error.message, { cause: error });
-      // A store that throttles says so; any other failure may come from between us and the store, after it has written.
+      // Throttling is explicit. Any other failure may come from a proxy, after the store has written the object.
       if (failure.status >= 500 && failure.status !== 501 && failure.code !== "SlowDown") call.mayHaveHappened = true;
       throw errorOfWrite(error, failure);
     });
@@ -98,7 +98,7 @@ class S3Protocol implements BucketProtocol {
       if (response.status === 200) return this.#requests.bytesOf(response, name);
       const failure = failureOfBody(response.status, response.headers, await response.text(errorBodyBytesMax));
       if (isAbsence(failure)) return undefined;
-      // Of anything else than the store, e.g. a proxy before it: the object may well exist.
+      // A 404 from anything but the store, such as a proxy, does not prove that the object is absent.
       if (failure.status === 404 && failure.code === "") {
         throw new HeadpondError("under-store", `${this.#requests.uri}: ${name}: answered 404, but not by the store`);
       }
@@ -172,7 +172,7 @@ class S3Protocol implements BucketProtocol {
     this.#connection.close();
   }
 
-  /** `answer` throws what may be tried again. */
+  /** `answer` throws for a failure that may be retried. */
   #request<T>(
     operation: string,
     name: string,

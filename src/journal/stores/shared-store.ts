@@ -24,10 +24,13 @@ export interface SharedStore {
   /** Durable when it resolves. "exists": something is under that name, perhaps of a lost attempt of our own. */
   create(name: string, bytes: Uint8Array, signal?: AbortSignal): Promise<"created" | "exists">;
 
-  /** The whole object; `undefined`: there is none. Never from a cache that may be behind. At most `objectBytesMax`. */
+  /** The whole object, or `undefined`. Never served from a cache that may be stale. At most `objectBytesMax`. */
   read(name: string, signal?: AbortSignal): Promise<Uint8Array | undefined>;
 
-  /** Objects directly below `prefix` (a directory, with or without a slash at its end) behind the name `after`, in order of names. A hint: may lack what is there, may show what is gone. */
+  /**
+   * Lists the objects directly below `prefix` (a directory, with or without a trailing slash) after the name `after`,
+   * sorted by name. Only a hint: it may omit existing objects and show removed ones.
+   */
   list(prefix: string, after: string, limit: number, signal?: AbortSignal): Promise<readonly SharedObject[]>;
 
   /** Absent: no error. */
@@ -36,11 +39,14 @@ export interface SharedStore {
   /** A large object from a local file; exclusive like `create`. */
   upload(name: string, path: string, signal?: AbortSignal): Promise<"created" | "exists">;
 
-  /** Into a new local file, durable when it resolves; `undefined`: there is none. Nothing is left at `path` when it fails. */
+  /**
+   * Downloads into a new local file, durable when it resolves; `undefined` if there is no such object. A failure leaves
+   * nothing at `path`.
+   */
   download(name: string, path: string, signal?: AbortSignal): Promise<{ readonly bytes: number } | undefined>;
 
   close(): Promise<void>;
 }
 
-/** Of objects that are created and read whole: a slot's batch is cut to it. */
+/** Maximum size of objects that are created and read in one piece. A slot's batch is limited to it. */
 export const objectBytesMax = 8 * 1024 * 1024;

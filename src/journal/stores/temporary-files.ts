@@ -21,7 +21,7 @@ const hourMs = 60 * 60 * 1000;
 const leftoverAgeMs = 24 * hourMs;
 /** Interval for rewriting the marker and collecting leftovers. */
 const maintenanceIntervalMs = hourMs;
-/** Leftovers that one round removes. */
+/** Maximum leftovers that one round removes. */
 const leftoversMax = 1000;
 const closeTimeoutMs = 2000;
 /** Maximum concurrent background removals. */
@@ -48,7 +48,7 @@ export class TemporaryFiles {
     this.#logger = logger;
   }
 
-  /** Tries what everything rests on, too: that a second link of one name fails. */
+  /** Also tests the property that the store relies on: a second link with the same name must fail. */
   static async open(dependencies: TemporaryFilesDependencies): Promise<TemporaryFiles> {
     const files = new TemporaryFiles(dependencies);
     await files.#open();
@@ -68,7 +68,7 @@ export class TemporaryFiles {
       this.discard(path);
       throw error;
     }
-    // It is durable: how its closing goes means nothing.
+    // The file is durable, so an error while closing it does not matter.
     file.close().catch(() => {});
     if (!this.#stop.signal.aborted) this.#spare ??= this.#create().catch(() => undefined);
     return path;
@@ -167,13 +167,13 @@ export class TemporaryFiles {
     while (!this.#stop.signal.aborted) {
       try {
         await this.#marker?.write(new Uint8Array(1), 0);
-        // Others would take an old one for a leftover.
+        // Other processes would mistake an old spare for a leftover.
         await this.#dropSpare();
         await this.#collect();
       } catch (error) {
         this.#logger.warn("shared store: leftovers could not be collected", { directory: this.#directory, error });
       }
-      // By a timer: it must not keep a process alive.
+      // Use a timer, because this must not keep the process alive.
       await sleepBy((callback) => this.#clock.timer(maintenanceIntervalMs, callback), this.#stop.signal).catch(
         () => {},
       );

@@ -23,11 +23,11 @@ const readBytes = 4 * MiB;
 const salt = 0;
 
 export type BackupAbout = {
-  /** The cluster that was backed up. What is begun from the backup is another one. */
+  /** The cluster that was backed up. A cluster that is restored from the backup gets another id. */
   readonly clusterId: ClusterId;
   readonly master: string;
   readonly createdMs: number;
-  /** `undefined`: the log is whole, from entry 1 on. */
+  /** `undefined` if the log is complete from entry 1 on. */
   readonly checkpoint: Omit<SavedCheckpoint, "path" | "configuration"> | undefined;
   /** Last entry. */
   readonly toIndex: number;
@@ -39,11 +39,14 @@ export type Backup = {
   readonly about: BackupAbout;
   /** The state file of the checkpoint. */
   readonly statePath: string;
-  /** From the one behind the checkpoint on. Throws `corrupt`, naming file and offset. */
+  /** The entries after the checkpoint. Throws `corrupt`, naming file and offset. */
   readonly entries: () => AsyncGenerator<readonly Entry[], void, void>;
 };
 
-/** Used as `begin`, `state`..., `entries`..., `finish`; `close` at any time, after which what is there is no backup unless it was finished. */
+/**
+ * Call `begin`, `state`..., `entries`..., then `finish`. `close` is allowed at any time, but only a finished backup is
+ * valid.
+ */
 export class BackupWriter {
   readonly #disk: Disk;
   readonly #directory: string;
@@ -101,7 +104,7 @@ export class BackupWriter {
     this.#logBytes += at;
   }
 
-  /** Throws `corrupt` if what came is not what was announced. */
+  /** Throws `corrupt` if the received data differs from what was announced. */
   async finish(): Promise<void> {
     const about = this.#about;
     if (about === undefined) throw new HeadpondError("internal", "the backup was never begun");
@@ -185,7 +188,7 @@ async function* readEntries(
         at = record.end;
         entries.push({ index: record.index, term: record.term, payload: record.payload });
       }
-      // A record that is cut by the end of the piece is whole in the next one.
+      // A record that the end of this piece splits is complete in the next piece.
       if (entries.length === 0) throw damaged(path, offset, "the record there is damaged");
       offset += at;
       yield entries;

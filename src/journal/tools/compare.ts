@@ -43,7 +43,7 @@ export async function directoryAtRest(disk: Disk, directory: string): Promise<Lo
   };
 }
 
-/** `describe` says what is in a payload, for people. Throws `corrupt`. */
+/** `describe` renders a payload for display. Throws `corrupt`. */
 export async function compareLogs(
   left: LogAtRest,
   right: LogAtRest,

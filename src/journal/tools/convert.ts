@@ -16,7 +16,7 @@ import { checkpointsAtRest } from "./inspect.ts";
 
 export type ConvertOptions = {
   readonly disk: Disk;
-  /** Of the journal. No process may use it. */
+  /** The journal's directory. No process may be using it. */
   readonly directory: string;
 };
 

@@ -22,21 +22,24 @@ import { verifyJournal } from "./inspect.ts";
 
 export type DiscardStateOptions = {
   readonly disk: Disk;
-  /** Of the journal; no process may use it. */
+  /** The journal's directory. No process may be using it. */
   readonly directory: string;
   /** Removes the state beside the journal. */
   readonly removeState: () => Promise<void>;
 };
 
 export type ReplaceStateOptions = DiscardStateOptions & {
-  /** Of another master of the same cluster; the file is moved away. */
+  /** A checkpoint from another master of the same cluster. Its file is moved. */
   readonly checkpoint: Omit<SavedCheckpoint, "configuration">;
   readonly clusterId: string;
   /** Members as of the checkpoint, as JSON. */
   readonly configuration: string;
 };
 
-/** Of a Raft journal. Throws `corrupt` if the log is damaged, `invalid` if the checkpoint is of another cluster or does not fit. */
+/**
+ * Replaces the state of a Raft journal. Throws `corrupt` if the log is damaged, and `invalid` if the checkpoint belongs
+ * to another cluster or does not fit the log.
+ */
 export async function replaceState(options: ReplaceStateOptions): Promise<{ readonly index: number }> {
   const { disk, directory, checkpoint, clusterId, configuration, removeState } = options;
   const meta = await readMeta(disk, directory);
@@ -55,7 +58,7 @@ export async function replaceState(options: ReplaceStateOptions): Promise<{ read
     await checkpoints.open(() => {});
     const { path, index, term, digest, bytes, xxh64 } = checkpoint;
     const members = configurationFromJson(JSON.parse(configuration));
-    // Where they are equal in index the other's is wanted, not the own.
+    // At an equal index, the other master's checkpoint replaces the local one.
     await checkpoints.forget(index);
     await checkpoints.adopt(path, { index, term, digest, bytes, xxh64, configuration: members });
     for (const own of checkpoints.known) if (own.index !== index) await checkpoints.forget(own.index);
@@ -65,7 +68,10 @@ export async function replaceState(options: ReplaceStateOptions): Promise<{ read
   });
 }
 
-/** Of a shared journal; false: the directory is of another kind. Throws `unavailable` while it is in use. */
+/**
+ * Discards the state of a shared journal. Returns false for another journal type. Throws `unavailable` while it is in
+ * use.
+ */
 export async function discardSharedState(options: DiscardStateOptions): Promise<boolean> {
   const { disk, directory, removeState } = options;
   if ((await readSharedIdentity(disk, directory)) === undefined) return false;

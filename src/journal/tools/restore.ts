@@ -24,7 +24,7 @@ const copyBytes = 1024 * 1024;
 /** Without members: those of the new cluster are others. */
 export type SourceCheckpoint = Omit<SavedCheckpoint, "configuration">;
 
-/** A checkpoint and what was recorded behind it. */
+/** A checkpoint and the entries after it. */
 export type RestoreSource = {
   readonly clusterId: ClusterId;
   readonly checkpoint: SourceCheckpoint | undefined;
@@ -79,7 +79,7 @@ async function newestSound(disk: Disk, known: readonly Checkpoint[]): Promise<Ch
       await verifyCheckpoint(disk, checkpoint);
       return checkpoint;
     } catch (error) {
-      // An older one and more of the log give the same state.
+      // An older checkpoint and more of the log give the same state.
       if (!isHeadpondError(error, "corrupt")) throw error;
     }
   }
@@ -112,7 +112,7 @@ export async function* entriesUpTo(
   throw new HeadpondError("corrupt", `the source ends at entry ${last}, ${toIndex} was promised`);
 }
 
-/** Throws `corrupt` unless the sum is that of the file when it was saved. */
+/** Throws `corrupt` unless the checksum equals the one recorded when the file was saved. */
 export function verifyChecksum(
   checkpoint: SourceCheckpoint,
   { bytes, xxh64 }: Pick<SavedCheckpoint, "bytes" | "xxh64">,
@@ -129,7 +129,7 @@ export type RestoreOptions = {
   readonly clock: Clock;
   readonly logger: Logger;
   readonly source: RestoreSource;
-  /** Of the new journal; must not exist. */
+  /** The new journal's directory, which must not exist. */
   readonly directory: string;
   readonly clusterId: ClusterId;
   /** For the first of several masters; absent: a local journal. */
@@ -192,7 +192,7 @@ async function build(options: RestoreOptions, toIndex: number): Promise<{ index:
       for (let done = 0; done < records.length; ) done += await wal.append(records.slice(done));
       options.onProgress?.({ bytes: wal.bytes, index: wal.lastIndex });
     }
-    // The new cluster's first term comes behind all that were.
+    // The new cluster's first term is higher than all earlier ones.
     const { lastIndex, lastTerm } = wal;
     await wal.append([
       { type: recordType.hardState, index: lastIndex + 1, term: lastTerm, payload: new Uint8Array(0) },

@@ -47,11 +47,11 @@ export type SharedLogStatus = {
   readonly firstIndex: number;
   readonly lastIndex: number;
   readonly checkpointIndex: number;
-  /** Of the slots that were read. */
+  /** Total size of the slots that were read. */
   readonly bytes: number;
 };
 
-/** One object of the log, in its order. */
+/** One object of the log, with its position. */
 type Step = { readonly at: Cursor; readonly name: string; readonly content: SharedObjectContent };
 
 export class SharedLogAtRest {
@@ -105,7 +105,10 @@ export class SharedLogAtRest {
     };
   }
 
-  /** Entries and seals from the slot on that holds `fromIndex`. Throws `compacted`, and `corrupt` at damage, after what stands before it. */
+  /**
+   * Yields entries and seals, starting with the slot that contains `fromIndex`. Throws `compacted`, and `corrupt` when
+   * it reaches damage.
+   */
   async *dump(fromIndex = 1): AsyncGenerator<DumpedRecord, void, void> {
     for await (const step of this.#walk(this.#start(fromIndex - 1))) {
       const { name: file, at, content } = step;
@@ -122,7 +125,7 @@ export class SharedLogAtRest {
     }
   }
 
-  /** From `fromIndex` on, in pieces. Throws `compacted`, `corrupt`. */
+  /** Yields the entries from `fromIndex` on, in batches. Throws `compacted`, `corrupt`. */
   async *entries(fromIndex: number): AsyncGenerator<readonly Entry[], void, void> {
     for await (const { content, at } of this.#walk(this.#start(fromIndex - 1))) {
       if (content.kind === objectKind.seal) continue;
@@ -138,7 +141,7 @@ export class SharedLogAtRest {
     return { clusterId, firstIndex, lastIndex, checkpoints, entries: (fromIndex) => this.entries(fromIndex) };
   }
 
-  /** Checks every object that matters, and lists all that is wrong. `scratch`: a path on `disk` for states, one after the other. */
+  /** Checks every significant object, and lists all defects. `scratch` is a path on `disk` for one state at a time. */
   async verify(disk: Disk, scratch: string): Promise<VerifyReport> {
     const { signal } = this.#options;
     const findings: Finding[] = [];
@@ -235,7 +238,7 @@ export class SharedLogAtRest {
     const missing = numbers.findIndex((epoch, at) => epoch !== first + at);
     if (missing < 0) return;
     const name = epochName(first + missing);
-    // A listing is a hint: what it does not show may be there.
+    // A listing is only a hint, so an unlisted object may exist.
     if ((await this.#objects.read(name, this.#options.signal)) !== undefined) return;
     const message = `no claim of epoch ${first + missing}, which later ones follow: a deposed primary could take itself for the newest`;
     findings.push({ severity: "damage", file: name, offset: 0, message });

@@ -51,7 +51,7 @@ export async function restoreSharedJournal(options: SharedRestoreOptions): Promi
   const toIndex = restoredIndex(source, options.toIndex);
   const objects = objectsAtRest(store, clusterId, clock);
   await checkEmpty(store, signal);
-  // A log that is whole needs no checkpoint, and begins where logs begin.
+  // A complete log needs no checkpoint, and starts at the first epoch.
   const epoch = checkpoint === undefined ? 1 : (await lastTermOf(source, toIndex)) + 1;
   if (checkpoint !== undefined) await copyCheckpoint(options, checkpoint, objects, epoch);
   const create = async (

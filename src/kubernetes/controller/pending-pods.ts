@@ -1,5 +1,5 @@
 /**
- * Finds the pods that wait for a model volume, and why. It goes by what the kubelet reports, so it also knows of nodes
+ * Finds the pods that wait for a model volume, and why. It relies on the kubelet's events, so it also knows of nodes
  * whose driver is missing or broken. No I/O.
  */
 

@@ -91,7 +91,7 @@ export class Volume {
 
   /**
    * If `signal` fires first, throws `timeout` with the progress, or `unavailable` with the error that is being retried.
-   * The controller tells a slow load from a stuck pod by that. The task goes on.
+   * The controller tells a slow load from a stuck pod by that. The task continues.
    */
   async publish(credentials: Credentials, signal: AbortSignal): Promise<void> {
     this.#credentials = credentials;

@@ -92,7 +92,9 @@ export class Archiver {
     this.#runs.clear();
   }
 
-  /** Of all mounts with an archive. Any master can tell the backlog, but only the leader its progress and errors. */
+  /**
+   * Status of all mounts with an archive. Any master knows the backlog, but only the leader knows progress and errors.
+   */
   statuses(): ArchiveStatus[] {
     return this.#archivedMounts().map((mount) => this.#statusOf(mount, Number.POSITIVE_INFINITY));
   }

@@ -25,7 +25,7 @@ export type WorkerUploadsDependencies = {
 
 type Upload = RequestOf<WorkerMethods["stageCopy"]>;
 
-/** An upload that sends nothing for this long is given up, and started again. */
+/** An upload that sends nothing for this long is aborted and restarted. */
 const uploadStallMs = 120_000;
 
 export class WorkerUploads {

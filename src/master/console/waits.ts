@@ -25,7 +25,10 @@ import { matches, optional, type View, type Visit } from "./view.ts";
 const waitsShownMax = 10;
 const waitsReadMax = 1000;
 
-/** Of the waits that are not stopped. `warn`: slower than it should be. The others are as fast as the hardware allows. */
+/**
+ * Tones for waits that are not stopped. `warn`: slower than it should be. The others are as fast as the hardware
+ * allows.
+ */
 const tones: Readonly<Partial<Record<WaitCause, Tone>>> = {
   ready: "good",
   "not-requested": "idle",

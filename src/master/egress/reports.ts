@@ -72,7 +72,7 @@ export function egressStatement(
   };
 }
 
-/** The ledger does not record whether a price was known, so this goes by the current table. */
+/** The ledger does not record whether a price was known, so this uses the current table. */
 function isUnpriced({ from, to, way }: LedgerRow, prices: Pick<Prices, "price">): boolean {
   return from !== otherSubjects && prices.price(from as PriceLocation, to as PriceLocation, way) === undefined;
 }

@@ -1,7 +1,7 @@
 /**
- * Lets a standby answer every HTTP request, so that one address, such as a forwarded port, is enough. What only the
- * leader can do is sent there with the caller's own token, so the leader authorizes and audits it. A caller that is
- * known only by its certificate cannot be represented, and gets `not-leader` while access control is on.
+ * Lets a standby answer every HTTP request, so that one address, such as a forwarded port, is enough. Leader-only
+ * requests are forwarded with the caller's own token, so the leader authorizes and audits it. A caller that is known
+ * only by its certificate cannot be represented, and gets `not-leader` while access control is on.
  */
 
 import { parseAddress } from "../../base/address.ts";
@@ -35,8 +35,8 @@ const forwardedTimeoutMs = 120_000;
 /** For what this master can answer itself if the leader does not. */
 const preferredTimeoutMs = 2000;
 /**
- * Stands for a caller without a token. Without any, the leader would go by this master's certificate, and give the
- * caller full access if it has just turned access control on.
+ * Stands for a caller without a token. Without any, the leader would use this master's certificate, and give the caller
+ * full access if it has just turned access control on.
  */
 const noToken = "anonymous-caller-of-a-standby";
 

@@ -29,7 +29,7 @@ export type RouteDescription = {
   /** Descriptions of query parameters. Those of required ones begin with `required`. */
   readonly query?: Readonly<Record<string, string>>;
   readonly body?: TSchema;
-  /** Of the response, or of each item of a stream. */
+  /** Schema of the response, or of each item of a stream. */
   readonly reply: TSchema;
   /** Default: `application/json`. */
   readonly contentType?: string;

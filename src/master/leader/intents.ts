@@ -44,7 +44,7 @@ import {
 import { StoreWaits, storeWaitLimits } from "./store-waits.ts";
 
 export type IntentLimits = {
-  /** Intents driven at one time; others wait. */
+  /** Maximum intents that are driven concurrently. Others wait. */
   readonly drivenMax: number;
   /** Intents that each mount may have driven, even if those of other mounts have reached `drivenMax`. */
   readonly drivenPerMount: number;

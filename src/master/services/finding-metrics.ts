@@ -29,7 +29,7 @@ export function addFindingMetrics(
         remainingMs: () => deadlineMs - clock.monotonicMs(),
       },
       ...{ remote: "", peer: { software: "headpond", role: "master", name: "metrics" } },
-      // Some handlers go by the caller, and show only a node everything.
+      // Some handlers filter by caller, and show everything only to a node.
       certificate: { name: "metrics", isPart: true },
     };
     const cluster = await handlers.clusterStatus({}, context);

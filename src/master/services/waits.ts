@@ -97,7 +97,7 @@ export class Waits {
       if (nowMs - this.#sampledMs.load >= loadSampleMs) this.#sampleLoads();
       if (nowMs - this.#sampledMs.rollout >= rolloutSampleMs) this.#sampleRollouts(this.#failures());
     } catch (error) {
-      // The caller's loop also tracks the liveness of workers, and must go on.
+      // The caller's loop also tracks the liveness of workers, and must continue.
       this.#deps.logger.warn("could not sample the causes of waits", { error });
     }
   }
@@ -306,7 +306,7 @@ export function addWaitMetrics(metrics: Metrics, waits: Pick<Waits, "loads">): v
   );
 }
 
-/** The job's part on these workers, if it has one. A job without a plan has only its target to go by. */
+/** The job's part on these workers, if it has one. A job without a plan is matched by its target alone. */
 function narrowed(job: JobStatus, workers: readonly RegisteredWorker[]): JobStatus[] {
   if (job.workers.length > 0) {
     const parts = job.workers.filter(({ worker }) => workers.some(({ id }) => id === worker));

@@ -50,7 +50,7 @@ export interface ApplyObserver {
   made(index: number, timeMs: number, inodeId: InodeId, bytes: Uint8Array, from: number, to: number): void;
 }
 
-/** Of the command that is being applied: one at a time, in one turn. */
+/** The observer of the command being applied. Commands are applied one at a time, synchronously. */
 let currentObserver: ApplyObserver | undefined;
 const plainCreate = new PlainCreate();
 

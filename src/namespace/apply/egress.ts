@@ -44,11 +44,11 @@ import type { State } from "../state.ts";
 export const daysOfHoursKept = 8;
 /** Whole months before this one whose days are kept. */
 export const monthsOfDaysKept = 3;
-/** Of one period, without those called `other`. */
+/** Maximum rows per period, not counting the `other` rows. */
 export const ledgerRowsMax: { readonly [K in PeriodKind]: number } = { hour: 300, day: 500, month: 1000 };
-/** Rows called `other` that still tell mounts and places apart. */
+/** Maximum `other` rows that still distinguish mounts and locations. */
 export const otherRowsMax = 200;
-/** Rows that one command moves into a longer period. */
+/** Maximum rows that one command rolls up into a longer period. */
 export const foldedRowsMax = 100;
 /** A meter that has not reported for this long is removed as others report. */
 export const meterKeptMs = 400 * dayMs;
@@ -108,7 +108,7 @@ function repetitionOf(rows: RowTable, { reports }: CommandOf<"record-egress">): 
   return undefined;
 }
 
-/** The period that a row of this hour belongs to by now. */
+/** The period in which a row of this hour is stored by now. */
 function homeOf(hourMs: number, nowMs: number): { readonly kind: PeriodKind; readonly period: number } {
   // A worker's clock may be ahead.
   const atMs = Math.min(hourMs, nowMs);
@@ -145,7 +145,7 @@ function add(
   }
 }
 
-/** What the row may be about, the exact one first; `isFull`: only if there is such a row already. */
+/** Candidate subjects for the row, the exact one first. With `isFull`, a subject counts only if its row exists. */
 function* subjectsOf(
   { mount, store, model, version, from, to, way }: EgressSubject,
   count: number,
@@ -172,7 +172,7 @@ function fold(rows: RowTable, index: LedgerIndex, nowMs: number): void {
 }
 
 function oldest({ rows }: LedgerIndex, kind: PeriodKind): number | undefined {
-  // Keys that are whole numbers come in their order.
+  // Integer keys are enumerated in ascending order.
   for (const period in rows[kind]) return Number(period);
   return undefined;
 }

@@ -338,7 +338,7 @@ export function versionMismatch(path: Path, inode: Inode, expected: number): Fai
   });
 }
 
-/** The mount that holds what lies in the directory. */
+/** The mount that contains the directory's children. */
 function mountOf(tree: Tree, directory: Inode): MountRow | undefined {
   const id = tree.state.inodes.mountIdBelow(directory);
   return id === 0 ? undefined : tree.registry.mount(id);

@@ -151,7 +151,7 @@ export function applySyncRows(tree: Tree, command: CommandOf<"sync-rows">): Resu
   if (tree.state.inodes.mountIdBelow(directory) !== mountId) {
     return fail("not-found", `${quote(directoryPath)} is not under mount ${mountId} any more`);
   }
-  // What was listed below another root is none of this one's.
+  // Ignore a listing that was made below another root.
   if ((tree.registry.mount(mountId)?.rootVersion ?? 0) > began) {
     return { ok: true, added: 0, changed: 0, removed: 0, dropped: rows.length };
   }
@@ -175,7 +175,7 @@ function syncRow(tree: Tree, directory: Inode, path: Path, row: ListedRow, began
   // A file that is being overwritten keeps the content that its store shows. The writer may be dead, or may have
   // uploaded without completing yet.
   const isWrittenOver = inFlight?.kind === "create" && inFlight.path === path && child?.complete === true;
-  // What else is being changed right now is described by its intent, not by a listing.
+  // A path that is being changed is described by its intent, not by a listing.
   if (inFlight !== undefined && !isWrittenOver) return "dropped";
   if (child === undefined) {
     if (directory.childRemovedVersion > began) return "dropped";

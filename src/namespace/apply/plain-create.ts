@@ -16,7 +16,7 @@ const exclusiveFlag = 1;
 const slash = 0x2f;
 const dot = 0x2e;
 
-/** One object for all of them: what was read last. */
+/** The most recently parsed plain create. One object is reused for all. */
 export class PlainCreate {
   readonly #reader = new ByteReader("a command", Buffer.alloc(0));
   timeMs = 0;

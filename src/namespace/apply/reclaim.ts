@@ -31,7 +31,7 @@ export function applyReclaim(tree: Tree, command: CommandOf<"reclaim">): ResultO
   return { ok: true, reclaimed: limit - left, files, more };
 }
 
-/** Frees up to `limit` children of a detached directory, and in the end itself. The row remembers how far it came. */
+/** Frees up to `limit` children of a detached directory, and finally the directory. The row records the progress. */
 function reclaimTree(tree: Tree, id: number, afterName: string, limit: number, files: InodeId[]): number {
   const { inodes, rows } = tree.state;
   const root = inodes.get(id);
@@ -98,7 +98,7 @@ export function applyExpireTtl(tree: Tree, command: CommandOf<"expire-ttl">): Re
     const inode = inodes.get(keyNumber(key, 1));
     const path = inode === undefined ? undefined : tree.pathOf(inode);
     if (inode === undefined || path === undefined) {
-      // Within a removed tree: what is left of it is reclaimed anyhow.
+      // The inode is in a removed tree, whose remainder is reclaimed anyway.
       rows.set(key, undefined);
       if (inode !== undefined) {
         inodes.touch(inode);
@@ -129,7 +129,10 @@ export function applyExpireTtl(tree: Tree, command: CommandOf<"expire-ttl">): Re
   return { ok: true, free, removed, intents, more: due.length > limit };
 }
 
-/** The intent of removing what lies under a mount; undefined outside mounts; 0 when it must wait, with its TTL put off. */
+/**
+ * Begins the intent that removes an inode under a mount. Returns undefined outside mounts, and 0 if the removal must
+ * wait and its TTL was postponed.
+ */
 function beginRemoval(tree: Tree, inode: Inode, { path, inodeId }: TouchedInode): number | undefined {
   const { header } = tree.state;
   const mount = tree.registry.mount(tree.mountIdOf(inode));
@@ -142,7 +145,7 @@ function beginRemoval(tree: Tree, inode: Inode, { path, inodeId }: TouchedInode)
     setTtl(tree, inode, header.nowMs + archivePutOffMs, "delete");
     return 0;
   }
-  // Several may begin in one command, so its version alone is no id.
+  // One command may begin several intents, so its version is not a unique id.
   const id = header.nextIntentId++;
   tree.registry.addIntent({
     id,

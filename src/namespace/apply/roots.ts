@@ -13,7 +13,7 @@ import { setTtl } from "./attributes.ts";
 
 /** How long a mount's previous root stays readable by id. */
 export const pastRootMs = 3600_000;
-/** Of one mount; the oldest go first. */
+/** Maximum past roots per mount. The oldest are dropped first. */
 export const pastRootsMax = 16;
 
 export function applyMoveRoot(tree: Tree, { mountId, root }: CommandOf<"move-root">): ResultOf<"move-root"> {

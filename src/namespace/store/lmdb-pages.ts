@@ -116,7 +116,7 @@ export function eraser(
   { pageSizeBytes }: Meta,
   isExact: boolean,
 ): (bytes: Uint8Array, position: number) => void {
-  /** Pages before it have no header: they go on with a large row. */
+  /** Pages before this one have no header, because they continue a large row. */
   let headerFrom = 2;
   return (bytes, position) => {
     const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);

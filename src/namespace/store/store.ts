@@ -24,7 +24,10 @@ export interface Store {
   commit(batch: Batch): Promise<void>;
   /** Resolves when all that was committed survives a loss of power, as long as nothing else is committed. */
   sync(): Promise<void>;
-  /** Writes a copy of some commit at or after the call into the new file `path`, durable when it resolves; with its sum, if that came by the way. */
+  /**
+   * Writes a copy of some commit at or after the call into the new file `path`, durable when it resolves. Returns its
+   * checksum if the copy computed one.
+   */
   backup(path: string, signal?: AbortSignal): Promise<FileChecksum | undefined>;
   /** Replaces all rows by those of a copy; `undefined`: by none. Nothing else may run meanwhile. */
   replace(path: string | undefined): Promise<void>;
@@ -36,7 +39,10 @@ export interface Store {
 /** Rows to write, all in one slab: `begin`, write the key, `value`, write the value, `end`; or `begin`, the key, `remove`. */
 export class Batch {
   readonly writer = new ByteWriter(64 * 1024);
-  /** As `rows`, with space for more. Not an array of the engine's: one that is filled and emptied again and again is mostly garbage. */
+  /**
+   * Like `rows`, with spare capacity. A typed array, because a plain array that is repeatedly filled and emptied
+   * creates garbage.
+   */
   #rows = new Int32Array(4 * 1024);
   #used = 0;
   #table: Table = inodesTable;

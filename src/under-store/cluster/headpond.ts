@@ -226,7 +226,7 @@ export class HeadpondUnderStore implements UnderStore {
         return this.#written(key, call);
       });
     } catch (error) {
-      // What the body ended with says more than what the other cluster made of it.
+      // The body's own error is more specific than the other cluster's response to it.
       throw unwrapCaller(broken === undefined ? error : broken.error);
     }
   }
@@ -428,8 +428,8 @@ function infoOf(content: Content, key: string): ObjectInfo {
 }
 
 /**
- * Prefixes the URI, and turns an unreachable remote cluster into an `under-store` error. So it does with a home that
- * refuses the site's token: what is cached stays usable, and no caller is told that its own token is wrong.
+ * Prefixes the URI, and turns an unreachable remote cluster into an `under-store` error. It does the same if home
+ * refuses the site's token, so that cached files stay usable and no caller's own token is blamed.
  */
 function named(error: HeadpondError, uri: string, site: string | undefined): HeadpondError {
   const { code, message, retryable, outcome, details } = error;

@@ -1,7 +1,7 @@
 /**
  * Runs reads of file contents through one address, behind which any worker may answer. It supplies the read tickets and
  * retries on new connections. A liveness probe could reach another worker than the read, so a quiet read is simply
- * resumed; the remote cluster goes on fetching the block meanwhile.
+ * resumed; the remote cluster keeps fetching the block meanwhile.
  */
 
 import { backoffMs } from "../../base/backoff.ts";

@@ -34,7 +34,7 @@ type Dependencies = Pick<PassThroughFileDependencies, "directory" | "logger"> & 
   readonly cached: (id: FileVersionId) => CachedFile | undefined;
   /** Like `cached`, but throws if the id names other content. */
   readonly known: (descriptor: FileDescriptor) => CachedFile | undefined;
-  /** The cached file has space for a block that is in pass-through memory, or on its way there. */
+  /** The cached file has space for a block that is in pass-through memory, or being fetched into it. */
   readonly onStorable: (file: CachedFile, block: BlockIndex) => void;
 };
 

@@ -129,7 +129,7 @@ export class FileHandles {
       isSmall: file.isSmall,
       mayCreate: () => this.#blocks.present.count === 0,
       onChange: (change) => {
-        // Running fills would go on writing to the former file.
+        // Running fills would keep writing to the former file.
         if (change === "replaced" && !this.#blocks.isComplete)
           file.noteLost(new Error("another program replaced the file"));
         else file.noteTouched();

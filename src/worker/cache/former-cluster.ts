@@ -59,11 +59,11 @@ export async function bindDirectories(directories: readonly CacheDirectory[], cl
     const { clusterId: former, formerClusterIds = [] } = identity;
     const formers = former === undefined ? {} : { formerClusterIds: [...new Set([...formerClusterIds, former])] };
     try {
-      // What has gone might be back after a crash.
+      // Removed files might otherwise reappear after a crash.
       if (former !== undefined) await directory.syncNames();
       await directory.setIdentity({ ...identity, clusterId, ...formers });
     } catch (error) {
-      // The next attempt goes on without a disk that has failed.
+      // The next attempt continues without a disk that has failed.
       throw directory.writeFailed(error);
     }
   }

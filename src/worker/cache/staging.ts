@@ -76,7 +76,7 @@ export class Staging {
     };
   }
 
-  /** Of all staged files. */
+  /** The block size of all staged files. */
   get blockSizeBytes(): number {
     return this.#deps.limits.blockSizeBytesMax;
   }

@@ -138,7 +138,7 @@ export class WrittenFile {
     return this.#count;
   }
 
-  /** It takes no more bytes. */
+  /** It accepts no more bytes. */
   get isOver(): boolean {
     return this.#isAbandoned || this.#isEnded;
   }

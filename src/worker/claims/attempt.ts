@@ -6,7 +6,7 @@
 export const attemptLimits = {
   /** Interval between checks of an attempt. */
   checkMs: 100,
-  /** So long without a byte, and the next neighbour is asked. */
+  /** After this long without a byte, the next neighbour is asked. */
   stallMs: 1000,
   /** The same for the claimant, which may be waiting for the origin or may have restarted. It is asked again. */
   claimantStallMs: 5000,

@@ -1,7 +1,7 @@
 /**
- * Observes loads that this worker takes no part in. It may own blocks of such a file for other readers, so it asks the
- * file's coordinator before it reads one from the under store. No byte is then read once for the load and once for
- * readers.
+ * Observes loads that this worker does not participate in. It may own blocks of such a file for other readers, so it
+ * asks the file's coordinator before it reads one from the under store. No byte is then read once for the load and once
+ * for readers.
  */
 
 import type { Clock, Timer } from "../../io/clock.ts";

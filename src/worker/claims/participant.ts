@@ -17,7 +17,7 @@ export type Progress = {
 
 export type Participant = Progress & {
   readonly worker: WorkerId;
-  /** Where it stands among the others. */
+  /** Its sort key among the participants. */
   readonly rank: string;
   readonly have: BlockBitmap;
   /** Its claims that it does not hold yet, and since when they are its own. */

@@ -23,7 +23,7 @@ export type ClaimReport = Schedule & {
   readonly sequence: number;
   /** By the worker's clock: a saturated link may delay a report by more than a slow worker's lag. */
   readonly madeMs: number;
-  /** What it holds, checked. */
+  /** The blocks that it has, verified. */
   readonly have: BlockBitmap;
   /** Blocks that it is reading from the origin, or may start to read because it believes that they are its claims. */
   readonly reading: readonly number[];
@@ -37,20 +37,20 @@ export type ClaimReport = Schedule & {
   readonly wanted: readonly number[];
   /** Blocks that another region waits for. They are claimed regardless of the window, to avoid a deadlock. */
   readonly wantedElsewhere: readonly number[];
-  /** It has everything, and reports no more: what it holds stays there. */
+  /** The worker has every block and stops reporting. Its blocks stay available. */
   readonly done: boolean;
-  /** It takes no part in the load, and only asks for the claimants of blocks that its readers want. */
+  /** The worker does not participate in the load, and only queries the claimants of blocks that its readers want. */
   readonly asks: boolean;
-  /** It loads the file no more. */
+  /** The worker has stopped loading the file. */
   readonly leaves: boolean;
-  /** It knows of an older table, in which these took part. */
+  /** The worker knows an earlier table, which had these participants. */
   readonly succeeds: boolean;
   readonly peers: readonly WorkerId[];
 };
 
 /** The changes since the version that the requester knew. */
 export type ClaimUpdate = {
-  /** Of everything. */
+  /** The version of the whole table. */
   readonly version: number;
   /** Version of the claims alone, which the requester sends next time. */
   readonly claimsVersion: number;

@@ -12,9 +12,9 @@ import { placeOf, type RingPlan } from "./route.ts";
 export type LagLimits = {
   /** A worker that lags its upstream neighbour by this much is set apart. */
   readonly lagMs: number;
-  /** It must be at least so many blocks behind as well: small files have no time to measure. */
+  /** It must also lag by at least this many blocks, because small files leave no time to measure. */
   readonly lagBlocks: number;
-  /** How long after it stood apart for the first time it may come back; doubles each time. */
+  /** How long a worker stays out of the ring the first time. Doubles each time. */
   readonly apartMs: number;
 };
 
@@ -217,7 +217,10 @@ export function ringOf(participants: Iterable<Participant>): RingPlan {
 
 /** In a longer ring the last workers would get blocks noticeably later, so it is split into parallel rows. */
 const ringLengthMax = 128;
-/** A feeder gives so many copies of each block; with as many claims as there are at once, that is all of its uplink. */
+/**
+ * Each feeder sends one copy of a block per ring. With the usual number of concurrent claims, this many fill its
+ * uplink.
+ */
 const ringsMax = 8;
 
 export function ringsFor(workers: number): number {

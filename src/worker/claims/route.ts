@@ -24,7 +24,7 @@ export type RingPlan = {
   readonly tail?: readonly WorkerId[] | undefined;
 };
 
-/** Up to so many neighbours are named; the claimant is always the last one. */
+/** Maximum number of sources for a block. The claimant is always the last one. */
 const sourcesMax = 4;
 
 /**
@@ -66,7 +66,7 @@ export function isFeeding(plan: RingPlan, worker: WorkerId): boolean {
 
 const places = new WeakMap<RingPlan["ring"], ReadonlyMap<WorkerId, number>>();
 
-/** -1: outside of the rings. A ring never changes, so its places are kept. */
+/** A worker's position; -1 outside the rings. A ring never changes, so its positions are cached. */
 export function placeOf({ ring }: RingPlan, worker: WorkerId): number {
   const known = getOrCreate(places, ring, () => new Map(ring.map((member, at) => [member, at])));
   return known.get(worker) ?? -1;

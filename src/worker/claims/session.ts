@@ -20,7 +20,7 @@ import { type ClaimReply, type ClaimRequest, listedMax, updateOf } from "./wire.
 export type ClaimSessionLimits = {
   /** How long a coordinator may hold a report while it has no update. */
   readonly pollMs: number;
-  /** Before a coordinator that failed, or the next one, is asked again. */
+  /** Delay before a failed coordinator, or the next one, is asked again. */
   readonly retryMs: number;
   /** How long to wait for a lost block to be reassigned before retrying. */
   readonly lostWaitMs: number;
@@ -28,7 +28,7 @@ export type ClaimSessionLimits = {
   readonly placeWaitMs: number;
   /** How long the holdings of non-participants are cached. */
   readonly outsideMs: number;
-  /** How long the coordinator is told that the load is over. */
+  /** How long the worker tries to report the end of its load to the coordinator. */
   readonly finalReportMs: number;
   /** After this long without a usable response from a live coordinator, the file is loaded without claims. */
   readonly giveUpMs: number;
@@ -55,7 +55,7 @@ export type SessionUser = {
 };
 
 export type ClaimSessionDependencies = Partial<SessionUser> & {
-  /** Another one for each session. */
+  /** Unique per session. */
   readonly name: string;
   readonly file: Pick<CachedFile, "id" | "blockCount" | "has" | "bitmap" | "isFull">;
   readonly members: Members;
@@ -73,7 +73,7 @@ export type ClaimSessionDependencies = Partial<SessionUser> & {
   readonly liveness: Liveness;
   /** A query-only session, which ends as soon as the file is not being loaded. */
   readonly asks?: boolean;
-  /** Workers that hold some of the file, and what. */
+  /** Workers that cache part of the file, with their blocks. */
   readonly holders: () => Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
 };
 
@@ -87,7 +87,9 @@ export class ClaimSession {
   readonly #wantedElsewhere = new Set<BlockIndex>();
   readonly #failed = new Set<BlockIndex>();
   #version = 0;
-  /** The coordinator that was asked last, and how many there were: what an earlier one says does not count any more. */
+  /**
+   * The coordinator that was asked last, and the number of coordinators so far. Responses of earlier ones are ignored.
+   */
   #coordinator: WorkerId | undefined;
   #coordinators = 0;
   /** The coordinator whose table is known. */
@@ -122,7 +124,7 @@ export class ClaimSession {
     this.#running = Promise.all([this.#run(), this.relay.follow(this.#closing.signal)]);
   }
 
-  /** It is over, or was given up: blocks come from their owners. */
+  /** The session has ended or was abandoned, so blocks come from their owners. */
   get isClosed(): boolean {
     return this.#closing.signal.aborted;
   }
@@ -157,7 +159,7 @@ export class ClaimSession {
     const wanted = isElsewhere ? this.#wantedElsewhere : this.#wanted;
     wanted.add(block);
     try {
-      // Once: every report says what is wanted.
+      // Once is enough, because every report lists the wanted blocks.
       this.reportNow();
       for (;;) {
         await this.changed(signal);
@@ -234,7 +236,7 @@ export class ClaimSession {
     this.#extra.add(work);
   }
 
-  /** Says that everything is here, or that it comes no more by claims. */
+  /** Reports that the file is complete, or is no longer loaded by claims. */
   async close(): Promise<void> {
     const { clock, limits } = this.#deps;
     if (this.#deps.asks === true) this.#closing.abort(new HeadpondError("cancelled", "nobody asks any more"));
@@ -339,7 +341,7 @@ export class ClaimSession {
     const { file, members, inFlight } = this.#deps;
     const inFlightNow = inFlight();
     const reading = new Set(inFlightNow.filter(({ fromOrigin }) => fromOrigin).map(({ block }) => block));
-    // What is ours may be read at any moment from now on.
+    // This worker may start reading its claimed blocks at any moment from now on.
     if (!this.#leaving) for (const block of this.#own()) reading.add(block);
     for (const block of this.#failed) reading.delete(block);
     const lost = [...this.#lost, ...[...this.#failed].map((block) => [block, members.self] as const)];
@@ -355,7 +357,7 @@ export class ClaimSession {
       madeMs: this.#deps.clock.monotonicMs(),
       have: Buffer.from(file.bitmap()).toString("base64"),
       reading: [...reading].slice(0, listedMax),
-      // An answer of the coordinator that is asked now has not come yet: it may be another one than before.
+      // The current coordinator has not responded yet, and may differ from the previous one.
       ...(this.#told === this.#coordinators ? {} : { peers: [...this.view.participants] }),
       arriving: inFlightNow
         .filter(({ bytes }) => bytes > 0)

@@ -30,14 +30,17 @@ export type ClaimLimits = LagLimits &
     readonly claimsPerWorkerMax: number;
     /** A worker that is silent for this long, beyond the current report delay, leaves the ring and gets no claims. */
     readonly quietMs: number;
-    /** After so long it is gone; after `excusedMs` if its system accepts connections. */
+    /** Silence after which a worker counts as gone. `excusedMs` applies instead if its kernel accepts connections. */
     readonly silentMs: number;
     readonly excusedMs: number;
-    /** A claim that was taken from a worker which does not answer waits so long. */
+    /** How long a claim that was taken from an unresponsive worker waits. */
     readonly handoverMs: number;
-    /** A new table claims nothing for so long, or until all that are expected take part: the workers of a load begin at about the same time. */
+    /**
+     * A new table claims nothing for this long, or until all expected workers have joined. The workers of a load start
+     * at about the same time.
+     */
     readonly settleMs: number;
-    /** The same when workers have just come or gone. */
+    /** The same when the worker list has just changed. */
     readonly unsettledMs: number;
     /** The same after a coordinator failover: all earlier participants must report what they have and are reading. */
     readonly succeedMs: number;
@@ -123,7 +126,7 @@ export class ClaimTable {
   #pacer: Participant | undefined;
   /** The queue position of the participant that is nearest to this file's turn. */
   #queue: Participant["queue"] = { before: Number.POSITIVE_INFINITY, after: 0 };
-  /** Took part in the table before this one, and have not reported yet; undefined: there was none. */
+  /** Participants of the previous table that have not reported yet; undefined if there was no such table. */
   #awaited: Set<WorkerId> | undefined;
   #scannedMs: number;
   readonly #lateness = new ClaimLateness();
@@ -133,7 +136,7 @@ export class ClaimTable {
     readonly blockSizeBytes: number;
     readonly limits: ClaimLimits;
     readonly nowMs: number;
-    /** Workers that may take part. */
+    /** Number of workers that may participate. */
     readonly expected: number;
     /** The worker list just changed: the file may have had another coordinator, whose participants may report late. */
     readonly isUnsettled?: boolean;
@@ -166,7 +169,7 @@ export class ClaimTable {
     return this.#planVersion;
   }
 
-  /** Claimed blocks that are not there yet. */
+  /** Number of claimed blocks that have not arrived yet. */
   get claimedCount(): number {
     return this.#claimed;
   }
@@ -251,7 +254,7 @@ export class ClaimTable {
     }
   }
 
-  /** The worker is gone: its claims are free, its neighbours are joined. */
+  /** Removes a dead worker: frees its claims and links its neighbours. */
   drop(worker: WorkerId): void {
     this.#awaited?.delete(worker);
     if (this.#waits.forget(worker)) this.#version++;
@@ -441,7 +444,7 @@ export class ClaimTable {
         if (isMissing) this.#setClaimant(block, participant.worker);
         else if (claimant === participant.worker) this.#waits.delete(block);
       } else {
-        // Damaged or freed: it must come again.
+        // The block was damaged or freed, and must be fetched again.
         participant.have.delete(block);
         if (this.#claimants[block] !== participant.worker) continue;
         const holder = this.#holder(block);
@@ -584,7 +587,7 @@ export class ClaimTable {
     const isStuck = slow.progressMs - (slow.marks.at(-1)?.atMs ?? 0) > stuckMs + 3 * this.#lateness.at(nowMs);
     let run: { readonly to: Participant; readonly first: number; end: number } | undefined;
     for (const [block, sinceMs] of slow.claims) {
-      // What is young or soon there ends sooner by itself.
+      // A transfer that has just started or is nearly done finishes sooner if it is left alone.
       const bytes = slow.arriving.get(block) ?? 0;
       const ageMs = nowMs - sinceMs;
       const leftMs = bytes === 0 ? Number.POSITIVE_INFINITY : (ageMs * (this.#blockSizeBytes - bytes)) / bytes;

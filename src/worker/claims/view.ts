@@ -27,7 +27,7 @@ export class ClaimView {
     this.self = self;
   }
 
-  /** Claims known of `table`, to be told the later ones. */
+  /** Number of known claims of `table`, so that the coordinator sends only later ones. */
   sinceOf(table: string): number {
     return this.#table === table ? this.#claimsVersion : 0;
   }

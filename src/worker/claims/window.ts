@@ -81,7 +81,7 @@ export class ClaimWindow {
     const most = workers * readsPerWorkerMax;
     const covering = Math.min(most, Math.ceil((this.#steadyRate * coveredMs) / runBlocksMax));
     this.#concurrency.setBounds(Math.max(least, covering), most);
-    // Claims that were added before the backlog showed are given up again, as far as they shorten the runs.
+    // Claims that were added before the backlog showed are removed again, as far as they shorten the runs.
     const fullRuns = Math.max(least, Math.floor((this.#steadyRate * runMs) / runBlocksMax));
     if (isOriginAhead && this.#concurrency.atOnce > fullRuns) this.#concurrency.set(fullRuns, this.#received.progress);
     const worthTrying = isOriginAhead ? 0 : missing;

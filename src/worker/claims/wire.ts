@@ -83,7 +83,7 @@ export const ClaimReply = Type.Object({
   /** Those of them that joined late and feed each other, in this order. */
   tail: Type.Optional(Type.Array(WorkerIdSchema)),
   pacer: Type.Optional(Type.Object({ worker: WorkerIdSchema, ...windowSize })),
-  /** So many blocks that follow each other and have one claimant come one after the other; absent: each by itself. */
+  /** Number of consecutive blocks with one claimant that are fetched as a run. Absent: each is fetched alone. */
   run: Type.Optional(Type.Integer({ minimum: 1 })),
   /** With several rings: the workers that were expected have joined, although there may be no claim yet. */
   settled: Type.Optional(Type.Boolean()),

@@ -61,7 +61,7 @@ type Account = {
   /** The part of `left` that running reads have reserved. */
   reserved: number;
   readonly reads: Map<object, Read>;
-  /** The masters have not been told yet that it is no longer needed. */
+  /** The allowance is no longer needed, and the masters have not been notified yet. */
   isGivenBack: boolean;
   /** Moved since the close of the report that the masters' figures are based on. */
   movedSince: number;

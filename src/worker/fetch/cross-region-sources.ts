@@ -26,12 +26,12 @@ export type OutsideFile = Pick<CachedFile, "id" | "blockCount" | "blockLength"> 
 export type OutsideSourcesDependencies = {
   readonly members: Members;
   readonly prices: { readonly current: Prices };
-  /** Where the under store of a mount is. */
+  /** The location of a mount's under store. */
   readonly placeOf: (mountId: MountId) => PriceLocation;
-  /** Whether there is one. */
+  /** Whether a mount has an under store. */
   readonly hasStore: (mountId: MountId) => boolean;
   readonly loading: Pick<LoadingDomains, "of">;
-  /** Workers of other domains that hold some of a file, and what. */
+  /** Workers of other domains that cache part of a file, with their blocks. */
   readonly heldElsewhere: (file: OutsideFile) => Promise<ReadonlyMap<WorkerId, BlockBitmap>>;
 };
 
@@ -111,7 +111,7 @@ export class CrossRegionSources {
     return this.isCheap(file, reader) ? reader : to;
   }
 
-  /** Whether the file comes from that domain for no more than from its under store, which costs something. */
+  /** Whether the file costs no more from that domain than from its under store, which is not free. */
   isCheap(file: OutsideFile, from: PriceLocation): boolean {
     const { members, prices, placeOf } = this.#deps;
     const { current } = prices;
@@ -127,7 +127,7 @@ export class CrossRegionSources {
       if (domain === undefined || !blocks.has(block)) continue;
       byDomain.set(domain, [...(byDomain.get(domain) ?? []), worker]);
     }
-    // Each gives some of the blocks.
+    // Spreads the blocks over the domain's holders.
     for (const workers of byDomain.values()) workers.sort((a, b) => hashText(a, block) - hashText(b, block));
     return byDomain;
   }

@@ -34,10 +34,10 @@ export const outsideFetchLimits = {
   askAgainMidwayMs: 20_000,
   /** Total time without a byte from a live region. */
   timeoutMs: 120_000,
-  /** A load tries all sources again after `roundMs`, until no byte has come for so long. */
+  /** A load tries all sources again after `roundMs`, until no byte has come for this long. */
   loadTimeoutMs: 30_000,
   roundMs: 1000,
-  /** Workers that are tried in one region: each that is silent takes some seconds. */
+  /** Maximum workers tried per region, because each silent one costs some seconds. */
   workersMax: 2,
   /** Time needed to measure a block's throughput. A block that takes at most `blockMs` in total is never slow. */
   measureMs: 3000,
@@ -72,7 +72,7 @@ export type EntryPlanDependencies = {
   readonly signal: AbortSignal;
 };
 
-/** What the steps of one plan share. Its `signal` also fires when the caller aborts or the region is cut off. */
+/** State shared by the steps of one plan. Its `signal` also fires when the caller aborts or the region is cut off. */
 type Entry = EntryPlanDependencies & { readonly run: PendingRun; readonly fill: PlannedFill };
 
 /** Throws the reason of `abort`, or the under store's error with whatever else is unreachable. */
@@ -166,7 +166,7 @@ async function* fromEach(entry: Entry, sources: readonly OutsideSource[]): Plan<
   return originFailure ?? new HeadpondError("unavailable", `block ${block} of ${file.id} is waited for elsewhere`);
 }
 
-/** What the under store says of the content, no other region would say otherwise. */
+/** The under store's verdict on a content is final, because every other region would get the same. */
 function isFinal(error: HeadpondError): boolean {
   return error.details?.["gone"] === true || !error.retryable;
 }

@@ -87,7 +87,7 @@ export type FetcherDependencies = FillDependencies &
     readonly hasNoUnderStore: (file: CachedFile) => boolean;
     readonly limits: FetcherLimits;
     readonly events: {
-      /** A small file came together with others. */
+      /** Called for a small file that arrived in a group. */
       readonly onGrouped: GroupFetchDependencies["onBlock"];
       /** The under store no longer has the content. Called once per version. */
       readonly onStale: (file: CachedFile) => void;
@@ -118,7 +118,7 @@ export class Fetcher {
   readonly #groups: GroupFetch;
   /** By version, because a pass-through file is forgotten between its readers. */
   readonly #originOnly = new BoundedMap<FileVersionId, true>({ entriesMax: originOnlyFilesMax });
-  /** Until when a content is taken to be gone from its store. */
+  /** Until when a content counts as missing from its store. */
   readonly #staleUntilMs = new WeakMap<CachedFile, number>();
 
   constructor(dependencies: FetcherDependencies) {
@@ -196,7 +196,7 @@ export class Fetcher {
     return [...this.#fills.values()].some((fill) => fill.readsOrigin && fill.phase === "filling");
   }
 
-  /** Bytes of blocks that are on their way in and not held yet, by file version. */
+  /** Bytes of blocks that are arriving and not cached yet, by file version. */
   arrivingBytes(): ReadonlyMap<FileVersionId, number> {
     const bytes = new Map<FileVersionId, number>();
     for (const { file, block, filledBytes } of this.#fills.values()) {
@@ -205,7 +205,7 @@ export class Fetcher {
     return bytes;
   }
 
-  /** The block on its way in, or just stored and still in memory. */
+  /** The fill of a block that is arriving, or was just stored and is still in memory. */
   current(file: CachedFile, block: BlockIndex): Fill | undefined {
     const running = this.#fills.get(warmKey(file, block));
     const fill = running?.file === file ? running : this.#deps.buffers.warm(file, block);
@@ -229,7 +229,7 @@ export class Fetcher {
     return this.startRun(file, [block], options)[0] as Fill;
   }
 
-  /** The same for ascending blocks. Those that are consecutive, not under way and from one source form a run. */
+  /** The same for ascending blocks. Those that are consecutive, not in flight and from one source form a run. */
   startRun(file: CachedFile, blocks: readonly BlockIndex[], options: FetchOptions): readonly Fill[] {
     const begun: FillResources[] = [];
     const fills = blocks.map((block) => {
@@ -258,8 +258,8 @@ export class Fetcher {
   }
 
   /**
-   * Checked bytes of one block from `offset` on, all of `target`: out of memory, off the disk, or after a fetch. Throws what the
-   * fetch threw, or the signal's reason.
+   * Fills `target` with verified bytes of one block from `offset` on: from memory, from disk, or after a fetch. Throws
+   * the fetch's error, or the signal's reason.
    */
   async readPiece(
     file: CachedFile,
@@ -274,7 +274,7 @@ export class Fetcher {
       if (file.has(block) && file.isChecked(block)) {
         const count = await file.readAt(target, block * file.descriptor.blockSizeBytes + offset);
         if (count === target.length) return;
-        // The disk did not give what it was given: the block comes from elsewhere.
+        // The disk returned other bytes than were written, so fetch the block again.
         if (file.isChecked(block)) file.drop(block);
         continue;
       }
@@ -292,13 +292,13 @@ export class Fetcher {
     return this.current(file, block)?.isReadable ?? false;
   }
 
-  /** The bytes of a block are not to be trusted: gone from disk and memory. */
+  /** Removes an untrusted block from disk and memory. */
   discard(file: CachedFile, block: BlockIndex): void {
     this.#deps.buffers.forget(file, block);
     file.drop(block);
   }
 
-  /** The session by which the file's blocks come, if they come by claims. */
+  /** The claim session that loads the file, if there is one. */
   loadOf(file: CachedFile): ClaimSession | undefined {
     return this.#planner.loadOf(file);
   }
@@ -312,7 +312,9 @@ export class Fetcher {
     return true;
   }
 
-  /** How far the blocks of a file are that are on their way in, or to the disk, and which of them come from the under store. */
+  /**
+   * The progress of a file's blocks that are being received or written, and whether each comes from the under store.
+   */
   inFlight(file: CachedFile): { readonly block: BlockIndex; readonly bytes: number; readonly fromOrigin: boolean }[] {
     const fills = [...this.#fills.values()].filter(
       (fill) => fill.file === file && (fill.phase === "filling" || fill.phase === "verified"),
@@ -322,12 +324,12 @@ export class Fetcher {
     });
   }
 
-  /** From now on this file comes only from its under store: peers gave bytes that fail the file's digest. */
+  /** Fetches this file only from its under store from now on, because bytes from peers have failed its digest. */
   distrustPeers(file: CachedFile): void {
     this.#originOnly.set(file.id, true);
   }
 
-  /** The file is right now, or gone: peers are trusted again. */
+  /** Trusts peers for this file again, after it was repaired or removed. */
   forgetFile(file: CachedFile): void {
     this.#originOnly.delete(file.id);
   }
@@ -424,7 +426,7 @@ export class Fetcher {
     this.#ends.delete(fill);
   }
 
-  /** Many blocks of it may have been on their way. */
+  /** Many of its blocks may have been in flight. */
   #noteStale(file: CachedFile): void {
     const { clock, limits, events } = this.#deps;
     const isFirst = !this.#staleUntilMs.has(file);

@@ -56,19 +56,19 @@ const block = 0 as BlockIndex;
 export class GroupFetch {
   readonly #deps: GroupFetchDependencies;
   readonly #inFlight = new Map<CachedFile, Promise<void>>();
-  /** Those of them that come from other egress domains. */
+  /** The files in flight that come from other egress domains. */
   readonly #fromElsewhere = new Set<CachedFile>();
 
   constructor(dependencies: GroupFetchDependencies) {
     this.#deps = dependencies;
   }
 
-  /** Settles when the file is here, or will not come this way; undefined: it is in no group. Never rejects. */
+  /** Settles when the file has arrived, or its group has failed; undefined if it is in no group. Never rejects. */
   inFlight(file: CachedFile): Promise<void> | undefined {
     return this.#inFlight.has(file) ? this.#settled([file]) : undefined;
   }
 
-  /** As many of the files as come this way are in the cache, durable, when it resolves. Never rejects. */
+  /** Resolves when the files that a group can fetch are cached and durable. Never rejects. */
   async fetch(files: readonly CachedFile[]): Promise<void> {
     const { members } = this.#deps;
     const own: CachedFile[] = [];
@@ -92,7 +92,7 @@ export class GroupFetch {
     await this.#settled(ours, isElsewhere);
   }
 
-  /** The first worker of the file's order that lives, as far as is known. */
+  /** The first worker in the file's rendezvous order that is not known to be dead. */
   #owner(file: CachedFile): WorkerId {
     const { members } = this.#deps;
     const order = members.order(file.id, block);
@@ -238,14 +238,14 @@ export class GroupFetch {
     );
   }
 
-  /** The files are about to come. Resolves when they may, with what to call when the read is over. */
+  /** Waits until the transfer of the files is allowed. Returns the function to call when the read has ended. */
   #beginCount(files: readonly CachedFile[], from: PriceLocation, store: boolean): Promise<() => void> {
     const [{ descriptor: file }] = files as readonly [CachedFile];
     const bytes = files.reduce((sum, { descriptor }) => sum + descriptor.sizeBytes, 0);
     return this.#deps.egress.begin({ file, from, store, bytes, read: files });
   }
 
-  /** Where there are no packs each is stored by itself. Those that the disk does not take are not there afterwards. */
+  /** Stores the files, each separately if there are no packs. Files that the disk refuses stay missing. */
   async #keep(found: readonly SmallContent<CachedFile>[], source: "origin" | "peer" | "region"): Promise<void> {
     if (found.length === 0) return;
     const stored = new Set(await commitTogether(found));

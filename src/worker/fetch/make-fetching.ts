@@ -15,7 +15,7 @@ import type { PeeringParts } from "./make-peering.ts";
 
 export type FetchingParts = ReturnType<typeof makeFetching>;
 
-/** What the fetcher needs of the folders above it. */
+/** The fetcher's dependencies from higher layers. */
 type Users = Pick<FetcherDependencies, "claims" | "crcs"> & {
   /** An attempt at the under store has failed. */
   readonly onFailure: (id: FileVersionId, error: HeadpondError) => void;

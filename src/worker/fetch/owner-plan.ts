@@ -166,7 +166,7 @@ async function* fromSuccessor(worker: WorkerId, { clock, signal }: OwnerPlanDepe
   for (const endMs = clock.monotonicMs() + takeOverMs; clock.monotonicMs() < endMs; ) {
     const failure = yield { kind: "peer", worker, isUpstream: true };
     if (failure === undefined) return true;
-    // It has not yet learnt that it takes over, or is about to begin.
+    // It has not learnt yet that it takes over, or is about to start.
     if (!isHeadpondError(failure, "already-exists", "not-found")) return false;
     await clock.sleep(100, signal);
   }

@@ -56,7 +56,10 @@ export type PeerLimits = {
   readonly probeTimeoutMs: number;
   /** Silence after which a live peer counts as unable to send a cached block: its disk may hang. */
   readonly heldQuietMs: number;
-  /** One block in all, from its first byte on. Before that the peer may wait for an under store, and is waited for as long as it lives. */
+  /**
+   * Timeout for one block from its first byte on. Before that the peer may be waiting for an under store, and is
+   * awaited while it is alive.
+   */
   readonly blockTimeoutMs: number;
 };
 
@@ -76,7 +79,7 @@ const busyMs = 30;
 const probesMax = 4;
 /** Failed probes after which a worker of another region counts as dead; within the region one suffices. */
 const probesMissedMax = 3;
-/** A connection to another region may take so many times as long as one inside. */
+/** Timeouts for connections to another region are longer by this factor. */
 const crossRegionTimeoutFactor = 2;
 /** Silence after which a coordinator is probed. */
 const claimAnswerMs = 1000;
@@ -95,7 +98,7 @@ export type PeerBlockRequest = Omit<PeerSource, "kind"> & {
   readonly together?: readonly string[];
   /** Set if the requester accepts the block encoded: the base files that it offers. */
   readonly bases?: readonly FileVersionId[] | undefined;
-  /** Told of the bytes that come, too. */
+  /** Also receives the number of arriving bytes. */
   readonly onBytes?: (bytes: number) => void;
   /** The requester aborts a silent attempt itself. */
   readonly isWatched?: boolean;
@@ -109,7 +112,7 @@ export type BlockResponse = {
   readonly checksums: ReceiveOrder["checksums"];
   /** Fires when the peer is dead or too slow. */
   readonly signal: AbortSignal;
-  /** Must be told of the bytes that arrive. */
+  /** Must be called with the number of arriving bytes. */
   readonly onBytes: (bytes: number) => void;
 };
 
@@ -118,11 +121,11 @@ export type GroupRequest = {
   readonly address: string;
   readonly worker: WorkerId;
   readonly files: readonly CachedFile[];
-  /** Only those that it holds. */
+  /** Only files that the peer already caches. */
   readonly heldOnly: boolean;
   /** Set if the requester is in another region: the regions that wait for the files. */
   readonly waiting?: readonly string[];
-  /** Told of what comes, also when the rest does not. */
+  /** Receives the number of arriving bytes, even if the response is incomplete. */
   readonly onBytes?: (bytes: number) => void;
 };
 
@@ -159,9 +162,9 @@ export class PeerClient {
   }
 
   /**
-   * Requests consecutive blocks, from the first missing byte on, and lets `take` read the response for as long as the
-   * peer lives. Throws `unavailable` or `timeout` when the peer is dead or silent, else what the peer answered, with its
-   * list's version in `details.workersVersion`.
+   * Requests consecutive blocks, from the first missing byte on, and lets `take` read the response while the peer is
+   * alive. Throws `unavailable` or `timeout` when the peer is dead or silent, else the peer's error, with its list's
+   * version in `details.workersVersion`.
    */
   async readBlocks(
     request: PeerBlockRequest,
@@ -219,7 +222,10 @@ export class PeerClient {
     }
   }
 
-  /** What it gives of the files; their checksums are its word. Throws what it answered, `unavailable`, `timeout` or `corrupt`. */
+  /**
+   * Returns the files that the peer sends, with the checksums that it claims. Throws the peer's error, `unavailable`,
+   * `timeout` or `corrupt`.
+   */
   async readGroup(request: GroupRequest, signal: AbortSignal): Promise<readonly SmallContent<CachedFile>[]> {
     const { address, files, heldOnly, waiting } = request;
     const query = new URLSearchParams({
@@ -265,7 +271,7 @@ export class PeerClient {
     return answers;
   }
 
-  /** Undefined: it cannot be asked, or knows nothing of the file. */
+  /** The blocks that a peer caches. Undefined if it is unreachable or does not know the file. */
   async holdings(address: string, file: Pick<CachedFile, "id" | "blockCount">): Promise<BlockBitmap | undefined> {
     try {
       const response = await this.#control.request({
@@ -281,7 +287,7 @@ export class PeerClient {
     }
   }
 
-  /** Reports to the coordinator of a load. Throws what it answered, `unavailable`, `timeout` or `corrupt`. */
+  /** Reports to the coordinator of a load. Throws its error, `unavailable`, `timeout` or `corrupt`. */
   async claim(address: string, file: CachedFile, asked: ClaimRequest, signal: AbortSignal): Promise<ClaimReply> {
     const response = await this.#control.request({
       method: "POST",
@@ -330,7 +336,7 @@ export class PeerClient {
     }
   }
 
-  /** How fast blocks come in there; undefined: no answer, or nothing was waited for. */
+  /** A peer's receive throughput; undefined if it does not respond, or has not been waiting for blocks. */
   async throughputOf(address: string): Promise<OwnThroughput | undefined> {
     try {
       const response = await this.#control.request(this.#alive(address));
@@ -354,7 +360,7 @@ export class PeerClient {
     const { quietMs } = this.#limits;
     let ended = false;
     let receivedMs = clock.monotonicMs();
-    // What has to come from another region in its place costs money.
+    // Be more patient if the alternative source is another region, which costs money.
     const probesMissedFirst = request.waiting === undefined ? probesMissedMax : 1;
     let probesMissed = probesMissedFirst;
     // Chunks arrive thousands of times a second, so the timer checks the last arrival instead of being reset.
@@ -392,7 +398,10 @@ export class PeerClient {
     return this.#probes.run(address, () => this.#probe(address));
   }
 
-  /** The same, and if it does not answer, whether its system takes a connection for it: what is refused is gone. */
+  /**
+   * Probes a peer. If it does not respond, also tests whether its kernel accepts a connection. A refusal means that it
+   * is gone.
+   */
   async probe(address: string): Promise<ProbeResult> {
     if (await this.isAlive(address)) return "answers";
     const { hostname, port } = new URL(`http://${address}`);

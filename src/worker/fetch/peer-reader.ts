@@ -38,7 +38,7 @@ export type PeerReaderDependencies = EgressDependencies & {
   readonly bandwidth: PeerBandwidth;
   readonly encodedReads: EncodedReads;
   readonly events: {
-    /** `domain`: the other region that it came from. */
+    /** `domain` is set if the block came from another region. */
     readonly onPeerBlock: (fill: Fill, worker: WorkerId, domain?: PriceLocation) => void;
     readonly onChecksumMismatch: (fill: Fill, worker: WorkerId) => void;
   };

@@ -40,7 +40,7 @@ export class Planner {
     return this.#deps.members.peers().length === 0;
   }
 
-  /** The session by which the file's blocks come, if they come by claims. */
+  /** The claim session that loads the file, if there is one. */
   loadOf(file: CachedFile): ClaimSession | undefined {
     const session = this.#deps.claims.of(file);
     return session?.isClosed === false && !this.#deps.isOriginOnly(file) ? session : undefined;
@@ -54,7 +54,7 @@ export class Planner {
 
   async *plan(run: PendingRun<RunBlock<OwnedFill>>): Plan {
     const { members, limits, signal } = this.#deps;
-    // A worker that has just started would take itself for the only one, and fetch what others hold.
+    // A worker that has just started would assume that it is alone, and fetch blocks that peers already cache.
     await members.waitForFirst(limits.firstListWaitMs);
     for (;;) {
       const session = this.loadOf(run.current.fill.file);

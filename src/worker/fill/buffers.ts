@@ -46,8 +46,8 @@ export class FillBuffers {
   readonly #awaited = new Set<Buffer>();
 
   /**
-   * `lentMax`: buffers that slow readers may hold on to, while fills go on with the others. `surgeMax`: buffers beyond `countMax`, whose
-   * memory goes back when it is idle.
+   * `lentMax`: buffers that slow readers may hold on to, while fills continue with the others. `surgeMax`: buffers
+   * beyond `countMax`, whose memory is released when it is idle.
    */
   constructor(options: {
     readonly bufferBytes: number;

@@ -12,7 +12,7 @@ import { type FillBuffers, smallCountMax } from "./buffers.ts";
 import type { Fill } from "./fill.ts";
 
 export type FillLimits = {
-  /** Runs read from one under store at once. */
+  /** Maximum concurrent runs per under store. */
   readonly originReadsMax: number;
   /** How many of them have permanent buffers; further reads use free or temporary ones. */
   readonly originReadsKept: number;
@@ -59,7 +59,7 @@ export function readsKept(limits: FillLimits): number {
   return ownReadsKept(limits) + Math.min(limits.peerReadsMax, limits.peerReadsKept);
 }
 
-/** Those of them that do not come from peers. */
+/** The reserved reads that do not come from peers. */
 function ownReadsKept({ originReadsMax, originReadsKept, diskReadsMax, diskReadsKept }: FillLimits): number {
   return Math.min(originReadsMax, originReadsKept) + Math.min(diskReadsMax, diskReadsKept);
 }
@@ -228,7 +228,7 @@ export class FillResources {
     }
   }
 
-  /** The block came from the disk, whole and right. */
+  /** The block was read from disk, complete and verified. */
   keep(checksum: Uint8Array): void {
     this.fill.setFilled(checksum);
     this.fill.setVerified(checksum);

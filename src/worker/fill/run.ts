@@ -99,7 +99,7 @@ export class Run {
     return (this.#blocks[this.#doneCount] ?? this.#last).fill;
   }
 
-  /** That of the most urgent block. */
+  /** The priority of the most urgent block. */
   get priority(): Priority {
     return this.#blocks.reduce((best, { fill }) => Math.min(best, fill.priority), this.#last.fill.priority);
   }

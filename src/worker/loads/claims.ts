@@ -98,7 +98,7 @@ export class Claims {
     return limits.isOn && !this.#closed && file.blockCount >= limits.blocksMin && members.peers().length > 0;
   }
 
-  /** Of a file that is loaded here. */
+  /** The session of a file that this worker loads. */
   of(file: CachedFile): ClaimSession | undefined {
     return this.#sessions.get(file);
   }

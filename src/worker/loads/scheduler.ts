@@ -58,7 +58,7 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
   readonly claims: {
     /** Whether the file is shared out by claims. */
     areFor(file: F): boolean;
-    /** The workers that may take part. */
+    /** Number of workers that may participate. */
     regionSize(): number;
     begin(file: F, user: SessionUser): ClaimSession;
     end(file: F): Promise<void>;
@@ -206,7 +206,7 @@ class MountQueue<F extends ScheduledFile> {
     let after = this.#entries.reduce((sum, { missing }) => sum + missing, 0);
     for (const entry of this.#entries) {
       // In a long ring, a file may be fully claimed before the worker knows any rate, so it always joins some ahead.
-      // Workers learn of claims almost at once, and would all join at once: most go by what they have received.
+      // Workers learn of claims almost at once, and would all join at once: most decide by what they have received.
       const isNear = before <= near || (isLong && (unstarted <= limits.joinAheadFiles || unclaimed <= near / 2));
       after -= entry.missing;
       entry.position = { before: Math.round(before), after: Math.max(0, Math.round(after)) };
@@ -322,7 +322,7 @@ class MountQueue<F extends ScheduledFile> {
       .map(({ file, running }) => (running > 0 ? this.#deps.fetcher.isOriginAhead(file) : undefined))
       .find((isAhead) => isAhead !== undefined);
     this.#window.adjust(view.participants.length, missing, isOriginAhead);
-    // Regular reports would be too late when there is room for another run.
+    // Regular reports would be too late when the window has space for another run.
     const { run } = this.#window.size;
     for (const entry of open) if (this.#capacityOf(entry) >= entry.reportedCapacity + run) entry.session?.reportNow();
   }

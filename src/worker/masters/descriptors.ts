@@ -35,7 +35,7 @@ export class Descriptors {
     this.#known.set(descriptor.id, descriptor);
   }
 
-  /** Version ids of another cluster mean nothing any more. */
+  /** Call when the cluster changes, because version ids are per cluster. */
   forgetAll(): void {
     this.#known.clear();
   }

@@ -26,7 +26,7 @@ export type EgressDependencies = {
 
 export type OriginReaderDependencies = EgressDependencies & {
   readonly origin: OriginDependencies;
-  /** Where the under store of a mount is. */
+  /** The location of a mount's under store. */
   readonly placeOf: (mountId: MountId) => PriceLocation;
   readonly events: { readonly onOriginBlock: (fill: Fill) => void };
 };

@@ -49,16 +49,16 @@ export class OriginShare {
   #pausedUntilMs = 0;
   #throttledMs: number | undefined;
   #wasHeldBack = false;
-  /** The leader thinks that reads are under way or wanted. */
+  /** The leader believes that this worker has or wants reads. */
   #isKnownToWant = false;
 
   constructor(options: {
     readonly mountId: MountId;
     readonly clock: Clock;
     readonly readsMax: number;
-    /** There is something to tell the leader. */
+    /** Called when there is an update for the leader. */
     readonly onUpdate: () => void;
-    /** A read was held back for so long. */
+    /** Called with the time for which a read was held back. */
     readonly onWaited?: (ms: number) => void;
     readonly onThrottled?: () => void;
   }) {

@@ -97,7 +97,7 @@ export class OriginShares {
     }
   }
 
-  /** Returns when the next one is due. */
+  /** Returns when the next step is due. */
   async #step(): Promise<number> {
     const { clock } = this.#deps;
     const nowMs = clock.monotonicMs();
@@ -150,5 +150,5 @@ export class OriginShares {
   }
 }
 
-/** Everything is looked at again so often. */
+/** All shares are checked at least this often. */
 const waitMaxMs = 5000;

@@ -61,7 +61,7 @@ export class StragglerReads {
     read.heldSinceMs = undefined;
   }
 
-  /** `isWhole`: it brought a whole block. */
+  /** `isWhole`: the read delivered a complete block. */
   end(read: TimedRead, isWhole: boolean, nowMs: number): void {
     this.#see(nowMs);
     this.#inFlight.delete(read);

@@ -20,7 +20,7 @@ import type { AccessState } from "./access-state.ts";
 
 /** Distinct pairs of token and host with connections to the masters. */
 const callersMax = 256;
-/** Calls under way for all callers, and likewise streams. */
+/** Maximum concurrent calls of all callers, and likewise streams. */
 const callsMax = 4096;
 
 export const relayLimits = {

@@ -34,7 +34,7 @@ export type IncomingObject = {
   readonly sha256?: string | undefined;
   readonly body: AsyncIterable<Uint8Array>;
   readonly sizeBytes?: number | undefined;
-  /** With it, a body of unknown length is cached too. */
+  /** If set, a body of unknown length is cached too. */
   readonly bodyFile?: BodyFile | undefined;
   readonly signal: AbortSignal;
 };

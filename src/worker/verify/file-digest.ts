@@ -179,7 +179,7 @@ export class FileDigests {
     task.wake();
   }
 
-  /** Resolves when the digest matched and the index says so. Fetches what is missing. Throws `corrupt`. */
+  /** Resolves when the digest has matched and the index records it. Fetches missing blocks. Throws `corrupt`. */
   async verify(file: CachedFile, signal?: AbortSignal): Promise<void> {
     if (!this.isPending(file)) return;
     this.throwIfRefused(file);

@@ -19,7 +19,7 @@ export class PassThroughDigest {
   value: string | undefined;
   /** Its owner has acted on the value. */
   isConcluded = false;
-  /** Of the blocks that were hashed. */
+  /** Checksums of the blocks that were hashed. */
   readonly checksums: string[] = [];
   readonly #fetcher: Pick<Fetcher, "current" | "start">;
   readonly #hash: StreamingDigest;

@@ -7,7 +7,7 @@
 
 import { baseName, type Path } from "../../../base/path.ts";
 
-/** What the keeper reads in `/proc`. The methods never reject. */
+/** Process information that the keeper reads from `/proc`. The methods never reject. */
 export type Processes = {
   /** Undefined if the thread has ended, or is not visible. */
   processOf(thread: number): Promise<number | undefined>;

@@ -18,7 +18,7 @@ export type Version = {
   readonly sha256?: string;
 };
 
-/** What a path held when a draft began, or was last published. `other` is a directory or a link. */
+/** The state of a path when a draft began, or was last published. `other` is a directory or a link. */
 export type Base = Version | "absent" | "other";
 
 /**

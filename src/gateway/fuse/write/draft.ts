@@ -27,7 +27,7 @@ import { Spool, type SpoolDirectory } from "./spool.ts";
 export type DraftRow = {
   /** Where its bytes are. `empty` needs no file. */
   readonly bytes: Opened | "spool" | "empty";
-  /** What its path held when it began, or was last published. Absent if a release before 0.6.0 has begun it. */
+  /** The state of its path when it began, or was last published. Absent if a release before 0.6.0 has begun it. */
   readonly base?: Base;
   /** It was opened with O_TRUNC since then, or written through such a handle, so nothing of `base` is meant to stay. */
   readonly replaces?: boolean;
@@ -35,7 +35,7 @@ export type DraftRow = {
   readonly keepsAccess?: boolean;
   /** The cache may share the spool's file, so the next change must copy it first. */
   readonly isLinked?: boolean;
-  /** It differs from what was published. */
+  /** It differs from the published content. */
   readonly isDirty: boolean;
   /** It was created here, and no attempt has been made to publish it. */
   readonly isNew: boolean;
@@ -43,7 +43,7 @@ export type DraftRow = {
   readonly isExclusive: boolean;
   /** A program has set its time since the last change. */
   readonly isTimeSet: boolean;
-  /** Those who have created or changed it since it was published. Their close publishes it (authors.ts). */
+  /** The processes that have created or changed it since it was published. Their close publishes it (authors.ts). */
   readonly authors: readonly string[];
   /** A change or a publish has failed. It is never published, unless it is truncated to nothing first. */
   readonly failure?: { readonly errno: Errno; readonly message: string } | undefined;
@@ -136,7 +136,7 @@ export class Draft {
     return { base, yields: isEmpty && (replaces || base === "absent") };
   }
 
-  /** Whether it stands for its path on this mount, whatever others write there. */
+  /** Whether this mount shows the draft at its path, regardless of what other writers publish there. */
   get takesPrecedence(): boolean {
     const { condition } = this;
     return typeof condition === "string" || (this.isPending && !condition.yields);
@@ -191,7 +191,9 @@ export class Draft {
     if (failure !== undefined) throw new FuseError(failure.errno, failure.message);
   }
 
-  /** Runs `task` after all earlier ones. If the call is given up before that, it rejects at once, and `task` never runs. */
+  /**
+   * Runs `task` after all earlier ones. If the call is aborted before that, it rejects at once, and `task` never runs.
+   */
   exclusively<T>(task: () => Promise<T>, call?: Pick<CallContext, "signal">): Promise<T> {
     if (call === undefined || this.#mutex.isIdle) return this.#mutex.run(task);
     const { signal } = call;
@@ -235,7 +237,7 @@ export class Draft {
     });
   }
 
-  /** For O_TRUNC. `baseNow` is asked if changes that are given up here have hidden those of other writers. */
+  /** For O_TRUNC. `baseNow` is asked if changes that are discarded here have hidden those of other writers. */
   replace(authors: readonly string[], baseNow: () => Promise<Base>, call: CallContext): Promise<void> {
     return this.exclusively(async () => {
       const isHidden = this.takesPrecedence && !this.#row.isExclusive;
@@ -269,7 +271,7 @@ export class Draft {
       for (let at = range.position; at < zeroedEnd; at += zeros.length)
         await spool.write(zeros.subarray(0, zeroedEnd - at), at);
     };
-    // A refused reservation leaves the bytes as they were, and programs go on without it.
+    // A refused reservation leaves the bytes as they were, and programs continue without it.
     return this.#change(call, allocate, { failsDraft: range.zeroes });
   }
 

@@ -232,7 +232,7 @@ export class FileChanges {
     return this.#parts.drafts.revalidate(draft, (path) => this.#baseAt(path, call));
   }
 
-  /** What an open would find. */
+  /** The version that an open would find at the path. */
   async #baseAt(path: Path, call: CallContext): Promise<Base> {
     try {
       return versionOf(await call.retrying(() => this.#parts.tree.open(path, call.signal)));
@@ -279,7 +279,7 @@ export class FileChanges {
     return { handle, backingId: undefined, ...(isWriter && { writes: directWrites ? "direct" : "cached" }) };
   }
 
-  /** An upload goes on if its caller is killed. */
+  /** An upload continues if its caller is killed. */
   #publish(draft: Draft, call: CallContext, handle?: number): Promise<void> {
     if (handle !== undefined) this.#parts.drafts.notePublish(handle);
     return untilAborted(this.#parts.drafts.publish(draft), call.signal);

@@ -1,7 +1,7 @@
 /**
  * The operations of a writable mount on names. Each changes the cluster first and the mount's nodes last, so a repeated
- * request whose node is gone has nothing left to do. A change goes on if its caller is killed. None waits for an upload
- * while the kernel holds its directory's lock (restarted-calls.ts). Pure.
+ * request whose node is gone has nothing left to do. A change continues if its caller is killed. None waits for an
+ * upload while the kernel holds its directory's lock (restarted-calls.ts). Pure.
  */
 
 import { isHeadpondError } from "../../../base/errors.ts";
@@ -149,7 +149,7 @@ export class NameChanges {
   async #rename(request: Request<"rename">, prepared: NamePreparation | undefined): Promise<void> {
     const { state, reads, drafts } = this.#parts;
     const draft = drafts.at(this.#pathsOf(request)[0]);
-    // Changes that were made while the call was under way need not be part of it.
+    // Changes that were made while the call was running need not be part of it.
     if (draft !== undefined && !takesNewName(draft) && prepared?.isPublished !== true) await drafts.publish(draft);
     const change = async (from: Path, to: Path): Promise<void> => {
       const moved = reads.nodes.find(reads.nodes.idOf(from) ?? 0)?.entry;

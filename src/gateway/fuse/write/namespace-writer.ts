@@ -56,7 +56,7 @@ export type Upload = {
 };
 
 export type Published = {
-  /** What the draft's next publish is conditional on. Undefined if this one has yielded to other content. */
+  /** The base of the draft's next conditional publish. Undefined if this one has yielded to other content. */
   readonly base: Base | undefined;
   /** Undefined if the file at the path is another writer's. */
   readonly entry: Entry | undefined;
@@ -143,7 +143,7 @@ export class NamespaceWriter {
     );
   }
 
-  /** What the masters have at the path. */
+  /** The masters' current version at the path. */
   async baseAt(relative: Path): Promise<Base> {
     return baseOf(await this.#stat(below(this.#parts.root, relative)).catch(unlessAbsent));
   }
@@ -243,7 +243,7 @@ export class NamespaceWriter {
     return early?.finish({ path, ...commitConditionOf(condition) }, attributes);
   }
 
-  /** A staged upload gives its turn to the next one while it waits for its commit. */
+  /** A staged upload releases its upload slot while it waits for its commit. */
   async #writeInTurn(path: Path, upload: Upload, hooks?: StagingHooks): Promise<Outcome> {
     const release = await this.#uploads.take({ store: this.#knownStoreOf(path)?.id });
     const turn = Promise.withResolvers<void>();

@@ -17,7 +17,7 @@ export type Preparation = {
   readonly ready: Promise<void>;
   /** The node of the draft that it uploads. */
   readonly draft?: number | undefined;
-  /** The call will not come back. */
+  /** The kernel will not restart the call. */
   abandon(): void;
 };
 
@@ -34,7 +34,7 @@ type NameRequest = Request<"rename" | "unlink" | "rmdir">;
 type Row = { readonly first: string; readonly second?: string; readonly draft: number | undefined };
 
 const restartLimits = {
-  /** Calls that are remembered after they have ended, or have not come back. */
+  /** Maximum remembered calls that have ended, or that the kernel has not restarted. */
   rowsMax: 1024,
   /** A finished preparation waits this long for its call, which may have failed in the kernel. */
   returnMs: 30_000,

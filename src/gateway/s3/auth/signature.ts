@@ -62,7 +62,7 @@ const signingKeysMax = 1000;
 /** Caches derived keys. Deriving one costs four times as much as a signature. */
 export class SigningKeys {
   readonly #keys = new BoundedMap<string, DerivedKey>({ entriesMax: signingKeysMax });
-  /** Spares building the name, for a scope that has itself come from a cache. */
+  /** Avoids building the name for a scope that is itself cached. */
   readonly #byScope = new WeakMap<SignatureScope, DerivedKey>();
 
   of(accessKeyId: string, secret: string, scope: SignatureScope): Uint8Array {
