@@ -46,7 +46,7 @@ export type WrittenObject = {
   readonly etag: string;
   readonly modifiedMs: number;
   readonly digest?: ContentDigest;
-  /** Of a staged object, for the commit. Its `etag` is not known before. */
+  /** The receipt of a staged object, for the commit. Its `etag` is not known before that. */
   readonly receipt?: string;
 };
 

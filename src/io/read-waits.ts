@@ -117,7 +117,7 @@ export class ReadWaits {
   readonly #observer: ReadObserver;
   /** Bounded by the servers' limits on connections and requests. */
   readonly #pending = new Map<PendingRead, CurrentWait | undefined>();
-  /** Of the reads that have ended, by gateway. */
+  /** Bytes sent by the reads that have ended, by gateway. */
   readonly #sentBytes = new Map<string, number>();
   #sampledMs = Number.NEGATIVE_INFINITY;
   #isSampling = false;

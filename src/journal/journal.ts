@@ -87,7 +87,7 @@ export type JournalMember = {
   readonly id: string;
   /** `host:port` for the journal's own traffic; empty if it has none. */
   readonly address: string;
-  /** For clients and workers; `undefined` while the peer stopped responding. */
+  /** The RPC address for clients and workers; `undefined` while the peer does not respond. */
   readonly rpc: string | undefined;
   readonly http: string | undefined;
   readonly voter: boolean;
@@ -198,7 +198,7 @@ export interface Journal<Result> {
   committed(fromIndex: number, signal: AbortSignal): AsyncIterable<Entry>;
   /** Checkpoints, oldest first. Their files may be removed when newer ones are made. */
   readonly checkpoints: readonly SavedCheckpoint[];
-  /** Saves the state so that the log behind it can be cut. */
+  /** Saves the state, so that the log up to it can be compacted. */
   checkpoint(): Promise<{ readonly index: number; readonly bytes: number; readonly durationMs: number }>;
   status(): JournalStatus;
   /** Refuses new proposals, finishes pending ones, and closes the files. */

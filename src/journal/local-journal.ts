@@ -342,7 +342,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     this.#rest();
   }
 
-  /** Takes a batch of what waits and begins to flush it, in this turn. */
+  /** Takes a batch of queued proposals and starts flushing it, in this tick. */
   #begin(): Batch | undefined {
     if (this.#proposals.queued === 0) return undefined;
     const { wal } = this.#opened();

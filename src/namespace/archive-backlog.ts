@@ -33,7 +33,7 @@ export type CopyEntry = EntryBase & {
 /** Removes the old name of the file at `toKey`, if it still has this content. Those of one rename share a `version`. */
 export type RemoveEntry = EntryBase & { readonly kind: "remove"; readonly sha256: string; readonly toKey: string };
 
-/** Takes the place of a deleted file for a while, because the marker behind it may be deleted next. */
+/** Stands in for a deleted file for a while, because the marker after it may be deleted next. */
 type PauseEntry = EntryBase & { readonly kind: "pause" };
 
 export type ArchiveEntry = CopyEntry | RemoveEntry | PauseEntry;

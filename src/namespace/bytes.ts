@@ -122,7 +122,7 @@ export class ByteReader {
     this.end = bytes.length;
   }
 
-  /** Goes on with other bytes: saves an object per row. */
+  /** Reuses the reader for other bytes, which saves an object per row. */
   reset(bytes: Uint8Array, position = 0, end = bytes.length): this {
     this.buffer = bytes;
     this.position = position;

@@ -86,7 +86,7 @@ export function isKind(payload: Uint8Array, kind: CommandKind): boolean {
   return payload[0] === commandFormat && payload[1] === kindNumbers.get(kind);
 }
 
-/** Whether it begins as a `create` with an origin and without a request id does; its time stands behind these bytes. */
+/** Whether the payload starts like a `create` with an origin and without a request id. Its time follows these bytes. */
 export function beginsPlainCreate(payload: Uint8Array): boolean {
   return payload[0] === commandFormat && payload[1] === 0 && payload[2] === hasOrigin;
 }

@@ -266,9 +266,9 @@ export type FinishIntent = Stamp & {
 
 export type OpenSession = Stamp & {
   readonly kind: "open-session";
-  /** A session that is not renewed for so long may be expired. */
+  /** A session that is not renewed for this long may be expired. */
   readonly timeoutMs: number;
-  /** For people: host, process, version. */
+  /** A human-readable description: host, process, version. */
   readonly client: string;
 };
 
@@ -343,7 +343,7 @@ export type ChangeAccess = Stamp & {
   /** Each replaces the earlier grant to the same subject on the same path. */
   readonly grant?: readonly Grant[];
   readonly revoke?: readonly Pick<Grant, "to" | "path">[];
-  /** The same secrets of access keys, by their ids, sealed by another key. */
+  /** The secrets of access keys, by id, encrypted again with another key. */
   readonly sealAgain?: Readonly<Record<string, string>>;
 };
 

@@ -79,7 +79,7 @@ export function descriptorOf(status: FileStatus, mount: Place["mount"] | undefin
   return descriptor;
 }
 
-/** The files that have a content, those that a mount has left with its root behind the others. */
+/** The files that have a content. Those in a mount's past roots come last. */
 export function describeFiles(tree: Tree, content: ContentKey): FileDescriptor[] {
   const { inodeId, contentVersion } = content;
   const id = fileVersionId(inodeId, contentVersion);

@@ -15,7 +15,7 @@ import type { Command, CommandKind } from "./command.ts";
 export const featureLevelMin = 1;
 /** Highest level that this software understands. */
 export const featureLevelMax: number = newestFeatureLevel;
-/** Beyond, it is a mistake and no level. */
+/** Any higher number is a mistake, not a level. */
 export const featureLevelLimit = 65_535;
 
 /** From this level on files with the same bytes share them in the caches, and a mount may have a root that moves. */

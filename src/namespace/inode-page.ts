@@ -17,7 +17,7 @@ export function pageOfKey(bytes: Buffer): number {
   return bytes.readUIntBE(0, keyBytes);
 }
 
-/** Where the row is that `findInPage` found last; an object per call would cost more than the search. */
+/** The position of the row that `findInPage` found last. An object per call would cost more than the search. */
 export let rowStart = 0;
 export let rowEnd = 0;
 

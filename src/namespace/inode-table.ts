@@ -241,7 +241,7 @@ export class InodeTable {
     this.#names.unlink(directory, name);
   }
 
-  /** Children behind `afterName`, in the order of their bytes. */
+  /** Children after `afterName`, in byte order. */
   list(directory: Inode, afterName: string | undefined, limit: number): NamedInode[] {
     return this.#names.list(directory, afterName, limit);
   }

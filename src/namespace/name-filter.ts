@@ -94,7 +94,7 @@ export function hashName(directoryId: number, name: string): number {
   return mixed(hash);
 }
 
-/** As `hashName`, of a name that stands in ASCII in `bytes[from, to)`. */
+/** Like `hashName`, for an ASCII name in `bytes[from, to)`. */
 export function hashAsciiName(directoryId: number, bytes: Uint8Array, from: number, to: number): number {
   let hash = seedOf(directoryId);
   for (let i = from; i < to; i++) {

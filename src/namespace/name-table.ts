@@ -163,7 +163,7 @@ export class NameTable {
     this.link(directory, name, 0);
   }
 
-  /** Children behind `afterName`, in the order of their bytes. */
+  /** Children after `afterName`, in byte order. */
   list(directory: Inode, afterName: string | undefined, limit: number): NamedInode[] {
     const changes = this.#sortedNames(directory);
     let next = afterName === undefined ? 0 : firstBehind(changes, afterName);
@@ -321,7 +321,7 @@ function sortedNames(directory: Inode, fresh: () => readonly string[]): readonly
   return directory.sortedNames;
 }
 
-/** Index of the first name behind `name`. */
+/** Index of the first name after `name`. */
 function firstBehind(names: readonly string[], name: string): number {
   let low = 0;
   let high = names.length;

@@ -43,7 +43,7 @@ export class Election {
   #randomTimeoutMs = 0;
   /** The connection to the leader has broken since its last message. */
   #isLeaderLost = false;
-  /** The first answer of each. */
+  /** The first response of each voter. */
   readonly #votes = new Map<NodeId, boolean>();
   /** Until then it neither votes nor stands, because its disk may have lost earlier votes. */
   #admitted: boolean;
@@ -161,7 +161,7 @@ export class Election {
     const { from, term, type } = message;
     const isFree = this.#vote === undefined && this.#leader === undefined;
     const mayVote = this.#vote === from || isFree || (type === "pre-vote" && term > this.#term);
-    // Whether this member or the candidate counts as a voter is the candidate's to know: its log may be ahead of this one.
+    // The candidate decides who counts as a voter, because its log may be ahead of this one.
     const granted = this.#admitted && mayVote && log.isUpToDate(message.lastIndex, message.lastTerm);
     const reply = { from: id, to: from, granted };
     if (type === "pre-vote") {

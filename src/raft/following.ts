@@ -95,7 +95,9 @@ export class Following {
     if (this.#installing?.snapshot.index === index) this.#installing = undefined;
   }
 
-  /** In the term of the request: held until it is true, an answer is dropped when that term is over. */
+  /**
+   * Responds in the request's term. The response is held until the entries are durable, and dropped if that term ends.
+   */
   #acknowledge({ from: to, term, sentAtMs }: Of<"append" | "snapshot">, index: number): void {
     this.#outbox.hold({ type: "append-ok", from: this.#id, to, term, index, sentAtMs });
   }

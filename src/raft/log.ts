@@ -194,7 +194,7 @@ export class RaftLog {
     this.#offset = stable + 1;
   }
 
-  /** The storage now begins behind a snapshot and holds nothing else. */
+  /** The storage now starts after a snapshot, and has no entries. */
   restore(index: number): void {
     assert(
       this.#storage.lastIndex === index && this.#storage.firstIndex === index + 1,

@@ -330,7 +330,7 @@ export class Raft {
     return true;
   }
 
-  /** Lets a member that is behind, or a leader of the past, know the term. */
+  /** Sends the current term to a lagging member or a deposed leader. */
   #answerPast({ type, from }: Message): void {
     if (type === "pre-vote" || type === "vote") {
       this.#outbox.send({ type: `${type}-reply`, ...this.#envelope(from), granted: false });
@@ -415,7 +415,7 @@ export class Raft {
       const { current } = this.#membership;
       if (leadership.isChangeDone && isJoint(current)) {
         leadership.leaveJoint();
-        // The majority that decides is another one now.
+        // The quorum has changed.
         return this.#advance(leadership);
       }
       if (leadership.isChangeDone && !isVoter(current, this.id)) return this.#stepDownAndTransfer(leadership);

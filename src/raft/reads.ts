@@ -19,13 +19,13 @@ type Read = {
 type Indexed = Read & { readonly index: number };
 
 export class Reads {
-  /** For the first commit of the term. */
+  /** Reads that wait for the first commit of the term. */
   #waiting: Read[] = [];
-  /** For a round to begin. */
+  /** Reads that wait for a round to start. */
   #roundless: Indexed[] = [];
-  /** For answers of a quorum, in the order of their rounds. */
+  /** Reads that wait for a quorum's responses, in the order of their rounds. */
   #asked: (Indexed & { readonly round: number })[] = [];
-  /** For the leader's answer, by request number. */
+  /** Reads that wait for the leader's response, by request number. */
   readonly #forwarded = new Map<number, { readonly context: number; readonly sinceMs: number }>();
   /** Request numbers are never reused, so that an old response cannot match a new read. */
   #lastRequest: number;
@@ -46,12 +46,12 @@ export class Reads {
     return this.#waiting.length + this.#roundless.length + this.#asked.length + this.#forwarded.size;
   }
 
-  /** For the first commit of the leader's term. */
+  /** Queues a read until the first commit of the leader's term. */
   wait(read: Read): void {
     this.#waiting.push(read);
   }
 
-  /** For a quorum's word that the leader still leads. `index` is committed now. */
+  /** Queues a read until a quorum confirms the leadership. `index` is the current commit index. */
   ask(read: Read, index: number): void {
     this.#roundless.push({ ...read, index });
   }
@@ -91,7 +91,7 @@ export class Reads {
     this.#outbox.send({ type: "read", from: this.#id, to: leader, term, request });
   }
 
-  /** The leader's answer; 0 is a refusal. Others than those asked for are ignored. */
+  /** Handles the leader's response, in which 0 is a refusal. Unknown requests are ignored. */
   answer(request: number, index: number): void {
     const read = this.#forwarded.get(request);
     if (read === undefined) return;

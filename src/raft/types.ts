@@ -29,7 +29,7 @@ export type MemberDescription = {
   readonly address: string;
   /** The id of its disk; empty if not known yet. */
   readonly incarnation: string;
-  /** For clients and workers. */
+  /** The address for clients and workers. */
   readonly rpc?: string;
   readonly http?: string;
 };
@@ -241,7 +241,7 @@ export type RaftOptions = {
   readonly random: Random;
   readonly storage: LogStorage;
   readonly hardState: HardState;
-  /** The configuration of the snapshot (or of the format, at index 0), then those in the log behind it. */
+  /** The configuration of the snapshot (or of the format, at index 0), then those in the log after it. */
   readonly configurations: readonly LoggedConfiguration[];
   /** Last entry in the state: it is committed. */
   readonly appliedIndex: number;

@@ -39,7 +39,7 @@ export const PeerInfo = Type.Object({
   /** If both peers name a cluster, it must be the same. */
   clusterId: Type.Optional(shortText),
   token: Type.Optional(Type.String({ maxLength: 16_384 })),
-  /** The host whose calls a worker relays on this connection. The worker's certificate then identifies nobody. */
+  /** The host whose calls a worker relays on this connection. The worker's certificate then identifies no caller. */
   relayedFor: Type.Optional(shortText),
 });
 export type PeerInfo = Static<typeof PeerInfo>;

@@ -24,7 +24,7 @@ export class WorkerMetrics {
   /** Plain bytes received beyond those on the wire. */
   encodingSavedBytes = 0;
   readonly originBytes: (file: FileVersionId, bytes: number, mount: string, plainBytes?: number) => void;
-  /** Reads of the under store were held back for so long. */
+  /** Records the time for which reads of the under store were held back. */
   readonly originWaited: (ms: number, mount: string) => void;
   /** A read of the under store was far slower than the others. */
   readonly readRestarted: (mount: string) => void;

@@ -21,7 +21,10 @@ export class DigestMd5 {
     this.#nonce = options.nonce;
   }
 
-  /** Answers the server's challenge; `isProof` checks what it says to that. Throws `denied` for a challenge of another kind. */
+  /**
+   * Responds to the server's challenge; `isProof` verifies the server's reply. Throws `denied` for a challenge of
+   * another kind.
+   */
   respond(challenge: string): { readonly response: string; readonly isProof: (answer: string) => boolean } {
     const fields = parseFields(challenge);
     const nonce = fields.get("nonce");

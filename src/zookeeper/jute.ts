@@ -1,6 +1,6 @@
 /**
- * Jute, ZooKeeper's encoding (zookeeper.jute of ZooKeeper 3.8): big-endian numbers, byte strings with a 4-byte length of which -1
- * means "none", vectors with a 4-byte count. The reader checks every length against what is there.
+ * Jute, ZooKeeper's encoding (zookeeper.jute of ZooKeeper 3.8): big-endian numbers, byte strings with a 4-byte length
+ * of which -1 means "none", vectors with a 4-byte count. The reader checks every length against the available bytes.
  */
 
 import { HeadpondError } from "../base/errors.ts";

@@ -81,7 +81,7 @@ export class Session {
   #lastZxid = 0n;
   #xid = 0;
   #connection: ServerConnection | undefined;
-  /** Made while there was no connection, in order. */
+  /** Requests made while disconnected, in order. */
   #waiting: Pending[] = [];
   /** Sent, in order. */
   #sent: Pending[] = [];

@@ -69,7 +69,7 @@ export class ZooKeeper {
     return this.#session.state;
   }
 
-  /** Reports changes from now on; the answer ends it. */
+  /** Reports state changes from now on, until the returned function is called. */
   onState(listener: (state: SessionState) => void): () => void {
     this.#listeners.add(listener);
     return () => void this.#listeners.delete(listener);
@@ -267,7 +267,7 @@ function part(item: Operation): Part {
 
 function creation(path: string, data: Uint8Array, options: CreateOptions): Part {
   const { mode = "persistent", acl = openAcl, ttlMs } = options;
-  // The number is put behind the path, so that of a sequential node may end with a slash.
+  // The sequence number is appended to the path, so a sequential node's path may end with a slash.
   checkNodePath(mode.endsWith("-sequential") && path.endsWith("/") ? `${path}0` : path);
   checkData(path, data);
   const write = (writer: JuteWriter): void => {

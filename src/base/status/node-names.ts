@@ -13,7 +13,7 @@ export function isNodeNamed(word: string, id: string, address: string): boolean 
   return name === id.toLowerCase() || name === address.toLowerCase() || isHostNamed(word, hostOf(address));
 }
 
-/** Of `host:port`, without the brackets of an IPv6 address. */
+/** The host of `host:port`, without the brackets of an IPv6 address. */
 export function hostOf(address: string): string {
   return address.slice(0, address.lastIndexOf(":")).replace(/^\[|\]$/g, "");
 }

@@ -8,7 +8,7 @@ export const siteReportLimits = {
   /** A site whose last report is older than this counts as silent. */
   silentMs: 30_000,
   versionsMax: 20_000,
-  /** Of the versions in one request, as JSON. With the rest of a report they stay below the relay's limit. */
+  /** Maximum JSON size of the versions in one request, so that the whole report stays below the relay's limit. */
   pageBytesMax: 256 * 1024,
   /** Maximum findings, and maximum waits, in one report. */
   listedMax: 50,

@@ -1,4 +1,4 @@
-/** Prints the plan and the results of a benchmark for people. */
+/** Prints the plan and the results of a benchmark as text. */
 
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { describeUnpricedLink } from "../../base/egress/unpriced.ts";

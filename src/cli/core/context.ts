@@ -31,7 +31,7 @@ export type CommonFlags = {
   readonly timeout?: string;
   readonly verbose?: boolean;
   readonly set?: readonly string[];
-  /** Of commands that work on a master's directory, which may name its certificate. */
+  /** For commands that work on a master's directory, which may name its certificate. */
   readonly dir?: string;
 };
 

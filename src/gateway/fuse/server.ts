@@ -30,7 +30,7 @@ export type FuseServerParts = ServerParts & {
 
 /** FUSE mounts that one worker serves. */
 const mountsMax = 1024;
-/** How long a server that stops goes on publishing the closed files of a mount that has ended. */
+/** How long a stopping server keeps publishing the closed files of a mount that has ended. */
 const lastPublishesMs = 20_000;
 
 export class FuseServer {

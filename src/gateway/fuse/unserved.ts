@@ -36,7 +36,7 @@ export function failRequests(device: FuseDevice, memory: SharedMemory, layout?: 
 
 export type EndingProcessesParts = {
   readonly device: FuseDevice;
-  /** Only a writable mount gets a FLUSH. Other requests that nobody has read end with their process. */
+  /** Only a writable mount gets a FLUSH. Other unread requests end with their process. */
   readonly isWritable: boolean;
   /** How long a process that exits, or an unknown one that has got a signal, waits in all. */
   readonly exitMs: number;

@@ -63,7 +63,7 @@ export class MutualTls {
   readonly #plainUntilMs = new Map<string, number>();
   #identity: Identity;
   #context: tls.SecureContext | undefined;
-  /** Of the files that are in use, and of those that could not be loaded. */
+  /** Stamps of the files that are in use, and of those that could not be loaded. */
   #stamp: string;
   #failedStamp: string | undefined;
   #checkedMs: number;

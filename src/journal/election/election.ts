@@ -6,7 +6,7 @@
 /** A master that participates in the election. */
 export type Candidate = {
   readonly id: string;
-  /** For clients and workers, `host:port`. */
+  /** The RPC address for clients and workers, `host:port`. */
   readonly rpc: string;
   readonly http: string;
   readonly featureLevel: number;

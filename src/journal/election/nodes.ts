@@ -15,7 +15,7 @@ export type ElectionPaths = {
   readonly cluster: string;
   /** One ephemeral node per candidacy, `MARK-NNNNNNNNNN`. */
   readonly masters: string;
-  /** One node per master that ever took part, by its id. */
+  /** One node per master that has ever participated, by its id. */
   readonly known: string;
   readonly leader: string;
 };
@@ -47,7 +47,7 @@ export type Ranking = {
   readonly order: readonly CandidateNode[];
   /** The last announced leader, if it is still a candidate. */
   readonly leader: CandidateNode | undefined;
-  /** The same one, and the epoch that it announced. */
+  /** The leader, with the epoch that it announced. */
   readonly leads: { readonly id: string; readonly epoch: number } | undefined;
 };
 
@@ -78,7 +78,7 @@ export function isNextInLine({ order, leader }: Ranking, mark: string): boolean 
   return leader !== undefined && leader.mark !== mark && order.find((node) => node.mark !== leader.mark)?.mark === mark;
 }
 
-/** The part of a node's name behind the mark is given by ZooKeeper. `undefined`: no candidate's. */
+/** Parses a node name, whose part after the mark is assigned by ZooKeeper. `undefined` if it is not a candidate's. */
 export function parseCandidateName(name: string): { readonly mark: string; readonly number: number } | undefined {
   const match = /^([0-9a-f]{32})-(-?[0-9]{10})$/.exec(name);
   return match === null ? undefined : { mark: match[1] as string, number: Number(match[2]) };

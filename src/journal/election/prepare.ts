@@ -20,7 +20,9 @@ export type PrepareElectionOptions = {
   readonly timeoutMs: number;
 };
 
-/** Throws `unavailable` when no server answers in time, `denied`, and `invalid` when another cluster is there. */
+/**
+ * Throws `unavailable` when no server answers in time, `denied`, and `invalid` if the root belongs to another cluster.
+ */
 export async function prepareElection(options: PrepareElectionOptions, signal: AbortSignal): Promise<void> {
   const { connect, clock, root, acl, clusterId, timeoutMs } = options;
   const zookeeper = connect();

@@ -43,7 +43,7 @@ export class ElectionRecords {
     this.#options = options;
   }
 
-  /** The name of the own node. */
+  /** The name of this master's node. */
   get own(): string | undefined {
     return this.#own;
   }

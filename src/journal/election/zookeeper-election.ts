@@ -138,7 +138,7 @@ export class ZooKeeperElection implements Election {
     this.#listeners.push(listener);
   }
 
-  /** Rejects with `invalid` when it is known at once that another cluster's masters are there, and with `denied`. */
+  /** Rejects with `invalid` if the root is found at once to belong to another cluster, and with `denied`. */
   async start(): Promise<void> {
     const firstRound = new Promise<void>((resolve) => (this.#onRoundEnd = resolve));
     this.#loop = this.#run();

@@ -59,7 +59,7 @@ export type ReadWalOptions = {
   readonly needsTerms?: boolean;
   /** Receives each finding of damage. If it throws, the scan ends. */
   readonly onFinding: (finding: Finding) => void;
-  /** Sees every sound record of the walked segments, in the order of writing. Its payload is valid during the call. */
+  /** Receives every valid record of the scanned segments, in write order. Its payload is valid only during the call. */
   readonly onRecord?: (record: DecodedRecord, segment: Segment, offset: number) => void;
 };
 
@@ -76,7 +76,7 @@ export type WalState = {
   readonly owedSeal: { readonly path: string; readonly offset: number; readonly bytes: Uint8Array } | undefined;
 };
 
-/** For recovery: the first damage ends it. */
+/** For recovery: throws at the first damage. */
 export function throwFinding(finding: Finding): void {
   if (finding.severity === "damage") throw corruption(finding);
 }
@@ -201,7 +201,7 @@ function headerOf(
   }
 }
 
-/** Segments with a sound header, by sequence; findings for the others. */
+/** Returns the segments with a valid header, by sequence, and reports findings for the others. */
 async function readHeaders({ disk, directory, clusterId, onFinding }: ReadWalOptions): Promise<Segment[]> {
   const segments: Segment[] = [];
   const names = (await namesIn(disk, directory)).filter((name) => parseSegmentName(name) !== undefined).sort();

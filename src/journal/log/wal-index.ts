@@ -29,7 +29,7 @@ export type Mark = {
 export class WalIndex {
   /** Sorted by strictly increasing index. Each mark covers the entries up to the next one. */
   #marks: Mark[] = [];
-  /** The next entry stands apart from the last mark's: behind a truncation. */
+  /** The next entry follows a truncation, so it needs a new mark. */
   #apart = false;
   /** Lowest index that can be read; `lastIndex + 1` if the log is empty. */
   firstIndex = 1;

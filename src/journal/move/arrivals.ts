@@ -27,7 +27,7 @@ export class MoveArrivals {
     this.#options = options;
   }
 
-  /** How the state of this master differed at the cut. */
+  /** How this master's state differed at the cut. */
   get differs(): string | undefined {
     return this.#differs;
   }

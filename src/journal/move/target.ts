@@ -130,7 +130,7 @@ export async function allOf(work: readonly Promise<void>[]): Promise<void> {
   for (const outcome of await Promise.allSettled(work)) if (outcome.status === "rejected") throw outcome.reason;
 }
 
-/** The same file under another name: checkpoints are never changed. */
+/** A hard link is enough, because checkpoints never change. */
 async function linkCheckpoint(disk: Disk, directory: string, base: SavedCheckpoint | undefined): Promise<void> {
   const into = checkpointDirectory(directory);
   await disk.makeDirectory(into);

@@ -30,7 +30,7 @@ export class PeerConnection {
   /** Called after all frames of one received chunk have been delivered. */
   onPieceEnd: () => void = () => {};
   onDrain: () => void = () => {};
-  /** Called once. `reason` is for people. */
+  /** Called once. `reason` is human-readable. */
   onClose: (reason: string) => void = () => {};
   /** The connection is closed after this many ticks without a valid frame. */
   silentTicksMax: number;

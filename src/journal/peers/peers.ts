@@ -44,7 +44,7 @@ export type PeerReport = {
   readonly founded?: Readonly<Record<NodeId, string>> | undefined;
   /** The log's disk has no space for more. Absent: false. */
   readonly full?: boolean;
-  /** Members that it found elsewhere than the membership says: `host:port` by id. Absent: none. */
+  /** Members that it has reached at another address than the membership's: `host:port` by id. */
   readonly moved?: Readonly<Record<NodeId, string>>;
   /** Its wall-clock time, if it reports one. */
   readonly wallMs?: number;
@@ -59,7 +59,7 @@ export type CheckpointFile = Omit<SavedCheckpoint, "configuration">;
 export interface PeerEvents {
   /** Why this peer must be refused, or `undefined`. Called before any of its frames are accepted. */
   refuses(peer: PeerIdentity): string | undefined;
-  /** `movedTo`: `host:port` where it was found, if not where `setMembers` says. */
+  /** `movedTo`: the `host:port` at which it was reached, if that differs from the one in `setMembers`. */
   onConnected(peer: PeerIdentity, movedTo?: string): void;
   /** All messages of one received chunk, in order. */
   onMessages(messages: readonly Message[]): void;

@@ -77,7 +77,7 @@ function sizeOf(message: Message): number {
 
 /** Encodes and checksums entries once for all peers that get them in the same tick. */
 export class EntriesCache {
-  /** For heads, which are copied at once. */
+  /** A buffer for heads, which are copied at once. */
   readonly scratch = Buffer.allocUnsafeSlow(headBytesMax);
   readonly #known: { readonly entries: readonly Entry[]; readonly body: FrameBody }[] = [];
 
@@ -88,7 +88,7 @@ export class EntriesCache {
     return body;
   }
 
-  /** At the end of a turn: nothing is kept alive by it. */
+  /** Called at the end of a tick, so that the cache keeps nothing alive. */
   clear(): void {
     this.#known.length = 0;
   }

@@ -5,10 +5,10 @@ import { KiB } from "../../base/units.ts";
 import { readJson } from "./frame.ts";
 import type { CheckpointFile } from "./peers.ts";
 
-/** A slice of the event loop on both sides, and what is lost when a connection breaks. */
+/** Bounds the event-loop time per chunk on both sides, and the bytes that are lost when a connection breaks. */
 export const chunkBytes = 512 * KiB;
 
-/** Which file it is, and the term of the leader that sends it. */
+/** Identifies the file, and has the term of the leader that sends it. */
 export type SnapshotOffer = Omit<CheckpointFile, "path"> & { readonly leaderTerm: number };
 
 export function offerOf({ index, term, digest, bytes, xxh64 }: CheckpointFile, leaderTerm: number): SnapshotOffer {

@@ -71,7 +71,7 @@ type TcpPeersOptions = {
   readonly listen: Address;
   /** Checkpoints are read from this disk, and received into this dedicated directory. */
   readonly snapshots: { readonly disk: Disk; readonly directory: string };
-  /** Tried where members are not found and say nothing themselves: all may have moved at once. */
+  /** Tried for members that are unreachable and have not dialled in, because all may have moved at once. */
   readonly fallbackAddresses?: ReadonlyMap<NodeId, Address>;
   readonly limits?: Partial<TcpPeersLimits>;
 };

@@ -17,7 +17,7 @@ export type FormatJournalOptions = {
   readonly directory: string;
   readonly clusterId: ClusterId;
   readonly segmentBytes?: number;
-  /** For a master of several: without it the journal is a local one. */
+  /** For a Raft member. Without it the journal is a local one. */
   readonly raft?: RaftFormat;
 };
 

@@ -346,7 +346,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
       throw new HeadpondError("overloaded", outcome.message);
     }
     const { index, term } = outcome;
-    // Once done it stays so: right behind it the leader may append how the new member describes itself, not yet committed.
+    // Latched, because the leader may append the new member's description right afterwards, which is not committed yet.
     let isDone = false;
     const isOver = (): boolean => {
       const { index: at, configuration } = core.configuration;

@@ -37,7 +37,7 @@ export class MessageSender {
     }
   }
 
-  /** With every tick. */
+  /** Called on every tick. */
   tick(): void {
     if (this.#held.size === 0) return;
     const held = [...this.#held.values()];

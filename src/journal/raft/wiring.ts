@@ -72,7 +72,7 @@ export type RaftParts<Result> = RaftPlace & {
   readonly checkpointer: Checkpointer;
   readonly installer: RaftInstaller;
   readonly digests: Digests;
-  /** With every tick. */
+  /** Called on every tick. */
   readonly compareStates: () => void;
   readonly divergence: Divergence;
   readonly members: RaftMembers;

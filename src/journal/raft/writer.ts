@@ -36,7 +36,7 @@ export class RaftWriter {
     this.#options = options;
   }
 
-  /** Why the disk takes nothing at the moment. */
+  /** Why the disk currently refuses writes. */
   get noSpace(): HeadpondError | undefined {
     return this.#noSpace;
   }

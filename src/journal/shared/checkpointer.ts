@@ -32,7 +32,7 @@ export type SharedCheckpointerOptions = {
   readonly everyEntries: number;
   readonly everySlots: number;
   readonly rankDelay: number;
-  /** How many masters are more fit to make the next one. */
+  /** Number of masters that are better suited to make the next checkpoint. */
   readonly rank: () => number;
   /** Whether this master's state is as trustworthy as the others'. */
   readonly mayMake: () => boolean;
@@ -81,7 +81,7 @@ export class SharedCheckpointer {
     });
   }
 
-  /** Begins after those that were asked for before. */
+  /** Starts after the checkpoints that were requested earlier. */
   make(): Promise<Made> {
     return this.#mutex.run(() => this.#make());
   }

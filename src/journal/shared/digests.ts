@@ -101,7 +101,7 @@ export class SharedDigests {
       }
       await this.#ask();
     } catch (error) {
-      // The next one is sent and requested in its turn.
+      // The next digest is exchanged when it is due.
       if (!signal.aborted) logger.warn("digests not compared", { error: toHeadpondError(error).message });
     }
     this.#running = undefined;

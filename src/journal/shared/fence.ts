@@ -50,7 +50,7 @@ export class SharedFence {
     this.#options = options;
   }
 
-  /** Whether the own epoch is still the newest, as of some moment after this call. Rejects when the signal fires. */
+  /** Whether this master's epoch is still the newest at some moment after this call. Rejects when the signal fires. */
   check(): Promise<boolean> {
     if (this.#isDeposed) return Promise.resolve(false);
     return new Promise((resolve, reject) => {

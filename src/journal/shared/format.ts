@@ -77,7 +77,7 @@ export async function formatSharedJournal(options: FormatSharedJournalOptions): 
   return { isNew };
 }
 
-/** The local part alone. The directory is there. */
+/** Formats only the local part. The directory must exist. */
 export async function formatSharedDirectory(options: Omit<FormatSharedJournalOptions, "store">): Promise<void> {
   const { disk, clock, directory, id, clusterId } = options;
   await disk.makeDirectory(checkpointDirectory(directory));

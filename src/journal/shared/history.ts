@@ -99,7 +99,7 @@ export class SharedHistory {
     }
   }
 
-  /** Where to begin looking for an entry that is not remembered. */
+  /** The position from which to search for an entry that is not remembered. */
   #cursorBefore(fromIndex: number): Cursor {
     const { newest, before, beginning } = this.#options.records;
     if (newest !== undefined && newest.index < fromIndex) return cursorBehind(newest);

@@ -13,13 +13,13 @@ export type SharedMembersOptions = {
   /** Timeout for a successor to take over. */
   readonly timeoutMs: number;
   readonly isLeading: () => boolean;
-  /** The newest that this master knows of. */
+  /** The newest epoch that this master knows. */
   readonly epoch: () => number;
   readonly own: () => { readonly appliedIndex: number; readonly digestIndex?: number; readonly digest?: string };
   readonly askMember?: AskMember;
 };
 
-/** Asks a master by its RPC address how far its state is, and what its wall clock shows. */
+/** Queries a master, by its RPC address, for its applied index and wall-clock time. */
 export type AskMember = (
   rpc: string,
 ) => Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software?: string }>;
@@ -154,7 +154,7 @@ export class SharedMembers {
     );
   }
 
-  /** Only one that is absent can be taken out. */
+  /** Only an absent master can be removed. */
   async change(change: MemberChange): Promise<void> {
     const { election } = this.#options;
     if (change.kind === "remove" && election.forget !== undefined) return election.forget(change.id);
@@ -177,7 +177,7 @@ export class SharedMembers {
     throw new HeadpondError("not-found", `${wanted} is no master of this cluster; the others are ${others.join(", ")}`);
   }
 
-  /** Resolves when another master says that it leads. Throws `timeout`, `cancelled`. */
+  /** Resolves when another master announces that it leads. Throws `timeout`, `cancelled`. */
   async otherLeads(signal: AbortSignal | undefined): Promise<void> {
     const { clock, timeoutMs } = this.#options;
     const endMs = clock.monotonicMs() + timeoutMs;

@@ -36,7 +36,7 @@ export function stateName(index: number, random: string): string {
   return `${statesPrefix}${digits(index)}-${random}`;
 }
 
-/** `who`: a hash of a master's id in hexadecimal digits, for ids have letters that names have not. */
+/** `who` is a hexadecimal hash of a master's id, because ids may have characters that object names may not. */
 export function digestName(index: number, who: string): string {
   return `${digestsPrefix}${digits(index)}-${who}`;
 }

@@ -34,7 +34,7 @@ const formatVersion = 1;
 const fixedBytes = 16;
 const salt = 0;
 
-/** Layout: magic, version, kind, 2 zeros, CRC-32 of all before and behind it, bytes of the head, the head as JSON, the body. */
+/** Layout: magic, version, kind, 2 zeros, CRC-32 of all other bytes, length of the head, the head as JSON, the body. */
 export function encodeObject(kind: ObjectKind, head: ObjectHead, entries: readonly Entry[] = []): Buffer {
   const text = JSON.stringify(head);
   const headBytes = Buffer.byteLength(text, "utf8");
@@ -87,7 +87,7 @@ export function decodeObject(name: string, source: Uint8Array, cluster: ClusterI
   return { kind: kind as ObjectKind, head, body: bytes.subarray(bodyAt) };
 }
 
-/** Of a slot. Payloads are views. Throws `corrupt`. */
+/** Decodes a slot's entries. Payloads are views. Throws `corrupt`. */
 export function decodeEntries(name: string, { head, body }: SharedObjectContent, epoch: number): Entry[] {
   const entries: Entry[] = [];
   const source: RecordBuffer = { bytes: body, view: new DataView(body.buffer, body.byteOffset, body.length) };

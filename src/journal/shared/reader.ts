@@ -43,7 +43,7 @@ const aheadKept = 0.8;
 
 export class SharedReader {
   readonly #options: SharedReaderOptions;
-  /** Slots to ask for at once, with a fraction. */
+  /** Number of slots to request at once. May be fractional. */
   #ahead = 1;
   #asked: Asked | undefined;
 

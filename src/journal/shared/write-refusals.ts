@@ -32,7 +32,7 @@ export class WriteRefusals {
     return asRefusal(this.#refused.error);
   }
 
-  /** That the store is full, if that was found a moment ago. */
+  /** The error message, if the store was recently found full. */
   get noSpace(): string | undefined {
     const { clock, limits } = this.#options;
     if (this.#full === undefined || clock.monotonicMs() - this.#full.atMs >= limits.storeTimeoutMs) return undefined;
@@ -44,7 +44,7 @@ export class WriteRefusals {
     this.#full = { message, atMs: this.#options.clock.monotonicMs() };
   }
 
-  /** Something was written, or it is another one's turn. */
+  /** Called when a write has succeeded, or another master is now the writer. */
   clear(): void {
     this.#refused = undefined;
     this.#deniedAtMs = undefined;

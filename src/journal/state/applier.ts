@@ -20,7 +20,7 @@ export type ApplierOptions<Result> = {
    * state's disk refuses writes.
    */
   readonly standby?: { readonly isStandby: () => boolean; readonly retryMs: number };
-  /** Between two slices, after the others' turn. */
+  /** Called between two slices, after other work has had its turn. */
   readonly onTurn?: () => void;
   /** These are in the state now. */
   readonly onApplied: (entries: readonly Entry[], results: readonly Result[]) => void;

@@ -85,7 +85,7 @@ export class Checkpointer {
     return this.#mutex.isIdle && this.#options.clock.monotonicMs() - this.#failedAtMs >= retryMs;
   }
 
-  /** Begins after those that were asked for before. */
+  /** Starts after the checkpoints that were requested earlier. */
   async make(): Promise<Made> {
     try {
       return await this.#mutex.run(() => this.#make());

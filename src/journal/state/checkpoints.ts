@@ -77,8 +77,8 @@ export class Checkpoints {
   }
 
   /**
-   * Lets the machine write its state; durable and counted when it resolves. `configurationAt`: in force at an index; what
-   * it throws ends the checkpoint.
+   * Has the state machine write a checkpoint, which is durable and registered when this resolves. `configurationAt`
+   * returns the membership at an index; if it throws, the checkpoint fails.
    */
   async write(
     machine: Pick<StateMachine<unknown>, "writeCheckpoint">,

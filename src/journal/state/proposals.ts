@@ -122,7 +122,7 @@ export class Proposals<Result> {
     this.refuse(queue, error);
   }
 
-  /** For those in the log at these indexes nothing more is waited for. */
+  /** Fails the appended proposals at these indexes. */
   endAppended(error: HeadpondError, firstIndex = 0, lastIndex = Number.MAX_SAFE_INTEGER): void {
     for (const batch of this.#batches) {
       const from = Math.max(batch.answered, firstIndex - batch.firstIndex);

@@ -58,7 +58,10 @@ function lostTail({ wal, lossMeans }: RecoverStateOptions, evidence: string): He
   );
 }
 
-/** Replaces the state by the newest sound checkpoint that the log continues; by the empty state if that is where it begins. */
+/**
+ * Replaces the state with the newest valid checkpoint that the log continues, or with the empty state if the log is
+ * complete.
+ */
 async function rebuild(options: RecoverStateOptions): Promise<void> {
   const { wal, checkpoints, machine, logger } = options;
   for (const checkpoint of [...checkpoints.known].reverse()) {
@@ -87,7 +90,7 @@ async function rebuild(options: RecoverStateOptions): Promise<void> {
   await machine.reset(undefined);
 }
 
-/** Replaces the state by that of a checkpoint. Throws `corrupt` when it is another one than its `witness` says. */
+/** Replaces the state with a checkpoint's. Throws `corrupt` if the result differs from its `witness`. */
 export async function resetTo(
   machine: StateMachine<unknown>,
   { path, index, term, digest }: Pick<Checkpoint, "path" | "index" | "term" | "digest">,

@@ -50,12 +50,12 @@ const schemes: Readonly<Record<string, Scheme>> = {
   },
 };
 
-/** Slots are small: an answer that takes longer is not coming. */
+/** Slots are small, so a response that takes longer is presumably lost. */
 const requestTimeoutMsDefault = 4000;
 
 /**
- * Throws `invalid` for a URI or an option that makes no sense, `unsupported` for a scheme that is not known and for a file
- * system that cannot keep the promises, `not-found` for a directory that is not there. Nothing is asked of a bucket yet.
+ * Throws `invalid` for a bad URI or option, `unsupported` for an unknown scheme or a file system without the required
+ * guarantees, and `not-found` for a missing directory. Sends no request to a bucket.
  */
 export async function openSharedStore(
   uri: string,

@@ -28,7 +28,7 @@ export type FirstOfSeveral = {
   readonly incarnation: string;
 };
 
-/** Of a journal without `raft.json`. Throws `corrupt` when that is missing from a member's. */
+/** For a journal without `raft.json`. Throws `corrupt` if it is a Raft member's journal that has lost the file. */
 export async function checkIsLocal({ disk, directory }: ConvertOptions, clusterId: ClusterId): Promise<void> {
   const { index } = await readWal({
     disk,

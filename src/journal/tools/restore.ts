@@ -29,7 +29,7 @@ export type RestoreSource = {
   readonly clusterId: ClusterId;
   readonly checkpoint: SourceCheckpoint | undefined;
   readonly lastIndex: number;
-  /** Whether the source's cluster had TLS on, if the source says. */
+  /** Whether the source's cluster had TLS on, if the source records it. */
   readonly usesTls?: boolean | undefined;
   readonly entries: () => AsyncIterable<readonly Entry[]>;
 };
@@ -96,7 +96,7 @@ export function restoredIndex({ checkpoint, lastIndex }: RestoreSource, wanted =
   );
 }
 
-/** Those behind the checkpoint up to `toIndex`, in pieces. Throws `corrupt` when they end before. */
+/** Yields the entries after the checkpoint up to `toIndex`, in batches. Throws `corrupt` if they end earlier. */
 export async function* entriesUpTo(
   { checkpoint, entries }: RestoreSource,
   toIndex: number,

@@ -196,7 +196,7 @@ export class SharedLogAtRest {
     return withFindings({ clusterId, segments: slots, ...indexes, entries, bytes, checkpoints }, findings);
   }
 
-  /** The nearest known place at or before the one behind `index`. Throws `compacted`. */
+  /** The nearest known position at or before the entry after `index`. Throws `compacted`. */
   #start(index: number): Cursor {
     const { newest, before, beginning } = this.#records;
     if (newest !== undefined && newest.index <= index) return cursorBehind(newest);
@@ -206,7 +206,7 @@ export class SharedLogAtRest {
     throw new HeadpondError("compacted", `entry ${index + 1} was cut from the log, which begins at ${firstIndex}`);
   }
 
-  /** Until nothing is there. Throws `compacted` when the log was cut meanwhile. */
+  /** Walks to the end of the log. Throws `compacted` if the log was compacted meanwhile. */
   async *#walk(from: Cursor): AsyncGenerator<Step, void, void> {
     const { signal } = this.#options;
     for (let at = from; ; ) {

@@ -33,7 +33,7 @@ export type SharedRestoreOptions = {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly source: RestoreSource;
-  /** Must hold nothing of a journal. */
+  /** Must not contain any part of a journal. */
   readonly store: SharedStore;
   readonly clusterId: ClusterId;
   /** Hexadecimal digits, never the same twice. */

@@ -80,7 +80,7 @@ export type CachedModel = {
 export const ownerPrefix = "cachedmodel/";
 export const nodeLabelPrefix = "model.headpond.dev/";
 
-/** Of a policy's name, and of a label's name after its prefix. */
+/** Maximum length of a policy's name, and of a label's name after its prefix. */
 const nameCharacters = 63;
 const digestCharacters = 12;
 

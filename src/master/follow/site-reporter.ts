@@ -40,7 +40,7 @@ export type SiteReporterDependencies = {
 
 export class SiteReporter {
   readonly #deps: SiteReporterDependencies;
-  /** Of the last list, before it was cut to `versionsMax`. */
+  /** Length of the last list, before it was truncated to `versionsMax`. */
   #versionCount = 0;
 
   constructor(dependencies: SiteReporterDependencies) {

@@ -16,7 +16,7 @@ export const storeWaitLimits = {
   readsMax: 128,
   /** Requests that wait long for their changes. */
   changesMax: 512,
-  /** Of each kind, the requests that each mount may have, even if those of other mounts have reached the limit. */
+  /** Requests of each kind that a mount may always have, even if other mounts have reached the limit. */
   perMount: 8,
   /** A longer wait needs a slot. */
   briefMs: 3000,

@@ -46,7 +46,7 @@ export class KubernetesReports {
     return own.length >= volumeCount;
   }
 
-  /** Of the pods that wait now: 0 if none does, undefined without a current report. */
+  /** The longest wait among the waiting pods: 0 if none waits, undefined without a current report. */
   longestWaitMs(): number | undefined {
     if (this.#received?.report === undefined || this.#received.term !== this.#term()) return undefined;
     if (this.#clock.monotonicMs() - this.#received.atMs >= podLimits.silentMs) return undefined;

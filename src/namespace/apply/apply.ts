@@ -46,7 +46,10 @@ const sequenceMax = 2 ** 48 - 1;
 export interface ApplyObserver {
   /** `intent`: of `finish-intent`, the intent as it was before. */
   applied(index: number, command: Command, result: CommandResult, intent: Intent | undefined): void;
-  /** As `applied`, of a new file outside mounts: most commands are such, and are not decoded for this. Its path stands in ASCII in `bytes[from, to)`. */
+  /**
+   * Like `applied`, for a new file outside mounts. Most commands are of this kind, and are not decoded for it. The path
+   * is ASCII, in `bytes[from, to)`.
+   */
   made(index: number, timeMs: number, inodeId: InodeId, bytes: Uint8Array, from: number, to: number): void;
 }
 

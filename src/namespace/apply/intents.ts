@@ -12,7 +12,7 @@ import { frozenAttributes, renamed, undoContent } from "./files.ts";
 import { finishSymlink } from "./symlinks.ts";
 import { finishPublish } from "./writes.ts";
 
-/** Puts the final result in the place of the first one, which said that the request waits. */
+/** Replaces a request's provisional result, which said that it waits, with the final one. */
 export type Amend = (intent: Intent, result: CommandResult) => void;
 
 export function applyFinishIntent(

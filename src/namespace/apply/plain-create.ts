@@ -25,7 +25,7 @@ export class PlainCreate {
   acknowledged = 0;
   /** Where its fields begin, as `DecodedCommand.bodyOffset`. */
   bodyOffset = 0;
-  /** The path is in ASCII, and the name behind its last slash. */
+  /** The path is ASCII, and the name follows its last slash. */
   pathStart = 0;
   nameStart = 0;
   pathEnd = 0;
@@ -74,7 +74,7 @@ export class PlainCreate {
     return { ok: true, inodeId, version: tree.state.header.version, created: true, contentVersion: 1 };
   }
 
-  /** Whether the path is in ASCII and ends with a sound name. */
+  /** Whether the path is ASCII and ends with a valid name. */
   #findName(payload: Uint8Array): boolean {
     const { pathStart, pathEnd } = this;
     let nameStart = 0;

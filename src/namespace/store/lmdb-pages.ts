@@ -23,7 +23,7 @@ const bigDataFlag = 0x01;
 const noPage = 0xffffffffffffffffn;
 const depthMax = 32;
 
-/** Offsets as in struct MDB_meta, behind the header of the page. Undefined: not LMDB's magic number. */
+/** Offsets as in struct MDB_meta, after the page header. Undefined if the magic number is wrong. */
 export function readMeta(page: Buffer): Meta | undefined {
   if (page.readUInt32LE(24) !== 0xbeefc0de) return undefined;
   const root = page.readBigUInt64LE(88);
@@ -157,7 +157,7 @@ export class PageSet {
     return ((this.#bits[page >> 3] as number) & (1 << (page & 7))) !== 0;
   }
 
-  /** False: it was there already. */
+  /** Returns false if the page was already in the set. */
   add(page: number): boolean {
     if (this.has(page)) return false;
     this.#bits[page >> 3] = (this.#bits[page >> 3] as number) | (1 << (page & 7));

@@ -37,7 +37,7 @@ export const locationMethods = {
       ...readInfo,
       ...workersTag,
       ...ticket,
-      /** Of the file that has this content, as in its status. */
+      /** The metadata of the file that has this content, as in its status. */
       metadata: Type.Optional(Type.Object({ attributes: Attributes, contentVersion: Count })),
       /** The reply may be cached for this long after the request was sent, or until it is recalled. */
       leaseMs: Type.Optional(Count),

@@ -19,7 +19,7 @@ export class ChangeDetector {
   #expected: FileStat | undefined;
   readonly #running: Record<OwnChange, number> = { write: 0, link: 0, series: 0 };
   #shared: OwnWrites | undefined;
-  /** Counts the own changes that have ended. Attributes that were read before one of them are outdated. */
+  /** Counts this worker's own changes that have ended. Attributes that were read before one of them are outdated. */
   #ended = 0;
 
   constructor(onChange: (change: ForeignChange) => void) {

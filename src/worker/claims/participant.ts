@@ -4,14 +4,14 @@ import { BlockBitmap } from "../../base/blocks.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { WindowSize } from "./report.ts";
 
-/** Where a worker was at a moment, in blocks. */
+/** A worker's progress at one moment, in blocks. */
 type Mark = { readonly atMs: number; readonly progress: number };
 
 export type Progress = {
   /** Progress in blocks, with fractions, at the last report, and the time of that report. */
   progress: number;
   progressMs: number;
-  /** The same lately, the oldest first. */
+  /** Its recent progress, oldest first. */
   marks: Mark[];
 };
 
@@ -37,7 +37,7 @@ export type Participant = Progress & {
   granted: number;
   /** Out of the ring, because it is slow or joined late. */
   apart: boolean;
-  /** Apart, and in the tail behind the ring: when it took its place at the end of that. */
+  /** When the worker joined the end of the tail, if it is set apart and in the tail behind the ring. */
   tailedMs: number | undefined;
   /** Its last report before any bytes arrived. */
   start: Mark | undefined;
@@ -52,7 +52,7 @@ export type Participant = Progress & {
   fedSinceMs: number;
   lagMinMs: number;
   lagMinBlocks: number;
-  /** The last one that fell behind it. */
+  /** The last neighbour that fell behind it. */
   victim: WorkerId | undefined;
 };
 
@@ -121,7 +121,7 @@ export function timeBehind({ marks }: Progress, { progress, progressMs }: Progre
   return later === undefined ? 0 : Math.max(0, Math.min(progressMs, lastMs) - later.atMs);
 }
 
-/** How many blocks the other one had more when the worker made its last report. */
+/** How many more blocks the other worker had when this one made its last report. */
 export function blocksBehind(
   { marks, progress: latest, progressMs: latestMs }: Participant,
   worker: Participant,
@@ -140,7 +140,7 @@ export function blocksBehind(
   return later.progress - worker.progress;
 }
 
-/** Blocks per millisecond over about so long before its last report; undefined: it is too new. */
+/** Blocks per millisecond over about this long before its last report; undefined if the worker is too new. */
 export function recentRate({ marks, progress, progressMs }: Progress, windowMs: number): number | undefined {
   for (let at = marks.length - 1; at >= 0; at--) {
     const mark = marks[at] as Mark;

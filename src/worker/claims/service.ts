@@ -29,7 +29,7 @@ export type ClaimServiceLimits = {
   readonly gapPerRunBlockMs: number;
   /** How long to wait for a newer worker list that the requester already has. */
   readonly listWaitMs: number;
-  /** So long after a change of the list of workers, a file may have had another coordinator before. */
+  /** For this long after a change of the worker list, a file may have had another coordinator before. */
   readonly unsettledListMs: number;
 };
 

@@ -69,13 +69,13 @@ export class ClaimView {
     return this.#claimants.get(block);
   }
 
-  /** Blocks that are this worker's claims and not here yet. `isHeld`: what is here is left out from now on. */
+  /** This worker's claimed blocks that have not arrived. Blocks for which `isHeld` is true are dropped from now on. */
   own(isHeld: (block: number) => boolean): Iterable<number> {
     for (const block of this.#own) if (isHeld(block)) this.#own.delete(block);
     return this.#own;
   }
 
-  /** Whether the block behind this one is of the same run of ours, and not here yet. */
+  /** Whether the next block belongs to the same run of this worker, and has not arrived yet. */
   continuesRun(block: number): boolean {
     return this.#runBlocks > 1 && this.#own.has(block + 1);
   }
@@ -109,7 +109,7 @@ export class ClaimView {
       this.#claimants.clear();
       this.#own.clear();
     }
-    // Answers may overtake each other.
+    // Responses may arrive out of order.
     if (update.version < this.#version) return;
     this.#version = update.version;
     this.#claimsVersion = update.claimsVersion;

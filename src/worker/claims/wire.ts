@@ -58,7 +58,7 @@ export const ClaimRequest = Type.Object({
   expects: Type.Optional(Count),
   /** The reply may leave out a ring that the sender knows. */
   keepsRing: Type.Optional(Type.Boolean()),
-  /** How long the answer may wait for something new. */
+  /** How long the response may wait for an update. */
   waitMs: Type.Integer({ minimum: 0, maximum: 10_000 }),
 });
 export type ClaimRequest = Static<typeof ClaimRequest>;
@@ -87,7 +87,7 @@ export const ClaimReply = Type.Object({
   run: Type.Optional(Type.Integer({ minimum: 1 })),
   /** With several rings: the workers that were expected have joined, although there may be no claim yet. */
   settled: Type.Optional(Type.Boolean()),
-  /** The next report is wanted so much later at the earliest. */
+  /** The minimum delay before the next report. */
   gapMs: Count,
 });
 export type ClaimReply = Static<typeof ClaimReply>;

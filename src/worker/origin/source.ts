@@ -39,7 +39,7 @@ export type OriginLimits = {
   readonly stallTimeoutMs: number;
   /** After this long without bytes, the read may have to yield its slot (stalled-files.ts). */
   readonly quietMs: number;
-  /** After this long without a master or bytes from any under store, readers are told that the region is cut off. */
+  /** After this long without a master or bytes from any under store, readers learn that the region is cut off. */
   readonly cutOffMs: number;
   /** How often a straggling read of one block is restarted (straggler-reads.ts). */
   readonly restartsMax: number;
