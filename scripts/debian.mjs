@@ -7,7 +7,7 @@ import { spawn, spawnSync } from "node:child_process";
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { delimiter, join } from "node:path";
-import { pathToFileURL } from "node:url";
+import { fileURLToPath, pathToFileURL } from "node:url";
 
 /** `gates` lists the gates that use the program. */
 const programs = [
@@ -94,10 +94,13 @@ export async function installPrograms(gates) {
   return missingPrograms(gates);
 }
 
-/** Ignores the exit status: the caller checks what is missing afterwards. */
+/** Waits for the installation of another test run. Ignores the exit status: the caller checks what is missing afterwards. */
 function aptGet(args, env) {
   return new Promise((resolve) => {
-    const child = spawn("apt-get", args, { stdio: ["ignore", "ignore", "inherit"], env });
+    const child = spawn("flock", [fileURLToPath(import.meta.url), "apt-get", ...args], {
+      stdio: ["ignore", "ignore", "inherit"],
+      env,
+    });
     child.once("error", resolve);
     child.once("close", resolve);
   });

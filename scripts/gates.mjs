@@ -30,10 +30,10 @@ export async function runProgram({ command, args, cwd, env, output }) {
   };
 }
 
-/** Test files, run by `test-runner.mjs` in this order. `timeoutMs` is for a test and for a whole file. */
-export async function runTests({ node, files, atOnceMin, atOnceMax, timeoutMs, cwd, env }) {
+/** Runs the jobs of `test-runner.mjs` in this order. `timeoutMs` is for a test and for a whole job. */
+export async function runTests({ node, jobs, atOnceMin, atOnceMax, timeoutMs, cwd, env }) {
   let result;
-  const args = [runnerPath, JSON.stringify({ atOnceMin, atOnceMax, timeoutMs }), ...files];
+  const args = [runnerPath, JSON.stringify({ atOnceMin, atOnceMax, timeoutMs, jobs })];
   let stuck = false;
   const usageDirectory = mkdtempSync(join(tmpdir(), "headpond-usage-"));
   const usagePath = join(usageDirectory, "usage.jsonl");

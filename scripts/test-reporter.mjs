@@ -17,34 +17,48 @@ export default async function* reporter(events) {
   // After every test, because the runner may be killed before the end.
   const soFar = () => `${resultMark}${JSON.stringify(result)}\n`;
   const printed = new Map();
-  const failedFiles = new Set();
-  const flakyFiles = new Set();
-  const filesWithTests = new Set();
+  const failedJobs = new Set();
+  const flakyJobs = new Set();
+  const jobsWithTests = new Set();
   let dots = 0;
-  for await (const { type, data } of events) {
+  /** Results since the last one of the top level. A suite is reported after its tests. */
+  let testsOfSuite = 0;
+  const withoutTests = (file) => {
+    result.failures.push({ name: "there is no test in it", file });
+    dots = 0;
+    return `\n✖ ${file}: there is no test in it\n`;
+  };
+  for await (const { type, data, job } of events) {
     if (type === "test:stdout" || type === "test:stderr") {
-      const before = printed.get(data.file) ?? "";
+      const before = printed.get(job) ?? "";
       // Enough for seeds and the last messages; a file that floods its output does not fill our memory.
-      printed.set(data.file, (before + data.message).slice(-20_000));
+      printed.set(job, (before + data.message).slice(-20_000));
       continue;
     }
     if (type === "headpond:progress") yield soFar();
     if (type === "headpond:flaky" && data.details?.error?.failureType !== "subtestsFailed") {
       // A file that fails after one of its tests has failed is not counted again.
-      const isRepeated = flakyFiles.has(data.file) && resolve(data.name) === data.file;
+      const isRepeated = flakyJobs.has(job) && resolve(data.name) === data.file;
       if (!isRepeated) result.flaky.push({ name: data.name, file: relative(data.file) });
-      flakyFiles.add(data.file);
+      flakyJobs.add(job);
       yield `${dots > 0 ? "\n" : ""}? ${data.name}\n  ${relative(data.file)} failed, and passed when it ran alone\n`;
       yield `${indent(errorText(data.details?.error))}\n${soFar()}`;
       dots = 0;
     }
     if (type !== "test:pass" && type !== "test:fail") continue;
-    if (data.details?.type === "suite" && type === "test:pass") continue;
+    const isEmpty = testsOfSuite === 0;
+    testsOfSuite = data.nesting === 0 ? 0 : testsOfSuite + 1;
+    if (data.details?.type === "suite" && type === "test:pass") {
+      // In a batch, each file is a suite of the top level.
+      if (isEmpty && data.nesting === 0 && job !== data.file && data.name.includes(".test."))
+        yield withoutTests(data.name);
+      continue;
+    }
     // A failing suite repeats the failures of its tests, unless it failed by itself.
     if (data.details?.type === "suite" && data.details.error?.failureType === "subtestsFailed") continue;
     const isFile = data.file !== undefined && resolve(data.name) === data.file;
     if (!isFile) {
-      filesWithTests.add(data.file);
+      jobsWithTests.add(job);
       noteDuration(result.slowest, data);
     }
     if (data.skip !== undefined || data.todo !== undefined) {
@@ -52,26 +66,24 @@ export default async function* reporter(events) {
       result.skipped.push({ name: data.name, reason: why === true || why === "" ? "no reason given" : String(why) });
     } else if (type === "test:fail") {
       // The file that holds failing tests fails, too: that is not one more.
-      if (isFile && failedFiles.has(data.file) && filesWithTests.has(data.file)) continue;
+      if (isFile && failedJobs.has(job) && jobsWithTests.has(job)) continue;
       if (data.details?.error?.failureType === "subtestsFailed" && !isFile) continue;
       result.failures.push({ name: data.name, file: relative(data.file) });
-      failedFiles.add(data.file);
+      failedJobs.add(job);
       yield `${dots > 0 ? "\n" : ""}✖ ${data.name}\n  ${relative(data.file)}${data.line === undefined ? "" : `:${data.line}`}\n`;
       yield `${indent(errorText(data.details?.error))}\n${soFar()}`;
       dots = 0;
     } else if (isFile) {
-      if (filesWithTests.has(data.file)) continue;
-      result.failures.push({ name: "there is no test in it", file: relative(data.file) });
-      yield `${dots > 0 ? "\n" : ""}✖ ${relative(data.file)}: there is no test in it\n`;
-      dots = 0;
+      if (jobsWithTests.has(job)) continue;
+      yield withoutTests(relative(data.file));
     } else {
       result.passed++;
       yield `.${++dots % dotsPerLine === 0 ? "\n" : ""}${soFar()}`;
     }
   }
   if (dots % dotsPerLine !== 0) yield "\n";
-  for (const file of new Set([...failedFiles, ...flakyFiles])) {
-    if (printed.has(file)) yield `${relative(file)} printed:\n${indent(printed.get(file).trimEnd())}\n`;
+  for (const job of new Set([...failedJobs, ...flakyJobs])) {
+    if (printed.has(job)) yield `${relative(job)} printed:\n${indent(printed.get(job).trimEnd())}\n`;
   }
   result.ended = true;
   yield soFar();

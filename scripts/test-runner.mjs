@@ -1,17 +1,19 @@
 /**
- * Runs test files with node:test in the given order, one process each. At least `atOnceMin` run at a time, and up to
- * `atOnceMax` while CPUs are idle, because many tests mostly wait.
+ * Runs jobs with node:test in the given order, one process each. A job is a test file, or a list of files that share a
+ * process (`test-batch.mjs`). At least `atOnceMin` jobs run at a time, and up to `atOnceMax` while CPUs are idle, because
+ * many tests mostly wait.
  *
- * A failed file is rerun alone at the end. If it then passes, it is reported as flaky with its first
- * output: still a bug, but not of the change under test. If many files fail, none is rerun.
+ * A failed job is rerun alone at the end. If it then passes, it is reported as flaky with its first
+ * output: still a bug, but not of the change under test. If many jobs fail, none is rerun.
  *
- * Usage: `node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000 }' FILE...`
+ * Usage: `node test-runner.mjs '{ "atOnceMin": 2, "atOnceMax": 4, "timeoutMs": 1000, "jobs": ["a.ts", ["b.ts", "c.ts"]] }'`
  */
 
 import { availableParallelism, cpus } from "node:os";
 import { resolve } from "node:path";
 import { PassThrough } from "node:stream";
 import { run } from "node:test";
+import { fileURLToPath } from "node:url";
 import reporter from "./test-reporter.mjs";
 
 const rerunsMax = 5;
@@ -19,14 +21,18 @@ const rerunsMax = 5;
 const pollMs = 1000;
 /** Idle fraction of the CPUs above which another file starts. */
 const idleMin = 0.25;
-/** A failed test often leaves a server running. Its file is stopped after this long without another event. */
+/** A failed test often leaves a server running. Its job is stopped after this long without another event. */
 const silenceAfterFailureMs = 180_000;
 
-const [options, ...files] = process.argv.slice(2);
-const { atOnceMin, atOnceMax, timeoutMs } = JSON.parse(options);
-const execArgv = ["./test-usage.mjs", "./test-context.mjs"].map(
-  (part) => `--import=${new URL(part, import.meta.url).href}`,
-);
+const { atOnceMin, atOnceMax, timeoutMs, jobs } = JSON.parse(process.argv[2]);
+const batchPath = fileURLToPath(new URL("./test-batch.mjs", import.meta.url));
+const execArgv = [
+  // By default every 64 MB of buffers cause a full garbage collection, which takes a quarter of a data test's CPU time.
+  "--external-memory-accounted-in-global-limit",
+  "--initial-old-space-size=512",
+  "--min-semi-space-size=16",
+  ...["./test-usage.mjs", "./test-context.mjs"].map((part) => `--import=${new URL(part, import.meta.url).href}`),
+];
 const abort = new AbortController();
 // Ending this process also ends the test processes.
 process.once("SIGTERM", () => {
@@ -37,8 +43,8 @@ process.once("SIGTERM", () => {
 const events = new PassThrough({ objectMode: true });
 events.compose(reporter).pipe(process.stdout);
 
-const waiting = files.map((file) => resolve(file));
-/** The events of each failed file. */
+const waiting = [...jobs];
+/** The events of each failed job. */
 const failed = new Map();
 let running = 0;
 let sample = cpuTimes();
@@ -48,13 +54,13 @@ const poll = setInterval(() => {
   const busy = (sample.busyMs - before.busyMs) / (sample.atMs - before.atMs);
   if (running < atOnceMax && 1 - busy / availableParallelism() > idleMin) begin();
 }, pollMs);
-while (running < Math.min(atOnceMin, files.length)) begin();
+while (running < Math.min(atOnceMin, jobs.length)) begin();
 
 function begin() {
-  const file = waiting.shift();
-  if (file === undefined) return;
+  const job = waiting.shift();
+  if (job === undefined) return;
   running++;
-  void runFile(file).then(() => {
+  void runJob(job).then(() => {
     running--;
     while (running < atOnceMin && waiting.length > 0) begin();
     if (running > 0) return;
@@ -63,15 +69,15 @@ function begin() {
   });
 }
 
-async function runFile(file) {
-  const recorded = await eventsOf(file);
-  if (recorded.some(isFailure)) failed.set(file, recorded);
+async function runJob(job) {
+  const recorded = await eventsOf(job);
+  if (recorded.some(isFailure)) failed.set(job, recorded);
   else report(recorded);
 }
 
 async function rerunFailed() {
-  for (const [file, recorded] of failed) {
-    const rerun = failed.size > rerunsMax || abort.signal.aborted ? recorded : await eventsOf(file);
+  for (const [job, recorded] of failed) {
+    const rerun = failed.size > rerunsMax || abort.signal.aborted ? recorded : await eventsOf(job);
     if (rerun.some(isFailure)) process.exitCode = 1;
     else
       report(
@@ -83,13 +89,15 @@ async function rerunFailed() {
   }
 }
 
-async function eventsOf(file) {
+async function eventsOf(job) {
   const recorded = [];
   const stuck = new AbortController();
   const signal = AbortSignal.any([abort.signal, stuck.signal]);
   let timer;
-  for await (const event of run({ files: [file], timeout: timeoutMs, signal, execArgv })) {
-    recorded.push(event);
+  const [file, ...argv] = Array.isArray(job) ? [batchPath, ...job] : [resolve(job)];
+  const name = Array.isArray(job) ? `the batch that begins with ${job[0]}` : file;
+  for await (const event of run({ files: [file], argv, timeout: timeoutMs, signal, execArgv })) {
+    recorded.push({ ...event, job: name });
     if (timer !== undefined) timer.refresh();
     else if (isFailure(event)) timer = setTimeout(() => stuck.abort(), silenceAfterFailureMs);
     // Shows the parent process that the run is progressing.

@@ -7,21 +7,21 @@
  *   npm run test:system              slow suites: a real Kubernetes cluster, faults, third-party clients, the browser,
  *                                    and benchmarks at smoke size
  *   npm test -- --static             static checks only
- *   npm test -- --background         the gates of `npm test` that no clock affects, at the lowest CPU priority
- *   npm test -- --foreground         its other gates
+ *   npm test -- --background         beside other work: one test process at a time, and more only while CPUs are idle
  *   npm test -- --only unit,types    chosen gates, of any tier
  *   npm test -- --only unit src/io   tests below some paths
  *   npm test -- --only soak          fault runs of several minutes each, which no tier includes
  */
 
-import { existsSync, mkdtempSync, openSync, readFileSync, rmSync, statSync } from "node:fs";
-import { availableParallelism, constants, setPriority, tmpdir } from "node:os";
-import { join } from "node:path";
+import { existsSync, mkdtempSync, openSync, readFileSync, rmSync } from "node:fs";
+import { availableParallelism, tmpdir } from "node:os";
+import { join, relative, resolve } from "node:path";
 import { auditPackages } from "./audit.mjs";
 import { buildProgram } from "./build.mjs";
 import { installPrograms } from "./debian.mjs";
 import { findFiles, runProgram, runTests } from "./gates.mjs";
 import { projectEnvironment, root, setup } from "./setup.mjs";
+import { kindOf, planJobs, testKinds } from "./test-plan.mjs";
 
 const codeDirectories = ["src", "bench", "examples", "scripts"];
 
@@ -32,22 +32,6 @@ const staticGates = [
   { name: "dead-code", command: "knip", args: ["--no-config-hints", "--no-progress"] },
 ];
 
-/** Kinds of tests by file suffix; all other files are unit tests. */
-const suffixes = {
-  unit: undefined,
-  simulation: ".sim.test.ts",
-  integration: ".integration.test.ts",
-  e2e: ".e2e.test.ts",
-  system: ".system.test.ts",
-  browser: ".browser.test.ts",
-  kubernetes: ".kube.test.ts",
-  soak: ".soak.test.ts",
-};
-const testKinds = Object.keys(suffixes);
-/** Multi-process tests, which are idle for about half of their time. */
-const waitingFiles = /\.(integration|e2e|system)\.test\.ts$/;
-/** Small files that run longest; for the others, file size predicts run time. */
-const longFiles = /\.sim\.test\.ts$|(masters-faults|integrity|mixed-workers|mounts|engines)\.system\.test\.ts$/;
 const staticNames = staticGates.map(({ name }) => name);
 const gateNames = [...staticNames, "audit", ...testKinds, "bench"];
 const tiers = {
@@ -56,11 +40,7 @@ const tiers = {
   system: ["system", "browser", "bench", "kubernetes"],
 };
 
-/** Gates that give the same result however slowly they run: simulations use virtual time. */
-const backgroundGates = [...staticNames, "simulation"];
-
 const { wanted, paths, isBackground } = parseArguments(process.argv.slice(2));
-if (isBackground) setPriority(constants.priority.PRIORITY_LOW);
 const node = setup();
 const builtDirectory = mkdtempSync(join(tmpdir(), "headpond-built-"));
 process.on("exit", () => rmSync(builtDirectory, { recursive: true, force: true }));
@@ -89,13 +69,11 @@ const installs = startInstalls();
 await gate("kubernetes", ["kubernetes"], runOnKubernetes);
 // All kinds share one run, so that CPU-bound files overlap with idle ones.
 const cpuCount = availableParallelism();
-await testGate(
-  "tests",
-  kindsAtOnce,
-  isBackground
-    ? { atOnceMin: cpuCount, atOnceMax: cpuCount, timeoutMs: 3_600_000 }
-    : { atOnceMin: Math.min(4, 2 * cpuCount), atOnceMax: Math.min(16, 4 * cpuCount), timeoutMs: 600_000 },
-);
+await testGate("tests", kindsAtOnce, {
+  atOnceMin: isBackground ? 1 : Math.min(4, 2 * cpuCount),
+  atOnceMax: Math.min(16, 4 * cpuCount),
+  timeoutMs: 600_000,
+});
 await testGate("soak", ["soak"], { atOnceMin: 1, atOnceMax: 1, timeoutMs: 600_000 });
 await gate("bench", ["bench"], () => endOfBenches?.());
 await installs;
@@ -141,13 +119,14 @@ process.exitCode = total.failures.length === 0 && total.passed > 0 ? 0 : 1;
 function printCpuTimes(usages) {
   console.log("CPU time by kind:");
   for (const kind of testKinds) {
-    const files = usages.filter(({ file }) => kindOf(file) === kind);
-    const seconds = files.reduce((sum, { cpuSeconds }) => sum + cpuSeconds, 0);
-    if (files.length > 0) console.log(`  ${seconds.toFixed(1).padStart(6)} s  ${kind}, ${files.length} files`);
+    const jobs = usages.filter(({ files }) => kindOf(files[0]) === kind);
+    const seconds = jobs.reduce((sum, { cpuSeconds }) => sum + cpuSeconds, 0);
+    const count = jobs.flatMap(({ files }) => files).length;
+    if (count > 0) console.log(`  ${seconds.toFixed(1).padStart(6)} s  ${kind}, ${count} files`);
   }
   console.log("\nmost CPU time:");
-  for (const { file, seconds, cpuSeconds } of usages.sort((a, b) => b.cpuSeconds - a.cpuSeconds).slice(0, 20)) {
-    const name = file.slice(root.length + 1);
+  for (const { files, seconds, cpuSeconds } of usages.sort((a, b) => b.cpuSeconds - a.cpuSeconds).slice(0, 20)) {
+    const name = relative(root, resolve(root, files[0])) + (files.length > 1 ? ` and ${files.length - 1} more` : "");
     console.log(`  ${cpuSeconds.toFixed(1).padStart(6)} s  ${name}, which took ${seconds.toFixed(0)} s`);
   }
   console.log("");
@@ -215,7 +194,7 @@ async function runOnKubernetes() {
   try {
     const started = await kube("up", "--for-tests", String(process.pid));
     if (started.failed > 0) return started;
-    return await runTests({ node, files, atOnceMin: 1, atOnceMax: 1, timeoutMs: 900_000, cwd: root, env });
+    return await runTests({ node, jobs: files, atOnceMin: 1, atOnceMax: 1, timeoutMs: 900_000, cwd: root, env });
   } finally {
     await kube("down");
   }
@@ -231,7 +210,7 @@ async function testGate(name, kinds, { atOnceMin, atOnceMax, timeoutMs }) {
     await prepare();
     return runTests({
       node,
-      files: inOrder(files.flat()),
+      jobs: planJobs(files.flat()),
       atOnceMin,
       atOnceMax,
       timeoutMs,
@@ -264,50 +243,32 @@ async function gate(name, parts, run) {
   lines.push(`${name.padEnd(12)} ${seconds}  ${counts}`);
 }
 
-/** Interleaves idle and CPU-bound files, longest first, so that no long file runs alone at the end. */
-function inOrder(files) {
-  const sizes = new Map(files.map((file) => [file, longFiles.test(file) ? Infinity : statSync(join(root, file)).size]));
-  const positions = new Map();
-  for (const waits of [true, false]) {
-    const alike = files
-      .filter((file) => waitingFiles.test(file) === waits)
-      .sort((a, b) => sizes.get(b) - sizes.get(a) || 0);
-    // Idle files start earlier: a free CPU at the end would not speed them up.
-    for (const [i, file] of alike.entries()) positions.set(file, ((i + 0.5) / alike.length) * (waits ? 0.85 : 1));
-  }
-  return files.sort((a, b) => positions.get(a) - positions.get(b));
-}
-
 function testFiles(kind) {
   const isChosen = (file) => paths.length === 0 || paths.some((path) => file.startsWith(path));
   return findFiles(root, "src", (file) => file.endsWith(".test.ts") && kindOf(file) === kind && isChosen(file));
 }
 
-function kindOf(file) {
-  return testKinds.find((kind) => suffixes[kind] !== undefined && file.endsWith(suffixes[kind])) ?? "unit";
-}
-
 function parseArguments(args) {
   let wanted = tiers.main;
+  let isBackground = false;
   const paths = [];
   for (let i = 0; i < args.length; i++) {
     if (args[i] === "--static") wanted = staticNames;
     else if (args[i] === "--quick") wanted = tiers.quick;
     else if (args[i] === "--system") wanted = tiers.system;
-    else if (args[i] === "--background") wanted = backgroundGates;
-    else if (args[i] === "--foreground") wanted = tiers.main.filter((name) => !backgroundGates.includes(name));
+    else if (args[i] === "--background") isBackground = true;
     else if (args[i] === "--only") wanted = (args[++i] ?? "").split(",");
     else if (args[i].startsWith("-")) usage(`unknown option ${args[i]}`);
     else paths.push(args[i]);
   }
   const unknown = wanted.filter((name) => !gateNames.includes(name));
   if (unknown.length > 0) usage(`unknown gate ${unknown.join(", ")}`);
-  return { wanted, paths, isBackground: wanted === backgroundGates };
+  return { wanted, paths, isBackground };
 }
 
 function usage(problem) {
   console.error(
-    `${problem}\nusage: node scripts/test.mjs [--static | --quick | --system | --background | --foreground | --only ${gateNames.join(",")}] [PATH...]`,
+    `${problem}\nusage: node scripts/test.mjs [--static | --quick | --system | --only ${gateNames.join(",")}] [--background] [PATH...]`,
   );
   process.exit(2);
 }

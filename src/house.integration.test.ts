@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { fileURLToPath } from "node:url";
 
@@ -20,7 +20,11 @@ type GateResult = {
 };
 
 /** Runs files of the given contents as one gate, as `scripts/test.mjs` does, in a process of its own. */
-function runGate(context: TestContext, contents: readonly string[]): { result: GateResult; output: string } {
+function runGate(
+  context: TestContext,
+  contents: readonly string[],
+  { isBatch = false } = {},
+): { result: GateResult; output: string } {
   const directory = mkdtempSync(join(tmpdir(), "headpond-house-"));
   context.after(() => rmSync(directory, { recursive: true }));
   const files = contents.map((content, i) => {
@@ -31,7 +35,7 @@ function runGate(context: TestContext, contents: readonly string[]): { result: G
   const gates = JSON.stringify(new URL("../scripts/gates.mjs", import.meta.url).href);
   const options = JSON.stringify({
     node: process.execPath,
-    files,
+    jobs: isBatch ? [files] : files,
     atOnceMin: 2,
     atOnceMax: 2,
     timeoutMs: 1500,
@@ -72,6 +76,32 @@ test("a test that passes only on the rerun of its file is named as flaky", (cont
   ]);
   assert.deepEqual([result.passed, result.failed, result.flaky.map(({ name }) => name)], [1, 0, ["a"]]);
   assert.match(output, /first run/);
+});
+
+test("in a batch, each file keeps its hooks, and a file that fails to load or has no test stops no other", (context) => {
+  const files = [
+    `import { after, beforeEach } from "node:test";
+     beforeEach(() => { globalThis.calls = (globalThis.calls ?? 0) + 1; });
+     after(() => { globalThis.isClosed = true; });
+     await new Promise((done) => setTimeout(done, 10));
+     test("a", () => {});`,
+    `throw new Error("at the top");`,
+    ``,
+    `test("b", () => { if (globalThis.calls !== 1 || !globalThis.isClosed) throw new Error("hooks of another file"); });
+     test("c", () => new Promise(() => setTimeout(() => { console.log("seed 77"); throw new Error("of a timer"); })));`,
+  ];
+  const { result, output } = runGate(context, files, { isBatch: true });
+  assert.equal(result.passed, 2);
+  assert.deepEqual(
+    result.failures.map(({ name }) => basename(name)),
+    ["1.test.mjs", "there is no test in it", "c"],
+  );
+  for (const text of [/at the top/, /2\.test\.mjs: there is no test/, /of a timer/, /seed 77/])
+    assert.match(output, text);
+  const exits = runGate(context, [`test("a", () => {});`, `process.exit(0);`, `test("b", () => {});`], {
+    isBatch: true,
+  });
+  assert.ok(exits.result.failed >= 1, "a batch that ends before its last file fails");
 });
 
 test("the slowest tests are named, the slowest first", (context) => {

@@ -4,6 +4,9 @@ import { getOrCreate } from "../../base/maps.ts";
 
 export const sparsePageBytes = 4096;
 
+/** Stands for every allocated page that holds only zeros, such as those of a new journal segment. Never written. */
+const zeroPage = new Uint8Array(sparsePageBytes);
+
 export class SparseBytes {
   readonly #pages = new Map<number, Uint8Array>();
   #sizeBytes = 0;
@@ -29,7 +32,9 @@ export class SparseBytes {
 
   write(bytes: Uint8Array, position: number): void {
     for (const { page, from, to, offset } of pieces(position, bytes.length)) {
-      this.#allocate(page).set(bytes.subarray(offset, offset + to - from), from);
+      const piece = bytes.subarray(offset, offset + to - from);
+      if (Buffer.compare(piece, zeroPage) === 0) this.#pages.set(page, zeroPage);
+      else this.#writable(page).set(piece, from);
     }
     this.#sizeBytes = Math.max(this.#sizeBytes, position + bytes.length);
   }
@@ -57,12 +62,13 @@ export class SparseBytes {
 
   copy(): SparseBytes {
     const result = new SparseBytes();
-    for (const [page, bytes] of this.#pages) result.#pages.set(page, bytes.slice());
+    for (const [page, bytes] of this.#pages) result.#pages.set(page, bytes === zeroPage ? bytes : bytes.slice());
     result.#sizeBytes = this.#sizeBytes;
     return result;
   }
 
-  #allocate(page: number): Uint8Array {
+  #writable(page: number): Uint8Array {
+    if (this.#pages.get(page) === zeroPage) this.#pages.delete(page);
     return getOrCreate(this.#pages, page, () => new Uint8Array(sparsePageBytes));
   }
 }
