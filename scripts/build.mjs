@@ -123,7 +123,26 @@ async function bundle(directory) {
     logLevel: "warning",
   });
   await stop();
+  dropRedundantImports(directory);
   writeFileSync(join(directory, "LICENSES.txt"), licensesOf(Object.keys(metafile.inputs)));
+}
+
+/**
+ * esbuild makes each command import every chunk that it depends on, however indirectly. Node resolves each such import
+ * separately, which takes a sixth of a short command's time. The lines stay, empty, so that the source maps still match.
+ */
+function dropRedundantImports(directory) {
+  const names = readdirSync(directory).filter((name) => name.endsWith(".js"));
+  const texts = new Map(names.map((name) => [name, readFileSync(join(directory, name), "utf8")]));
+  const usedBy = new Map(
+    names.map((name) => [name, [...texts.get(name).matchAll(/^\} from "\.\/(.+)";$/gm)].map(([, used]) => used)]),
+  );
+  for (const [name, text] of texts) {
+    const reached = new Set([name]);
+    for (const chunk of reached) for (const used of usedBy.get(chunk)) reached.add(used);
+    const lean = text.replaceAll(/^import "\.\/(.+)";$/gm, (line, chunk) => (reached.has(chunk) ? "" : line));
+    if (lean !== text) writeFileSync(join(directory, name), lean);
+  }
 }
 
 /** The licenses of the packages that `files` belong to; each text once. */

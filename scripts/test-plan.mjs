@@ -24,7 +24,7 @@ const longFiles = /\.sim\.test\.ts$|(masters-faults|integrity|mixed-workers|moun
 /** Sources that change or measure their process, such as its environment or its memory. */
 const needsOwnProcess = /\bprocess\.(env|memoryUsage|cpuUsage|getActive)|"node:v8"|\/proc\/self/;
 /** Source bytes of one batch: enough to make loading the product a small part, and few enough to spread over the CPUs. */
-const batchBytesMax = 200_000;
+const batchBytesMax = 150_000;
 
 export function kindOf(file) {
   return testKinds.find((kind) => suffixes[kind] !== undefined && file.endsWith(suffixes[kind])) ?? "unit";

@@ -77,7 +77,8 @@ export async function buildProgram(signal: AbortSignal, word?: string): Promise<
       "\nExample:\n  headpond up --mount /models=file:///srv/models\n  headpond load /models/org/name --to all\n",
     );
   const fs = program.command("fs").description("List, read and change files and directories");
-  const named = commandFiles.filter(({ names }) => word !== undefined && names.includes(word));
+  const name = word === "--version" || word === "-V" ? "version" : word;
+  const named = commandFiles.filter(({ names }) => name !== undefined && names.includes(name));
   const adding = await Promise.all((named.length > 0 ? named : commandFiles).map(({ load }) => load()));
   for (const add of adding) add({ program, fs, signal, wholeProgram: () => buildProgram(signal) });
   groupCommands(program);

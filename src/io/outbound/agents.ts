@@ -3,8 +3,8 @@
  * proxies, CAs and error messages as `HttpClient`.
  */
 
-import http from "node:http";
-import https from "node:https";
+import type http from "node:http";
+import type https from "node:https";
 import type { Duplex } from "node:stream";
 import { callbackify } from "node:util";
 import { formatAddress } from "../../base/address.ts";
@@ -15,6 +15,10 @@ import { connectionTimeout, proxyRefusal } from "./failures.ts";
 import { type Origin, proxyFor } from "./proxy-rules.ts";
 import { connectRoute, openPlainTunnel, openRoute } from "./route.ts";
 import type { OutboundSettings } from "./settings.ts";
+
+// An import would evaluate every export of these modules, and so load Node's WebSocket client at each start.
+const HttpAgent = process.getBuiltinModule("node:http").Agent;
+const HttpsAgent = process.getBuiltinModule("node:https").Agent;
 
 export type OutboundAgentsOptions = {
   readonly outbound: OutboundSettings;
@@ -39,8 +43,8 @@ export class OutboundAgents {
   constructor(options: OutboundAgentsOptions) {
     this.#options = options;
     const pooling = options.keptMax === undefined ? {} : { keepAlive: true, maxSockets: options.keptMax };
-    this.http = this.#routed(new http.Agent(pooling), false);
-    this.https = this.#routed(new https.Agent(pooling), true);
+    this.http = this.#routed(new HttpAgent(pooling), false);
+    this.https = this.#routed(new HttpsAgent(pooling), true);
     const queue = this.http as unknown as RequestQueue;
     const addRequest = queue.addRequest?.bind(queue);
     if (addRequest === undefined) return;
