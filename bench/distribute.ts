@@ -35,7 +35,7 @@ import {
 } from "./lib/shaped-case.ts";
 import { runShaped } from "./lib/shaped-process.ts";
 
-/** Of the file before: as much as makes a worker's program warm. */
+/** Size of the file that is loaded first, to warm up the workers' JIT. */
 const warmBytes = 60 * MiB;
 /** Above, the machine may have been the limit. */
 const busyMax = 0.8;
@@ -358,7 +358,7 @@ function scenarios(size: BenchmarkContext["size"]): readonly Scenario[] {
       figures: (given, result) => ({ efficiency_fast_origin: efficiency(given, result) }),
     },
     {
-      // As S3 gives a twentieth of a fast machine's link on each connection.
+      // S3 delivers about a twentieth of a fast machine's link on each connection.
       metrics: ["efficiency_object_store"],
       systems: ["headpond"],
       given: {
@@ -399,7 +399,7 @@ function fairness(result: ShapedResult): number {
   return percentile(known(result), 0.99) / median(known(result));
 }
 
-/** Of a node, over the file's bytes. */
+/** CPU seconds of a node per GB of the file. */
 function cpuPerGb(given: ShapedCase, { cpuSeconds }: ShapedResult): number {
   return cpuSeconds.reduce((sum, seconds) => sum + seconds, 0) / cpuSeconds.length / (given.fileBytes / 1e9);
 }

@@ -84,7 +84,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string, co
   }
 }
 
-/** What the workers hold: files that the masters know. */
+/** Creates the files that the workers report as cached. */
 async function makeFiles({ client }: HeadpondMasters, count: number): Promise<string[]> {
   const ids: string[] = [];
   await runOutstanding(count, 256, async (i) => {
@@ -165,7 +165,7 @@ export class Fleet {
   }
 }
 
-/** Workers that are live as this master knows. */
+/** Number of workers that this master considers live. */
 async function countedBy({ http }: MasterNode): Promise<number> {
   const response = await fetch(`http://${http}/metrics`);
   const match = /^headpond_master_workers\{[^}]*state="live"[^}]*\} ([0-9]+)$/m.exec(await response.text());

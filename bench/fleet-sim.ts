@@ -51,7 +51,7 @@ export const fleetSim: Benchmark = {
 
 async function run(context: BenchmarkContext): Promise<void> {
   const { only, size } = context;
-  // A quick run gives what this is about, the fleet; the rest takes minutes, and is there for the asking.
+  // A quick run measures only the fleet. The other cases take minutes, and run only on request.
   const isWhole = only === undefined && size !== "quick";
   if (only === undefined || /_[0-9]+$/.test(only)) await fleet(context);
   if (isWhole || only === "object_store_bytes_per_s") await objectStore(context);
@@ -102,7 +102,7 @@ async function fleet(context: BenchmarkContext): Promise<void> {
   }
 }
 
-/** What a worker gets where the store, not the link, bounds each connection: by as many as it takes. */
+/** Measures a store whose limit is per connection, so that a worker must open enough connections. */
 async function objectStore(context: BenchmarkContext): Promise<void> {
   const files = bySize(context.size, { full: 28, quick: 7, smoke: 1 });
   const connection = { bytesPerSecond: 90e6, firstByteMs: 40 };

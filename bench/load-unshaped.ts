@@ -173,7 +173,7 @@ function sparseRead({ size, emit }: BenchmarkContext, metric: string): Promise<v
       }
     };
     await Promise.all((await client.workers()).workers.slice(0, ranks).map(({ data }, rank) => read(data, rank)));
-    // Workers may go on fetching after the last read.
+    // Workers may keep fetching after the last read.
     let fetched = 0;
     for (let before = -1; fetched !== before; await sleep(1000)) {
       [before, fetched] = [fetched, await cluster.total(counters)];

@@ -50,7 +50,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
     const random = new Random(1);
     await runOutstanding(directoryCount, outstanding, (i) => client.mkdir(`/d${i}`));
     const pathOf = (i: number): string => `/d${(Math.imul(i, 2654435761) >>> 0) % directoryCount}/file-${i}`;
-    // Until the engine has compiled what is hot: masters run for weeks.
+    // Warm up until the JIT has compiled the hot code, because real masters run for weeks.
     note("warming up");
     await runFor(warmSeconds, outstanding, (i) => client.create(`/d${i % directoryCount}/warm-${i}`));
     if (etcd !== undefined) {

@@ -113,7 +113,7 @@ async function main(): Promise<number> {
   };
   let failed = await runEach(chosen);
   if (size === "smoke") {
-    // Tests run beside it: servers of others may not have come up in their time.
+    // Tests run beside it, so third-party servers may not have started in time.
     const flaky = failed;
     failed = await runEach(failed);
     for (const { name } of flaky.filter((each) => !failed.includes(each))) process.stdout.write(`flaky: ${name}\n`);

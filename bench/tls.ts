@@ -69,7 +69,7 @@ async function compareCreates(
       if (i > 0) rates[which]?.push(creates / seconds);
     }
   }
-  // Of each pair of turns: a slow moment of the machine hits both, or one pair of many.
+  // One ratio per pair of turns, because a slow moment of the machine hits both turns, or one pair of many.
   const ratios = rates[1].map((rate, i) => rate / (rates[0][i] as number));
   emit({
     system: "headpond with TLS",
@@ -107,7 +107,7 @@ async function compareReads(
   if (nginx === undefined) note("nginx is not installed: nothing to compare with");
   else await untilListening(port);
   try {
-    // A worker is ready a moment before its master has heard of it.
+    // A worker is ready a moment before its master has registered it.
     while ((await client.workers()).workers.length < workers.length) await sleep(20);
     await client.mount("/store", `file://${store}`, { readOnly: true });
     const done = await (await client.load("/store/model.safetensors", { to: "all" })).done();

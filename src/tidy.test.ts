@@ -1,4 +1,4 @@
-/** The sources keep the rules of `testing/tidy.ts`, documents lead somewhere, and the rules catch what they are for. */
+/** The sources follow the rules of `testing/tidy.ts`, links in documents resolve, and the rules catch violations. */
 
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
@@ -75,7 +75,7 @@ test("the lock file has every platform's packages, and names no registry", () =>
 
 const header = "/** A file. */\n";
 
-/** What the rules say about one file among harmless others. */
+/** The rules' findings for one file among harmless others. */
 function verdict(path: string, body: string, others: readonly SourceFile[] = []): string {
   const harmless = ["src/base/a.ts", "src/io/a.ts", "src/master/a.ts", "src/worker/a.ts", "src/testing/a.ts"];
   const files = [...harmless.map((name) => ({ path: name, text: `${header}export const a = 1;\n` })), ...others];

@@ -23,7 +23,7 @@ const readyTimeoutMs = 120_000;
 const failoverTimeoutMs = 120_000;
 const failoverThreads = 8;
 
-/** What code of that age reaches into by reflection, and a JDK 17 no longer opens by itself. */
+/** Packages that Alluxio accesses by reflection, which JDK 17 no longer opens by default. */
 const opened = [
   ...["java.lang", "java.lang.invoke", "java.lang.reflect", "java.io", "java.net", "java.nio", "java.util"],
   ...["java.util.concurrent", "java.util.concurrent.atomic", "java.text", "java.time"],
@@ -159,7 +159,7 @@ export class Alluxio implements Peer {
     );
     this.#driver.onEvent = (kind, beganMs, endedMs) => {
       if (kind === "err") failed += beganMs > struckMs ? 1 : 0;
-      // One that began before may have been acknowledged before, and only be told now.
+      // A write that began before the fault may have been acknowledged before it, with a late response.
       else if (beganMs > struckMs || endedMs > struckMs + 1000) acknowledged.resolve(endedMs - struckMs);
     };
     try {

@@ -16,7 +16,7 @@ import { firstLine, withDirectory } from "./processes.ts";
 
 const file = fileURLToPath(import.meta.url);
 const directoryCount = 1000;
-/** As the journal hands them over. */
+/** Entries per slice, as the journal applies them. */
 const sliceEntries = 64;
 const outstanding = 256;
 

@@ -2,7 +2,9 @@
 
 export type BenchmarkSize = "full" | "quick" | "smoke";
 
-/** What a benchmark prints, one line of JSON each. `ratio` is `value` over the value of `against` in the same run. */
+/**
+ * One benchmark result, printed as one line of JSON. `ratio` is `value` over the value of `against` in the same run.
+ */
 export type Result = {
   readonly system: string;
   readonly metric: string;
@@ -20,7 +22,7 @@ export type BenchmarkContext = {
   readonly size: BenchmarkSize;
   /** The one metric that is asked for; undefined: all. */
   readonly only: string | undefined;
-  /** Where the page goes that some benchmarks can write. */
+  /** Output path for the report page that some benchmarks can write. */
   readonly report?: string | undefined;
   readonly emit: (result: Result) => void;
   /** Progress, for people. */
@@ -42,12 +44,12 @@ export type Benchmark = {
 export const isSmoke = process.argv.includes("--smoke");
 const smokePauseMs = 10;
 
-/** How many ask at once, where a figure needs `count`. */
+/** The number of concurrent client loops for a figure that needs `count`. */
 export function concurrencyOf(count: number): number {
   return isSmoke ? 1 : count;
 }
 
-/** Between two questions of a lane. */
+/** The pause between two requests of a client loop. */
 export async function breathe(): Promise<void> {
   if (isSmoke) await new Promise((done) => setTimeout(done, smokePauseMs));
 }
@@ -99,7 +101,7 @@ export async function runOutstanding(
   return (performance.now() - began) / 1000;
 }
 
-/** As `runOutstanding`, with as many tasks as there is time for. */
+/** Like `runOutstanding`, but runs tasks until the time is up. */
 export async function runFor(
   seconds: number,
   outstanding: number,

@@ -19,7 +19,7 @@ export async function makeCertificate(directory: string): Promise<TlsOptions> {
   return { ca: at("ca.pem"), certificate: at("part.pem"), key: at("part.key") };
 }
 
-/** What turns TLS on in a master or worker. */
+/** The environment that turns TLS on in a master or worker. */
 export function tlsEnvironment({ ca, certificate, key }: TlsOptions): NodeJS.ProcessEnv {
   return { HEADPOND_TLS_CA: ca, HEADPOND_TLS_CERTIFICATE: certificate, HEADPOND_TLS_KEY: key };
 }

@@ -94,7 +94,7 @@ export class Etcd implements Peer {
     await this.put("warm", Buffer.alloc(1));
   }
 
-  /** Resolves when the value is durable. By way of the leader. */
+  /** Sends the put to the leader. Resolves when the value is durable. */
   put(key: string, value: Buffer): Promise<void> {
     return this.#leader.kv.put(key, value);
   }
@@ -154,8 +154,8 @@ export class Etcd implements Peer {
 }
 
 /**
- * The two calls that are needed, over HTTP/2 and encoded by hand: what asks runs on the same cores as what answers, and the
- * usual gRPC package takes three times the CPU of etcd itself.
+ * The two required calls, hand-encoded over HTTP/2. The client shares its cores with the servers, and the usual gRPC
+ * package takes three times the CPU of etcd itself.
  */
 class EtcdKv {
   readonly #port: number;

@@ -16,7 +16,7 @@ import { type Blow, HeadpondMasters } from "./headpond-masters.ts";
 import type { FailoverResult } from "./peer.ts";
 
 const ids = ["m1", "m2", "m3"];
-/** Of all three servers. */
+/** The host of all three servers. */
 const zookeeperHost = "zk";
 /** Three sessions. */
 const cutMs = 3000;
@@ -55,7 +55,7 @@ async function main(kind: string, rounds: number, directory: string): Promise<vo
         },
         relieve: () => network.heal(),
       };
-      // It goes on until its session is over for the servers, and another one claims.
+      // The primary continues until the servers expire its session and another master claims an epoch.
       await strikeOften({ ...options, zookeeper }, rounds, (masters) => masters.interrupted(cut, cutMs));
     },
     host,

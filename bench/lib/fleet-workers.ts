@@ -18,12 +18,12 @@ import { masterLinkLimits, type WorkerView } from "../../src/worker/masters/mast
 import { MasterLinks } from "../../src/worker/masters/master-links.ts";
 import { RpcMaster } from "../../src/worker/masters/rpc-master.ts";
 
-/** How many of this process are there, by the address of the leader that they obey. */
+/** Number of this process's registered workers, by the address of the leader that they follow. */
 export type FleetReport = { readonly there: Readonly<Record<string, number>> };
 
 const filesEach = 500;
 const reportMs = 100;
-/** Workers that are on their way to the masters at the same time, while the fleet starts. */
+/** Maximum workers that register concurrently while the fleet starts. */
 const startingMax = 50;
 /** Versions of lists in one term (`master/workers/worker-registry.ts`). */
 const listsPerTerm = 2 ** 22;
@@ -82,7 +82,7 @@ class SimulatedWorker {
     return this.#links.attached().length === masterCount;
   }
 
-  /** The leader that it obeys, once it has a list of that one's with the whole fleet. */
+  /** The leader that it follows, once that leader has sent a list with the whole fleet. */
   get leader(): string | undefined {
     const link = this.#links.inCharge();
     if (link === undefined || this.#list.workers.length !== total) return undefined;

@@ -25,7 +25,7 @@ const levelTimeoutMs = 60_000;
 const usefulMs = 500;
 const attemptsMax = 5;
 
-/** What happens to a leader, and what ends it. */
+/** A fault that is injected into a leader, and how to end it. */
 export type Blow = {
   readonly strike: (leader: MasterNode) => unknown;
   readonly relieve: (leader: MasterNode) => unknown;
@@ -34,7 +34,7 @@ export type Blow = {
 export type CpuShares = {
   readonly leaderUs: number;
   readonly followerUs: number;
-  /** Commands that a flush of the leader's log makes durable: what one costs depends on it. */
+  /** Commands per flush of the leader's log. The cost of a command depends on it. */
   readonly batch: number;
 };
 
@@ -52,7 +52,7 @@ export class HeadpondMasters {
     this.client = connect({ masters: group.addresses });
   }
 
-  /** `options`: what the group wants otherwise, e.g. other hosts. */
+  /** `options` override the group's defaults, e.g. its hosts. */
   static async start(options: MasterGroupOptions, count = 3): Promise<HeadpondMasters> {
     const group = new MasterGroup(isSmoke ? { segmentBytes: smokeSegmentBytes, ...options } : options);
     try {
@@ -66,7 +66,7 @@ export class HeadpondMasters {
     }
   }
 
-  /** The parents of what `writes` makes. */
+  /** Creates the parent directories for `writes`. */
   async prepare(): Promise<void> {
     for (let i = 0; i < directories; i += 100) {
       await Promise.all(Array.from({ length: 100 }, (_, k) => this.client.mkdir(`/d${i + k}`)));
@@ -145,8 +145,8 @@ export class HeadpondMasters {
   }
 
   /**
-   * Makes the leader useless under load by `strike`, without an end of its process, waits until another one acknowledges, and for
-   * a while longer; then `relieve` lets it go on. Meanwhile it is asked for what it must not know.
+   * Disables the leader under load with `strike`, without ending its process. Waits until another master acknowledges
+   * writes, and a while longer, and then resumes it with `relieve`. Meanwhile the old leader is probed for stale reads.
    */
   async disabled(blow: Blow): Promise<FailoverResult & { readonly reads: StaleReads; readonly writes: LostWrites }> {
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
@@ -165,7 +165,7 @@ export class HeadpondMasters {
             isLeader = (await this.group.leader()) === leader;
           },
         );
-        // Its successor has gone on: now the old one comes back, with questions waiting.
+        // The successor has taken over. Now the old leader resumes, with requests waiting.
         await pause(usefulMs);
       } finally {
         if (isLeader) await blow.relieve(leader);
@@ -180,8 +180,8 @@ export class HeadpondMasters {
   }
 
   /**
-   * Strikes the leader for `forMs` under load, whether it goes on or not. `ms`: the longest time without an acknowledgement. As in `disabled` it
-   * is asked for what it may not know any more.
+   * Strikes the leader for `forMs` under load, whether or not it keeps leading. `ms` is the longest time without an
+   * acknowledgement. As in `disabled`, it is probed for stale reads.
    */
   async interrupted(
     blow: Blow,
@@ -260,7 +260,7 @@ export class HeadpondMasters {
   }
 }
 
-/** How far a master's own state is, as it says itself. */
+/** The applied index that a master reports for itself. */
 export async function appliedBy(node: MasterNode): Promise<number | undefined> {
   return (await node.status())?.masters.find(({ id }) => id === node.id)?.appliedIndex;
 }

@@ -5,7 +5,7 @@
 
 import { type BenchmarkContext, median, type Result, round } from "./benchmark.ts";
 
-/** Of the normal distribution, for 95 %; few turns get more (`widthOf`). */
+/** The 95 % quantile of the normal distribution. Few turns get a wider one (`widthOf`). */
 const normalWidth = 1.96;
 
 /** Runs each system once. The order varies with `turn`, so that no system always follows the same one. */

@@ -16,7 +16,7 @@ export const outstandings = [1, 32, 256] as const;
 export type Load = {
   readonly outstanding: number;
   readonly runs: readonly LoadResult[];
-  /** Of an operation, in all masters and servers together. */
+  /** Bytes written per operation, by all masters and servers together. */
   readonly writtenBytes: number | undefined;
   readonly sentBytes: number | undefined;
   /** CPU of an operation: in masters, and in the servers beside them. */
@@ -26,9 +26,9 @@ export type Load = {
 
 export type CatchUp = {
   readonly entries: number;
-  /** Of a new master with an empty disk, from the start of its process until it knows all. */
+  /** Time for a new master with an empty disk, from its process start until it has caught up. */
   readonly newMasterMs: number;
-  /** Of all masters, killed, from their start to the first acknowledged write. */
+  /** Time from the start of all killed masters to the first acknowledged write. */
   readonly restartMs: number;
 };
 
@@ -124,7 +124,7 @@ export async function loseDependency(
   return results;
 }
 
-/** Grows the log to each length, and has a new master and a restarted cluster come to know all of it. */
+/** Grows the log to each length, and measures how long a new master and a restarted cluster take to catch up. */
 export async function measureCatchUp(
   { note }: Pick<BenchmarkContext, "note">,
   parts: JournalParts,

@@ -11,7 +11,7 @@ export type LostWrites = {
   /** Acknowledged to clients that follow, and to those that are pinned to the master that was struck. */
   readonly acknowledged: number;
   readonly acknowledgedPinned: number;
-  /** What the pinned ones were told instead. */
+  /** Number of pinned writes that were refused instead. */
   readonly refusedPinned: number;
   readonly lost: number;
 };

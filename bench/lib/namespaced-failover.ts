@@ -14,7 +14,7 @@ export type Round = FailoverResult & { readonly reads?: StaleReads };
  */
 export type NamespacedBlow = "cut" | "cut-zookeeper" | "hang";
 
-/** Undefined where there are no namespaces; it is said why. */
+/** Returns undefined, and prints the reason, where namespaces are unavailable. */
 export async function failoverInNamespaces(
   { note }: Pick<BenchmarkContext, "note">,
   kind: NamespacedBlow,

@@ -9,7 +9,7 @@ export type LoadResult = {
   readonly perSecond: number;
   readonly medianUs: number;
   readonly p99Us: number;
-  /** CPU of all nodes together, and of what asks, for one operation. */
+  /** CPU time per operation, of all nodes together and of the client. */
   readonly serversCpuUs: number;
   readonly clientCpuUs: number;
 };
@@ -25,11 +25,11 @@ export interface Peer {
   readonly system: string;
   /** Version and settings, for the reader of a result. */
   readonly conditions: string;
-  /** Names of directories and files are drawn from `outstanding` lanes' common counter. */
+  /** The `outstanding` client loops draw the names of directories and files from one counter. */
   writes(outstanding: number, seconds: number): Promise<LoadResult>;
-  /** Of what `writes` made. */
+  /** Reads the entries that `writes` has created. */
   reads(outstanding: number, seconds: number): Promise<LoadResult>;
-  /** Kills the leader under load, waits until the others go on, and brings it back. */
+  /** Kills the leader under load, waits until the others take over, and brings it back. */
   failover(): Promise<FailoverResult>;
   close(): Promise<void>;
 }
@@ -69,7 +69,10 @@ export async function measureLoad(options: {
   };
 }
 
-/** Lanes that always write, and one write more every few milliseconds, whatever became of the others: the one that finds the end of an outage. */
+/**
+ * Client loops that write continuously, plus one paced write every few milliseconds regardless of the others. The paced
+ * writes detect the end of an outage.
+ */
 export type FailoverLoad = {
   /** Rejects when the write was not acknowledged. */
   readonly write: () => Promise<unknown>;
@@ -79,7 +82,7 @@ export type FailoverLoad = {
   readonly timeoutMs: number;
 };
 
-/** Paced writes that are under way at once. */
+/** Maximum paced writes in flight. */
 const pacedMax = 4000;
 const failedPauseMs = 20;
 
@@ -177,7 +180,7 @@ class RunningLoad {
     }, load.everyMs);
   }
 
-  /** Resolves when every write under way has come to an end. */
+  /** Resolves when every write in flight has ended. */
   async stop(): Promise<void> {
     this.#ended = true;
     clearInterval(this.#timer);

@@ -27,7 +27,7 @@ export function processBytes(pids: readonly number[]): ProcessBytes | undefined 
   }
 }
 
-/** What has been sent over the present connections to a server that listens at `address`, `host:port`. Undefined where `ss` is missing. */
+/** Bytes sent over the current connections to the server at `address` (`host:port`). Undefined if `ss` is missing. */
 export function sentFrom(address: string): number | undefined {
   try {
     const lines = sockets("src", address).split("\n");

@@ -20,7 +20,7 @@ export async function freePort(): Promise<number> {
   return port as number;
 }
 
-/** A directory that is gone afterwards. */
+/** Runs `use` with a temporary directory, which is removed afterwards. */
 export async function withDirectory<T>(use: (directory: string) => Promise<T>, parent = tmpdir()): Promise<T> {
   const directory = await mkdtemp(join(parent, "headpond-bench-"));
   try {
@@ -117,7 +117,7 @@ export async function untilListening(port: number, timeoutMs = 10_000): Promise<
   }
 }
 
-/** What a program prints; throws when it does not end with 0. */
+/** A program's output lines. Throws if its exit code is not 0. */
 export async function linesUntilEnd(running: ServerProcess): Promise<string[]> {
   const lines: string[] = [];
   createInterface({ input: running.stdout }).on("line", (line) => lines.push(line));

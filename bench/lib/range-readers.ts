@@ -8,7 +8,7 @@ import { signHead } from "../../src/testing/signed-s3-requests.ts";
 export type MakeHead = (first: number, last: number) => string;
 export type RangeRequest = { readonly head: string; readonly lengthBytes: number };
 
-/** As an S3 client asks: `target` is `/BUCKET/KEY`. */
+/** Signs a request as an S3 client does. `target` is `/BUCKET/KEY`. */
 export function signedHead(port: number, target: string): MakeHead {
   return (first, last) => {
     const { headers } = signHead("GET", `http://127.0.0.1:${port}`, target, {
@@ -46,7 +46,7 @@ export async function readRanges(port: number, connections: number, requests: re
   await Promise.all(Array.from({ length: Math.min(connections, requests.length) }, lane));
 }
 
-/** A kept connection that throws away what it reads, in one buffer. */
+/** A keep-alive connection that discards responses, using one buffer. */
 class RangeReader {
   readonly #socket: Socket;
   #left = 0;

@@ -22,7 +22,7 @@ export type ShapedCase = {
   readonly nodes: number;
   readonly nodeBytesPerSecond: number;
   readonly originBytesPerSecond: number;
-  /** The origin gives no more on each connection. */
+  /** The origin's throughput limit per connection. */
   readonly connection?: ConnectionPace;
   readonly fileBytes: number;
   /** The last node's link, if it is another one. */
@@ -51,7 +51,7 @@ export type ShapedResult = {
   readonly seconds: readonly (number | null)[];
   /** The payload that the origin says it sent. */
   readonly originBytes: number;
-  /** What passed the origin's link, with headers and acknowledgements' answers. */
+  /** Bytes on the origin's link, including headers and acknowledgements. */
   readonly originLinkBytes: number;
   /** Over the links between regions, both directions. */
   readonly crossRegionBytes: number;

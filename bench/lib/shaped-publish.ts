@@ -27,7 +27,7 @@ export type Published = {
   readonly readyMs: ReadonlyMap<string, number>;
   /** When the first load of it began, or a worker had it without one. */
   readonly noticedMs: number;
-  /** That workers read from the under store. */
+  /** Bytes that workers read from the under store. */
   readonly originBytes: number;
 };
 

@@ -11,12 +11,12 @@ import type { ShapedCase } from "./shaped-case.ts";
 import { runChain } from "./shaped-chain.ts";
 import { runBitTorrent, runDirect, runHeadpond } from "./shaped-systems.ts";
 
-/** What a node needs beside the file: its index, its log. */
+/** Space that a node needs in addition to the file, for its index and log. */
 const nodeExtraBytes = 64 * MiB;
 
 const [text = "{}", directory = ""] = process.argv.slice(2);
 const given = JSON.parse(text) as ShapedCase;
-// Disks are not what is measured, and this machine has one for all nodes.
+// Disks are not being measured, and this machine has only one for all nodes.
 mountMemory(
   directory,
   `${Math.ceil(((given.nodes + 1) * (given.fileBytes + (given.warmBytes ?? 0) + nodeExtraBytes)) / MiB) + 512}M`,

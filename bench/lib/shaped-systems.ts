@@ -83,7 +83,7 @@ async function load(cluster: ShapedCluster, given: ShapedCase): Promise<ShapedRe
   await until("complete copies", loadTimeoutMs, async () => {
     const { workers, state, failed } = await cluster.client.job(job.id);
     if (failed.length > 0 || state === "failed") throw new Error(`the load failed: ${JSON.stringify(failed)}`);
-    // What comes into a region is counted when all of it has come.
+    // Traffic into a region is counted once all of it has arrived.
     const awaited = cutRegion === undefined ? counted : names;
     return awaited.every((name) => workers.find(({ worker }) => worker === name)?.ready === true);
   });
@@ -224,7 +224,7 @@ export async function runBitTorrent(given: ShapedCase, directory: string): Promi
     const own = join(directory, name);
     mkdirSync(own, { recursive: true });
     const role = index === 0 ? "seed" : "fetch";
-    // Of each pair one calls the other.
+    // One node of each pair dials the other.
     const peers = addresses.slice(0, index);
     const words = [
       ...network.prefix(name),

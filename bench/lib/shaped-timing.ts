@@ -51,7 +51,7 @@ export function nodesOf(given: ShapedCase): { readonly bytesPerSecond: number; r
   }));
 }
 
-/** All that hold nodes, but for the one that the origin is in. */
+/** All regions with nodes, except the origin's. */
 function linkedRegions(given: ShapedCase): number[] {
   return [...new Set(nodesOf(given).map(({ region }) => region))].filter((region) => region > 0);
 }
@@ -72,7 +72,7 @@ export async function digestOf(file: string): Promise<string> {
   return hash.digest("hex");
 }
 
-/** Of all CPUs since the machine started; waiting for a disk is not work. */
+/** Ticks of all CPUs since boot. Waiting for a disk does not count as busy. */
 function machineTicks(): { readonly busy: number; readonly all: number } {
   const [first = ""] = readFileSync("/proc/stat", "utf8").split("\n");
   const ticks = first.trim().split(/\s+/).slice(1, 9).map(Number);

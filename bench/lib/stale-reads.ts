@@ -10,11 +10,11 @@ import { breathe, concurrencyOf } from "./benchmark.ts";
 export type StaleReads = {
   /** Questions that the pinned master answered with a value. */
   readonly answered: number;
-  /** Of clients that follow the leader. */
+  /** Answered reads of clients that follow the leader. */
   readonly answeredFollowing: number;
   readonly refused: number;
   readonly stale: number;
-  /** What the value was counted up to meanwhile. */
+  /** The counter's highest acknowledged value. */
   readonly acknowledged: number;
 };
 
@@ -55,7 +55,7 @@ export class StaleReadProbe {
     return probe;
   }
 
-  /** Ends when every question that was asked has been answered or refused. */
+  /** Resolves when every request has been answered or refused. */
   async stop(): Promise<StaleReads> {
     this.#stopped = true;
     await Promise.all(this.#lanes);

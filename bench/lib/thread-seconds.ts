@@ -5,7 +5,7 @@ import type { ServerProcess } from "../../src/testing/processes/role-process.ts"
 
 export type ThreadSeconds = { readonly main: number; readonly others: number };
 
-/** So far. A thread that has ended counts no more. */
+/** CPU time so far. Threads that have ended are not included. */
 export function threadSeconds({ pid }: Pick<ServerProcess, "pid">): ThreadSeconds {
   let main = 0;
   let others = 0;

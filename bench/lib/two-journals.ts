@@ -28,7 +28,9 @@ export async function whyNoJournal(kind: JournalKind): Promise<string | undefine
   return "missing" in found ? found.missing : undefined;
 }
 
-/** What masters on `kind` are started with; the servers that they need live for as long as `use` runs. */
+/**
+ * Provides the settings for masters with the journal `kind`. The servers that they need run for as long as `use` does.
+ */
 export async function withJournal<T>(
   kind: JournalKind,
   directory: string,

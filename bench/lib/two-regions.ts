@@ -80,7 +80,7 @@ export async function startTwoRegions(options: TwoRegionsOptions) {
   const sources = [80, dataPort].map((port) => ({ name: String(port), region: 0, port }));
   const counters = RegionCounters.start(network, sources, [1]);
   return {
-    /** Of the cluster that the far workers belong to. */
+    /** A client of the cluster that the far workers belong to. */
     client,
     farWorkers: workersOf(1),
     /** All TCP payload that has entered the far region, including the masters' messages. */

@@ -93,7 +93,7 @@ async function threeMasters(context: BenchmarkContext, directory: string): Promi
   });
 }
 
-/** One primary and a crowd behind it, several times. */
+/** Measures one primary with many standbys, several times. */
 async function manyStandbys({ size, note, emit }: BenchmarkContext, directory: string): Promise<void> {
   const standbys = bySize(size, { full: 20, quick: 5, smoke: 2 });
   const kills = bySize(size, { full: 4, quick: 1, smoke: 1 });
@@ -168,7 +168,7 @@ type Crowd = {
   readonly primaries: number;
 };
 
-/** How many masters lead in the eyes of any of them, once they agree or have had the time to. */
+/** The number of masters that any master considers the leader, once they agree or time is up. */
 async function agreedPrimaries({ group }: HeadpondMasters): Promise<number> {
   for (const endMs = performance.now() + agreeMs; ; await sleep(200)) {
     const views = await Promise.all(group.nodes.filter((node) => node.isRunning).map((node) => node.status()));
@@ -180,7 +180,7 @@ async function agreedPrimaries({ group }: HeadpondMasters): Promise<number> {
   }
 }
 
-/** What the servers received while `act` ran and until the time is over. */
+/** The requests that the servers received from the start of `act` until the time is up. */
 async function countedOver(ensemble: ZooKeeperEnsemble, act: () => Promise<void>): Promise<number> {
   const before = await received(ensemble);
   await Promise.all([act(), sleep(countedMs)]);

@@ -65,7 +65,7 @@ export class ZooKeeperSession {
     return this.#ask(operations.setData, [text(path), bytes(data), int(-1)]);
   }
 
-  /** What this server knows: not linearizable unless it leads and nothing else happens. */
+  /** Reads this server's local state, which is linearizable only if it leads and nothing else happens. */
   get(path: string): Promise<void> {
     return this.#ask(operations.getData, [text(path), Buffer.of(0)]);
   }
@@ -86,7 +86,7 @@ export class ZooKeeperSession {
     });
   }
 
-  /** All that is asked in one turn leaves in one write. */
+  /** All requests of one tick are sent in one write. */
   #send(frame: Buffer): void {
     if (this.#gathered.length === 0) {
       queueMicrotask(() => {

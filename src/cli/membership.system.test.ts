@@ -1,4 +1,6 @@
-/** Who the masters are, and how that changes: joining, replacing, removing, directories of other kinds. Real processes on loopback. */
+/**
+ * Membership changes: joining, replacing, removing, and directories of other journal types. Real processes on loopback.
+ */
 
 import assert from "node:assert/strict";
 import { mkdtemp, readdir, rename, rm } from "node:fs/promises";
@@ -17,7 +19,7 @@ const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
 type Members = { readonly leader: string | null; readonly members: readonly MasterStatus[] };
 
-/** What `format` must know of a master that is to join. */
+/** The `format` arguments for a master that will join. */
 const raftId = (node: MasterNode): string[] => ["--set", `master.id=${node.id}`, "--set", "journal.type=raft"];
 
 const votersOf = ({ members }: Members): string[] => members.filter(({ voter }) => voter).map(({ id }) => id as string);

@@ -1,4 +1,4 @@
-/** What a role's process has loaded: what it never uses costs each start processor time, and memory for good. */
+/** Checks the modules that a role's process loads. Unused ones cost CPU time at each start, and memory permanently. */
 
 import assert from "node:assert/strict";
 import { mkdtemp, readFile, rm } from "node:fs/promises";

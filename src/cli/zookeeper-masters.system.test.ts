@@ -122,7 +122,7 @@ test("masters over a shared directory bootstrap once, join by starting, and can 
         const doctor = await ask("doctor");
         assert.match(doctor.text, /ZooKeeper does not answer/);
 
-        // Nobody can be elected, and whoever looks is told.
+        // No master can be elected, and the status says so.
         await Promise.all([...roles.values()].map(({ process }) => process.stop()));
         await start("m1");
         const leaderless = await ask("doctor");

@@ -1,4 +1,4 @@
-/** Listings and watches whose master fails in the middle: the next one goes on where it stopped. */
+/** Listings and watches whose master fails midway, and that resume at the next master. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -13,7 +13,7 @@ const broken = new HeadpondError("unavailable", "the connection broke");
 
 type Fields = { readonly afterName?: string; readonly limit?: number; readonly fromIndex?: number };
 
-/** Masters of which each answers one stream: with these items, and then an error if there is one. */
+/** Scripted masters. Each serves one stream with the given items, and then an error if there is one. */
 class Script implements MasterCalls {
   readonly asked: Fields[] = [];
   readonly #answers: (readonly [readonly unknown[], Error?])[];
@@ -105,7 +105,7 @@ async function watched(
 test("a watch resumes by index at the next master, without duplicates", async () => {
   const masters = new Script(
     [[changes(3, 4), changes(7)], broken],
-    // This one is behind, and then gives again what the other had given.
+    // This master lags, and repeats what the other one had sent.
     [[{ events: [], index: 5 }, changes(7, 8)], new HeadpondError("not-leader", "it leads no more")],
     [[changes(9)]],
   );

@@ -120,7 +120,7 @@ test("the SDK keeps its promises against a real cluster, through kills", { timeo
       const loops = Array.from({ length: 64 }, async () => {
         while (!stopping) await create(next++);
       });
-      // Three kills in the middle of it: some changes are always on their way.
+      // Three kills in the middle of it: some changes are always in flight.
       for (let kill = 0; kill < 3; kill++) {
         const enough = results.size + 300;
         while (results.size < enough) await client.stat("/many");

@@ -45,7 +45,7 @@ function failsWith(...codes: readonly ErrorCode[]) {
   return (error: unknown): boolean => isHeadpondError(error, ...codes) || assert.fail(String(error));
 }
 
-/** What workers were asked for of one content. */
+/** The ranges of one content that were requested from workers. */
 function rangesOf(id: string): readonly string[] {
   return cluster.workers.flatMap(({ wire }) => wire.ranges.filter((range) => range.startsWith(`${id} `)));
 }

@@ -23,7 +23,7 @@ function connectWith(localReader: LocalReader): HeadpondClient {
   return connect({ masters: cluster.masters, preferredWorker, localReader });
 }
 
-/** What was asked of workers through their sockets since the last call. */
+/** The ranges requested from workers over sockets since the last call. */
 function takeRanges(): readonly string[] {
   return cluster.workers.flatMap(({ wire }) => wire.ranges.splice(0));
 }
@@ -72,7 +72,7 @@ test("a local worker's bytes come without a socket, whole and in ranges, and no 
     read: async (file, request, sink) => {
       log.push(`${request.position} + ${request.length}`);
       await ownReader().read(file, request, {
-        // What is given back is written over at once, as the next piece would do it.
+        // A returned buffer is overwritten at once, as the next piece would do.
         write: async (bytes) => {
           const lent = Buffer.from(bytes);
           await sink.write(lent);

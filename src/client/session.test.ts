@@ -12,7 +12,7 @@ import type { MasterCallOptions, MasterCalls } from "./master-calls.ts";
 import { Session } from "./session.ts";
 import { Watermark } from "./watermark.ts";
 
-/** Moves only when told, and then fires what is due. */
+/** A clock that advances only on request, and then fires due timers. */
 class TestClock implements Clock {
   nowMs = 1000;
   readonly #timers = new Set<{ readonly dueMs: number; readonly callback: () => void }>();
@@ -49,7 +49,7 @@ class TestClock implements Clock {
   }
 }
 
-/** Lets everything that can go on without time go on. */
+/** Runs everything that can proceed without time passing. */
 async function settled(): Promise<void> {
   for (let turn = 0; turn < 20; turn++) await Promise.resolve();
 }

@@ -196,7 +196,7 @@ test("a stream goes through another worker when the nearest is full, and fails w
     await write("/runs/a");
     const { holders } = await client.location("/runs/a");
     assert.deepEqual(holders.map(({ worker }) => worker.id).sort(), ["w2", "w3"]);
-    // The master refuses it if it has heard of the first file already, otherwise the workers do.
+    // The master refuses it if it knows of the first file already, otherwise the workers do.
     await assert.rejects(write("/runs/b"), { code: "no-space", message: /add (one|capacity)|start another worker/ });
   });
 });

@@ -1,4 +1,7 @@
-/** All doors of one worker while access is on: each gives a caller what he may have, and says no in its own words. */
+/**
+ * All gateways of one worker with access control on. Each serves what a caller may access, and refuses in its own
+ * protocol.
+ */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -124,7 +127,7 @@ test("Hub: a repository exists for callers that may read it, and a caller withou
   const models = async (token?: string): Promise<readonly string[]> =>
     ((await (await get(`${world.hub}/api/models`, token)).json()) as { id: string }[]).map(({ id }) => id);
   assert.deepEqual([await models(reader), await models()], [["acme/open", "public/demo"], ["public/demo"]]);
-  // A revision that is not there tells that the repository is.
+  // A missing revision reveals that the repository exists.
   const revision = await get(`${world.hub}/api/models/acme/secret/revision/nope`, reader);
   assert.deepEqual([revision.status, revision.headers.get("x-error-code")], [404, "RepoNotFound"]);
   const account = (await (await get(`${world.hub}/api/whoami-v2`, reader)).json()) as { name: string };
@@ -242,7 +245,7 @@ test("S3: access keys have their owners' permissions, and the built-in key has n
   });
   assert.equal(codeOf(copied), "NoSuchKey");
   assert.equal((await send("WRITER", "PUT", "/models/acme/open/by-key.txt", "x")).status, 200);
-  // Who does not sign is everyone.
+  // An unsigned request has the permissions of `everyone`.
   assert.equal((await fetch(`${world.s3}/models/public/demo/config.json`)).status, 200);
   assert.equal((await fetch(`${world.s3}/models/acme/open/config.json`)).status, 403);
 });

@@ -1,4 +1,4 @@
-/** One switch of an alias, seen at all doors. */
+/** One switch of an alias, seen through all gateways. */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -31,7 +31,7 @@ async function text(url: string): Promise<string> {
   return response.text();
 }
 
-/** What `config.json` of a model is by its alias `prod`, on every gateway. */
+/** A model's `config.json` through its alias `prod`, from every gateway. */
 async function everywhere(model: string): Promise<string[]> {
   const { client, files, hub, s3 } = world;
   const path = `/models/${model}@prod/config.json`;

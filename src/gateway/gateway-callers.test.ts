@@ -23,7 +23,7 @@ test("a thousand requests of one caller cost the masters one request", async () 
   const all = await Promise.all(Array.from({ length: 1000 }, async () => callers.find(alice)));
   assert.ok(all.every((caller) => caller === all[0] && caller.mayDo("read", models)));
   assert.equal(policy.asked, 1);
-  // And nobody waits for an answer that is there.
+  // A cached response causes no wait.
   assert.ok(!(callers.find(alice) instanceof Promise));
 });
 

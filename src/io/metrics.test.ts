@@ -13,7 +13,7 @@ test("a process reports how long it stalled since the last sample, and what it u
     const { user, system } = process.cpuUsage(cpu);
     return user + system;
   };
-  // On a machine with much to do the one takes longer than the other.
+  // On a busy machine, one takes longer than the other.
   while (performance.now() - startMs < 150 || usedUs() < 100_000);
   await sleep(30);
   const text = await metrics.text();

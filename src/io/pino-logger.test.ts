@@ -1,4 +1,4 @@
-/** What a log line says, what it hides, and that its level can be changed while it runs. */
+/** A log line's content and redaction, and changing the level at run time. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -16,7 +16,7 @@ after(() => rmSync(directory, { recursive: true }));
 const ours = skip === false ? new Authority(directory, "ours") : undefined;
 const others = skip === false ? new Authority(directory, "others") : undefined;
 
-/** Sends back what it hears. */
+/** Echoes its input. */
 async function echo(network: TlsNetwork): Promise<Listener> {
   return network.listen({ host: "127.0.0.1", port: 0 }, (connection) => {
     connection.onData = (chunk) => connection.write(Buffer.from(chunk));

@@ -54,7 +54,7 @@ async function child(directory: string, life: string): Promise<never> {
     for (;;) {
       const text = `life ${life} command ${next++} ${"k".repeat(next % 300)}`;
       const { index } = await journal.propose(Buffer.from(text, "utf8"));
-      // Synchronously, or the kill could take acknowledgements with it that nobody has seen: that would prove less.
+      // Write synchronously, or the kill could lose acknowledgements that the test has not seen, which would weaken it.
       process.stdout.write(`${index} ${text}\n`);
     }
   };

@@ -11,7 +11,7 @@ test("an exposed cluster reports it in its status and on its page, until access 
   try {
     const warnings = async () => (await master.client.call(methods.clusterStatus, {})).warnings;
     assert.equal(await warnings(), undefined, "on loopback");
-    // Documentation's own network (RFC 5737): nobody connects to it.
+    // The documentation network (RFC 5737), which nothing connects to.
     const worker = await FakeWorker.attach(master, { id: "w1", data: "192.0.2.1:7080" });
     assert.match((await warnings())?.join() ?? "", /CLUSTER IS OPEN/);
     assert.match(await (await fetch(master.http)).text(), /Warning<\/span><span>Open ports: THIS CLUSTER IS OPEN/);

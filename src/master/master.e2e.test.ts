@@ -39,7 +39,10 @@ describe("a master that is killed", () => {
       const { sessionId } = await client.call(methods.openSession, { client: "killer" }, { timeoutMs: 60_000 });
       let sequence = 0;
       let isOver = false;
-      /** How often each counter was raised, as acknowledged; a lane works on its own directory, one change at a time. */
+      /**
+       * How often each counter was incremented, as acknowledged. Each loop works on its own directory, one change at a
+       * time.
+       */
       const counts = new Map<string, number>();
       const present = new Set<string>();
       const absent = new Set<string>();

@@ -79,7 +79,7 @@ describe("a master in one process", () => {
     assert.equal(new Set(versions).size, 5, `${versions}`);
     const { status } = await test.client.call(methods.stat, { path: "/versions" });
     assert.equal(status.version, Math.max(...versions));
-    // Whoever was told an older version must not undo what came after it.
+    // A caller that got an older version must not undo later changes.
     const ifVersion = Math.min(...versions);
     await assert.rejects(test.client.call(methods.setAttributes, { path: "/versions", set: { n: "x" }, ifVersion }), {
       code: "version-mismatch",

@@ -1,4 +1,4 @@
-/** A master that does not lead: what it answers, how new that is, and what it sends to the leader. */
+/** A standby: which requests it serves, how fresh its responses are, and which requests it redirects to the leader. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -23,7 +23,7 @@ import { Master } from "./master.ts";
 
 const leaderRpc = "h1:7070";
 
-/** The journal of a standby: a test says what is committed, how old the state is, and what becomes of barriers. */
+/** A standby's journal, in which the test controls commits, the state's age, and the outcome of barriers. */
 class StandbyJournal {
   role: Role = "standby";
   mayRead = false;
@@ -436,7 +436,7 @@ test("a watch at a standby streams what is applied there, resumes where another 
   await standby.clock.advance(0);
   await watching;
   assert.deepEqual(seen, ["2 created /once", "5 created /b"]);
-  // A master that is behind tells nothing that the watcher has seen elsewhere.
+  // A lagging master sends nothing that the watcher has already seen elsewhere.
   const ahead = watch(7, 3);
   await standby.clock.advance(0);
   standby.create("/seen-elsewhere");

@@ -178,7 +178,7 @@ describe("files with the same bytes", () => {
     assert.deepEqual(known, { mountId: 1, directoryId: 0, id });
     assert.equal(test.share("/b/one", id), 1);
     assert.equal(test.id("/b/one"), id);
-    // Whoever was told the other id can still use it.
+    // A caller that got the other id can still use it.
     assert.equal(test.namespace.describe(other).path, "/b/one");
     assert.equal(test.namespace.isUsed(other), false);
     test.list("/b", { two: "a" });

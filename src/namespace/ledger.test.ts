@@ -39,7 +39,7 @@ test("a report is in the ledger once, however often it is sent", async () => {
   const again = harness.run("record-egress", reported);
   assert.equal(code(again), "version-mismatch");
   assert.deepEqual(again.ok ? {} : again.error.details, { meter: "m1", sequence: 1 });
-  // Together with news, nothing of it counts.
+  // If it is repeated together with new counts, none of it counts.
   const mixed = harness.run("record-egress", {
     reports: [
       ["m2", 1],
@@ -79,7 +79,7 @@ test("old hours become days and old days months, and no sum changes", async () =
   assert.equal(sums(harness, startMs, Date.UTC(2027, 1, 1))[0], ofJanuary.bytes);
   const kinds = new Set([...harness.namespace.ledger.between(0, Number.MAX_SAFE_INTEGER)].map(({ kind }) => kind));
   assert.deepEqual([...kinds], ["hour", "day", "month"]);
-  // What comes so late belongs to its own time all the same.
+  // A late report still belongs to its own period.
   ok(harness.run("record-egress", { reports: [["late", 1]], rows: [row({ bytes: 5 })] }));
   assert.equal(sums(harness, startMs, Date.UTC(2027, 1, 1))[0], ofJanuary.bytes + 5);
   await harness.namespace.flush();

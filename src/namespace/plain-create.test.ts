@@ -6,7 +6,10 @@ import { NamespaceHarness, ok, ownership } from "../testing/namespace-harness.ts
 
 const names = ["a", "with space", "\u{1F600}", "x".repeat(255), "x".repeat(256), ".", "..", "a", "b\u0000", "é"];
 
-/** Of two equal logs, one of which asks for missing parents though there are none: then no create is plain. */
+/**
+ * One of two equal logs asks for missing parents although there are none, so that none of its creates takes the fast
+ * path.
+ */
 async function filled(recursive: boolean): Promise<{ readonly digest: string; readonly answers: unknown }> {
   const harness = await NamespaceHarness.open("memory");
   ok(harness.run("open-session", { timeoutMs: 60_000, client: "c" }));
@@ -52,7 +55,7 @@ test("a plain create also matches the general path in an uncached or just remove
     ok(harness.run("remove", { path: "/a/b/file" as Path, recursive: false }));
     await harness.namespace.flush();
     ok(create("/a/b/file"));
-    // Clears what is remembered of paths.
+    // Clears the path cache.
     ok(harness.run("rename", { from: "/a/b" as Path, to: "/a/c" as Path, replace: false }));
     ok(create("/a/c/other"));
     ok(

@@ -1,4 +1,4 @@
-/** The policy in the state: all of a change or nothing, on every master the same, and never without somebody who can change it. */
+/** The policy in the state: changes are atomic, equal on every master, and always leave an administrator. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

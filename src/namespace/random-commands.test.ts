@@ -147,7 +147,7 @@ test("files with the same bytes have one id, whatever happens to them, across cr
   const random = new Random(seed);
   const harness = await NamespaceHarness.open("memory", { limits: tinyLimits });
   for (let i = 0; i < 3000; i++) {
-    // What was there before is counted later.
+    // Files that existed before are counted later.
     if (i === 200) ok(harness.run("set-feature-level", { level: contentsLevel }));
     changeBelowMounts(random, harness);
     await settle(random, harness);

@@ -1,6 +1,7 @@
 /**
- * What the first release (commit 4815cb3) wrote is read unchanged: a log of 650 random commands gives the tree and the digest that it gave
- * there, so masters of both versions agree while a cluster is updated; and its checkpoint opens, and can go on at the newest level.
+ * Data from the first release (commit 4815cb3) is read unchanged. A log of 650 random commands gives the same tree and
+ * digest as it did there, so masters of both releases agree during an upgrade. Its checkpoint opens, and can continue
+ * at the newest level.
  */
 
 import assert from "node:assert/strict";

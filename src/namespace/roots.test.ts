@@ -1,4 +1,4 @@
-/** Mounts that are switched as a whole: what a new root takes over, and what of the old one can still be read. */
+/** Mounts that switch roots atomically: what a new root inherits, and what of the old one stays readable. */
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
@@ -224,7 +224,7 @@ describe("a mount that shows another root of its store", () => {
       ok(test.move(`r${i}`));
     }
     ok(test.harness.run("reclaim", { limit: 1000 }));
-    // Of each root a directory and a file.
+    // Each root has a directory and a file.
     assert.equal(test.namespace.counters.files, pastRootsMax);
     ok(test.harness.run("unmount", { path: "/m" as Path, force: false }));
     ok(test.harness.run("reclaim", { limit: 1000 }));

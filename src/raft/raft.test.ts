@@ -34,7 +34,7 @@ function start(id: string, options: Options & { readonly limits?: Partial<RaftLi
   return raft;
 }
 
-/** Does what the core asks of its disk, and returns what it sends. */
+/** Performs the core's disk writes, and returns its messages. */
 function settle(raft: Raft, disk: RaftDisk, nowMs: number): Message[] {
   const messages: Message[] = [];
   for (;;) {

@@ -225,10 +225,10 @@ test("a refusal does not reveal the outcome of an earlier attempt", async () => 
     };
     const twice = client.call(add, { to: "x", amount: 1 }, { retryUnknown: true });
     await assert.rejects(twice, { code: "unknown-outcome", outcome: "unknown" });
-    // Without an earlier attempt it is what it says.
+    // Without an earlier attempt, the refusal is definite.
     await assert.rejects(client.call(add, { to: "x", amount: 1 }, { retryUnknown: true }), { code, outcome: "none" });
   }
-  // What the state says is the stored answer of the first attempt.
+  // The state returns the stored result of the first attempt.
   let attempts = 0;
   cluster.onAdd = () => {
     throw new HeadpondError(attempts++ === 0 ? "unknown-outcome" : "already-exists", "x");
@@ -363,7 +363,7 @@ test("a signal ends a call that is waiting for a leader", async () => {
   const controller = new AbortController();
   const call = client.call(add, { to: "a", amount: 1 }, { signal: controller.signal });
   await until(() => cluster.asked.every((asked) => asked === 1), "all were asked");
-  // The last answer is on its way; once it is here, the client waits for ten seconds and more.
+  // The last answer is in flight; once it is here, the client waits for ten seconds and more.
   await clock.sleep(300);
   controller.abort();
   await assert.rejects(call, { code: "cancelled", outcome: "none" });

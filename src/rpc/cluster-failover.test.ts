@@ -7,7 +7,7 @@ import type { ClusterClient } from "./cluster-client.ts";
 
 const { put, who } = ledgerService.methods;
 const roundTripMs = 2 * latencyMs;
-/** A push of the news, then one round trip; and a connection that may have to be made for it. */
+/** One pushed update, one round trip, and possibly a new connection. */
 const afterUpdateMs = latencyMs + 2 * roundTripMs;
 const quietMs = 300;
 
@@ -60,7 +60,7 @@ test("a hung leader delays no caller once another one leads, though its connecti
   await ledger.clock.advance(450);
   ledger.elect(ledger.master(2));
   assert.ok((await ledger.settle(next, 1000)) <= afterUpdateMs);
-  // What was on its way to the old leader arrives when it thaws, and changes nothing.
+  // Requests in flight to the old leader arrive when it resumes, and change nothing.
   ledger.network.heal();
   await ledger.clock.advance(1000);
   assert.deepEqual(ledger.log, ["first", "next"]);
@@ -234,7 +234,7 @@ test("leader changes lose and repeat nothing", async (t) => {
     }
     await ledger.clock.advance(Math.floor(random.float() * 40));
     const leader = ledger.master(1 + Math.floor(random.float() * 5));
-    // Some hear of it, some later.
+    // Some masters learn of it now, and some later.
     ledger.elect(
       leader,
       ledger.masters.filter(() => random.float() < 0.5),

@@ -1,6 +1,7 @@
 /**
- * Masters, workers and clients of different releases talk to each other during an upgrade. So the layouts of all messages, as released, are kept here, and those of now must
- * go on from them: fields stay at their positions, and what comes behind is optional.
+ * Masters, workers and clients of different releases talk to each other during an upgrade. The released layouts of all
+ * messages are recorded here, and the current ones must extend them: fields keep their positions, and added ones are
+ * optional.
  */
 
 import assert from "node:assert/strict";

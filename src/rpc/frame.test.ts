@@ -12,7 +12,7 @@ class FakeConnection implements Connection {
   readonly remote = "test";
   readonly written: Uint8Array[] = [];
   accepts = true;
-  /** Nobody takes what was written, unless a test says so. */
+  /** Written bytes are not consumed unless a test says so. */
   pendingBytes = 1;
   ended = false;
   onData = (): void => {};

@@ -7,7 +7,7 @@ import { KnownMasters } from "./known-masters.ts";
 const ids = ["m1", "m2", "m3"];
 const at = (id: string): string => `${id}:7070`;
 
-/** What `self` says: who leads in which term, and who the masters are. */
+/** The view that `self` reports: the leader, its term, and the masters. */
 function list(self: string, leader: string | undefined, term: number, members: readonly string[] = ids): MasterList {
   return {
     self: self as MasterId,

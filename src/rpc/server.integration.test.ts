@@ -187,7 +187,7 @@ test("random and damaged bytes never stop the server", async () => {
   assert.deepEqual(await client.call(echo, { text: "alive" }), { text: "alive" });
 });
 
-/** What a well-behaved client sends: to be damaged. */
+/** A valid client's bytes, for the tests to damage. */
 async function recordedConversation(): Promise<Buffer> {
   const chunks: Buffer[] = [];
   const listener = await network.listen(loopback, (connection) => {

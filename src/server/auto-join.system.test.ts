@@ -102,7 +102,7 @@ test("a lost disk is replaced under a new id, which later starts take from the d
   await set.client.mkdir("/kept");
   await set.voters(/^m0 m1 m2$/);
 
-  // The first seat, which would choose the id of a new cluster.
+  // The first configured master, which would choose the id of a new cluster.
   await set.wipe(0);
   set.start([0]);
   const ids = await set.voters(/^m0-\w{6} m1 m2$/);
@@ -179,7 +179,7 @@ test("after the loss of all disks, the old cluster id is never used again, and a
   assert.equal((await backUp()).code, 0);
   assert.equal(readdirSync(series).filter((each) => each !== name).length, readdirSync(series).length);
 
-  // The request stays, and must not make its seat restore again beside the others.
+  // The request stays, and must not make its master restore again beside the others.
   await set.wipe(0);
   set.start([0]);
   await set.voters(new RegExp(`^m0-\\w{6} ${voters.slice("m0 ".length)}$`));

@@ -13,7 +13,7 @@ const colours = ["#3b7dd8", "#e08a1e", "#3f9d63", "#9a9a9a", "#b65fcf"];
 const [width, plotHeight, left, top, groupGap] = [760, 220, 16, 64, 28];
 const text = 'font-family="sans-serif" fill="#777"';
 
-/** Heights are logarithmic: what is compared lies orders of magnitude apart. Each bar carries its value. */
+/** Heights are logarithmic, because the values differ by orders of magnitude. Each bar is labelled with its value. */
 export function barChart({ title, unit, series, groups }: BarChart): string {
   const values = groups.flatMap((group) =>
     group.values.filter((value) => value !== undefined && value > 0),

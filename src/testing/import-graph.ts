@@ -21,7 +21,7 @@ export function findImports(source: string): Import[] {
   return imports;
 }
 
-/** What can hide quotes, slashes and words that look like code: strings, templates, comments and regular expressions. */
+/** Tokens that can hide quotes, slashes and code-like words: strings, templates, comments and regular expressions. */
 const tokens = new RegExp(
   [
     /"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'/,
@@ -34,7 +34,10 @@ const tokens = new RegExp(
   "g",
 );
 
-/** Comments, templates and regular expressions become spaces, so that what they mention is not taken for code; lines stay where they are. */
+/**
+ * Replaces comments, templates and regular expressions with spaces, so that their text is not mistaken for code. Line
+ * numbers are preserved.
+ */
 export function onlyCode(source: string): string {
   const isString = (text: string): boolean => text.startsWith('"') || text.startsWith("'");
   return source.replaceAll(tokens, (text) => (isString(text) ? text : text.replaceAll(/[^\n]/g, " ")));

@@ -1,4 +1,7 @@
-/** Workers whose bytes go through I/O threads: what arrives is right, whatever happens to a thread, a reader, the origin or a worker meanwhile. */
+/**
+ * Workers whose bytes go through I/O threads deliver correct data under failures of a thread, a reader, the origin or a
+ * worker.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -54,7 +57,7 @@ test("a file comes through the I/O threads of three workers whole, also if one o
       assert.equal(code, 0, stderr);
       await assertWhole(cluster);
     },
-    // The second card is that of a machine whose cable is out: nothing listens there.
+    // The second network interface is unplugged: nothing listens there.
     { worker: () => ({ cards: ["127.0.0.2"] }) },
   );
 });

@@ -1,4 +1,7 @@
-/** Mounts that are switched as a whole, through a whole cluster: readers see one root or the other, and what they began they can end. */
+/**
+ * Mounts that switch roots atomically, in a whole cluster: readers see one root or the other, and can finish what they
+ * began.
+ */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -44,7 +47,7 @@ function move(cluster: MemoryCluster, commit: number): void {
   cluster.moveRoot("/m", `snapshots/${commit}`);
 }
 
-/** Which commit a small file says it is of. */
+/** The commit that a small file names in its content. */
 async function commitAt(client: HeadpondClient, path: string): Promise<string> {
   return commitIn(await client.open(path));
 }

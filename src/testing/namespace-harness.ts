@@ -71,7 +71,7 @@ export class NamespaceHarness {
     return result as ReturnType<Namespace["apply"]>[number];
   }
 
-  /** As a kill of the process: what was not flushed is lost, then applied again from the log. */
+  /** Simulates a killed process: unflushed changes are lost, and then replayed from the log. */
   async crash(): Promise<void> {
     if (this.store instanceof MemoryStore) this.store.crash();
     await this.namespace.abandon();

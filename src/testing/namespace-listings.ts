@@ -115,7 +115,7 @@ function cachedAs({ inodeId, contentVersion, cachedAs: other }: FileStatus): Fil
   return other ?? (`${inodeId}-${contentVersion}` as FileVersionId);
 }
 
-/** What files tell of their contents must be true of all that are cached under the same id. */
+/** Checks that each file's content description holds for all files that are cached under the same id. */
 export function problemsOfContents({ namespace }: NamespaceHarness): string[] {
   const problems: string[] = [];
   const known = new Map<FileVersionId, string>();

@@ -79,7 +79,7 @@ export class NamespaceModel {
     return at;
   }
 
-  /** Every path with what can be compared, in order. */
+  /** Every path with its comparable fields, sorted. */
   snapshot(): string[] {
     const lines: string[] = [];
     const visit = (node: ModelNode, path: string): void => {

@@ -1,4 +1,4 @@
-/** What a trainer publishes, seen by readers at every door of every worker, through real processes and kills. */
+/** A trainer's publishes, as readers see them on every gateway of every worker, with real processes and kills. */
 
 import assert from "node:assert/strict";
 import { mkdir, readFile } from "node:fs/promises";
@@ -21,7 +21,7 @@ const sizeBytes = 9 * MiB + 5;
 
 type Gateway = { readonly name: string; readonly read: () => Promise<Uint8Array> };
 
-/** Of each worker: the SDK on its host, S3, plain files and the Hub mirror. */
+/** Each worker's interfaces: the SDK on its host, S3, plain files and the Hub mirror. */
 function gatewaysOf({ workers, masterAddress }: TestCluster, clients: readonly HeadpondClient[]): Gateway[] {
   assert.ok(masterAddress !== "");
   return workers.flatMap(({ ready: { endpoints } }, index): Gateway[] => [

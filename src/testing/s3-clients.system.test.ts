@@ -224,7 +224,7 @@ stream = S3IterableDataset.from_prefix("s3://models/acme/tiny/", transform=diges
 loaded = dict(torch.utils.data.DataLoader(stream, batch_size=None, num_workers=2, multiprocessing_context="fork"))
 assert loaded == {key: hashlib.sha256(value).hexdigest() for key, value in expected.items()}, loaded
 `;
-  // With -E it has the real PyTorch, and not what stands in for it elsewhere.
+  // With -E it has the real PyTorch, not the stand-in that is used elsewhere.
   await client(context, "torch", "python", "-E", "-c", script, join(directory, "store/acme/tiny/model.safetensors"));
 });
 

@@ -1,7 +1,7 @@
 /**
- * A public suite against the S3 gateway: versitygw's own tests, in a program of ours (`processes/go/versitygw-suite`). Each runs in a process of its
- * own, because one that fails may take the others with it. Which of them hold here is in gateway/s3/testdata/conformance.txt, why the others
- * do not in docs/reference/s3-api.md.
+ * Runs a public suite against the S3 gateway: versitygw's own tests, in a small wrapper program
+ * (`processes/go/versitygw-suite`). Each runs in its own process, because a failing test may end the others.
+ * gateway/s3/testdata/conformance.txt lists those that pass, and docs/reference/s3-api.md says why the others do not.
  */
 
 import { spawn } from "node:child_process";
@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { startMemoryGateways } from "./memory/gateways.ts";
 
 const testTimeoutMs = 60_000;
-/** Of buckets each: the suite calls them all the same. */
+/** Concurrent loops, each with its own buckets, because the suite always uses the same bucket names. */
 const lanes = 2;
 
 /** `quick`: the part that every run of the tests has time for. */
@@ -20,7 +20,7 @@ export function conformanceTests(which: "quick" | "all"): readonly string[] {
   return lines.filter((line) => which === "all" || line.startsWith("*")).map((line) => line.slice(2));
 }
 
-/** Of each test that fails, why. */
+/** Returns the reason for each failed test. */
 export async function runConformanceTests(binary: string, names: readonly string[]): Promise<readonly string[]> {
   const failures: string[] = [];
   const left = [...names];
@@ -30,7 +30,7 @@ export async function runConformanceTests(binary: string, names: readonly string
       for (let name = left.shift(); name !== undefined; name = left.shift()) {
         const failure = await runTest(binary, s3, name);
         if (failure !== undefined) failures.push(`${name}: ${failure}`);
-        // What a test leaves is in the way of the next one.
+        // A test's leftovers would disturb the next one.
         for await (const { path } of client.list("/models")) await client.remove(path, { recursive: true });
       }
     } finally {

@@ -1,4 +1,4 @@
-/** Files with the same bytes, wherever they lie, through a whole cluster: each byte leaves a store once, and is cached once. */
+/** Files with the same bytes, at any paths, in a whole cluster: each byte leaves a store once, and is cached once. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";

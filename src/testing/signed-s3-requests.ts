@@ -10,7 +10,7 @@ export type S3Answer = { readonly status: number; readonly headers: http.Incomin
 export type SentRequest = {
   readonly headers?: Readonly<Record<string, string>>;
   readonly body?: Uint8Array | string;
-  /** What the signature says of the body. Default: its SHA-256. */
+  /** The payload hash that is signed. Default: the body's SHA-256. */
   readonly payload?: string;
   /** Default: `headpond`, with the secret `headpond`. */
   readonly accessKeyId?: string;

@@ -13,7 +13,10 @@ import { integrityUsage, soakIntegrity } from "./integrity/integrity-soak.ts";
 import { mountsUsage, soakMounts } from "./mounts/mounts-soak.ts";
 import { type History, runHistory, type SoakName, soakNames, ticksPerSeed } from "./simulators/soak-batch.ts";
 
-/** In one process. What is left of killed masters takes its memory; the core alone leaves nothing, and would mostly be started. */
+/**
+ * Seeds per process. Leftovers of killed masters use up its memory. The core alone leaves none, and small batches of it
+ * would be mostly start-up.
+ */
 const batchSeeds: Record<SoakName, number> = {
   "raft-master": 25,
   "shared-master": 25,
@@ -37,7 +40,7 @@ class Soak {
     this.#name = name;
   }
 
-  /** How many seeds broke a rule, or their process. */
+  /** Number of seeds that violated an invariant or crashed their process. */
   get violations(): number {
     return this.#violations;
   }
@@ -57,7 +60,7 @@ class Soak {
     clearInterval(progress);
   }
 
-  /** What is under way is given up, and not counted. */
+  /** Aborts the running batches, which are not counted. */
   stop(): void {
     this.#isStopped = true;
     for (const child of this.#children) child.kill("SIGKILL");

@@ -1,4 +1,6 @@
-/** Bytes while access is on: workers give them to each other, and to whoever shows a ticket for just these. */
+/**
+ * Data transfers with access control on: workers serve each other, and clients with a ticket for exactly that content.
+ */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";

@@ -138,7 +138,7 @@ function checkFile({ path, text }: SourceFile): Violation[] {
   const violations: Violation[] = [];
   const lines = text.split("\n");
   const add = (line: number, what: string): void => void violations.push({ path, line, what });
-  // A test says what it is by the names of its claims.
+  // A test file is described by its test names.
   if (!isTest(path) && !text.replace(/^#![^\n]*\n/, "").startsWith("/**"))
     add(1, "does not begin with a comment that says what it is");
   if (/(^|\/)(index|utils?|helpers?|misc)\.ts$/.test(path)) add(1, "is named for no idea of its own");

@@ -1,4 +1,4 @@
-/** The feature level of a cluster that an older release left behind: what raises it, and what does not. */
+/** The feature level of a cluster from an older release: which operations raise it, and which do not. */
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";

@@ -25,7 +25,7 @@ import { inodesTable, namesTable, rowsTable, type Store } from "../namespace/sto
 /** Problems named are at most this many: one damaged page can make thousands. */
 const problemsMax = 100;
 
-/** What is wrong, in words; empty when all is well. */
+/** Describes each inconsistency; empty if there is none. */
 export function verifyStore(store: Store): string[] {
   const problems: string[] = [];
   const say = (problem: string): void => {

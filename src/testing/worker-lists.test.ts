@@ -1,4 +1,7 @@
-/** How the list of workers gets from a leader to a fleet: the real code of both sides, without a network, each message counted as it would travel. */
+/**
+ * Distribution of the worker list from a leader to a fleet, with the real code of both sides and no network. Each
+ * message is counted at its wire size.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

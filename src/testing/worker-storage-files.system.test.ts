@@ -205,7 +205,7 @@ test("a full cluster refuses new files, and loses none", {
       }
       assert.ok(isHeadpondError(refused, "unavailable", "no-space", "under-store"), String(refused));
       assert.ok(written.files.size >= 4, `${written.files.size} files of 7 MiB, twice each, in 120 MiB`);
-      // Whoever reads needs space, too, and takes none from these.
+      // Reads need space too, and must take none from these files.
       await written.check(client);
       await Promise.all(cluster.workers.map((worker) => worker.process.stop("SIGKILL")));
       for (const index of cluster.workers.keys()) await cluster.restartWorker(index);

@@ -1,6 +1,6 @@
 /**
- * Stores at addresses where none may be. Everything is on loopback: 127.0.0.9 stands for what is closed, names are looked up in a table, and a server there would hear of any
- * connection.
+ * Stores at blocked addresses. Everything is on loopback: 127.0.0.9 stands for a blocked address, names are resolved
+ * from a table, and a server there would record any connection.
  */
 
 import assert from "node:assert/strict";
@@ -28,7 +28,7 @@ const guard = new AddressGuard({
 });
 
 let connections = 0;
-/** Sends everybody on to the address that is closed. */
+/** Redirects every request to the blocked address. */
 const front = http.createServer((request, response) => {
   const host = request.url?.startsWith("/by-name") === true ? "closed.test" : closedHost;
   response.writeHead(request.url?.startsWith("/here") === true ? 200 : 302, {

@@ -79,7 +79,7 @@ test("regions whose workers share out the blocks by claims do the same", async (
     const { file, bytes } = cluster.addFile(40 * testBlockBytes);
     await load(cluster, [file]);
     for (const worker of cluster.workers) await assertRight(worker, file, bytes);
-    // All of them share this process: one that gets no turn counts as silent, and what was its own to read is read by others.
+    // All workers share this process. One that is starved counts as silent, and others then read its blocks.
     assert.ok(cluster.origin.originBytes() < 1.5 * file.sizeBytes, `${cluster.origin.originBytes()}`);
   });
 });
@@ -172,7 +172,7 @@ test("of two regions that would take a block from each other one reads the origi
         { ...near, from: other },
         { from: "internet", to: other, dollarsPerGb: 0.01 },
       ];
-      // The master's version stays, so it tells nothing else.
+      // The master's version stays the same, so it sends no other prices.
       for (const version of [0, 1]) (worker.prices as KnownPrices).learn({ version, links });
     }
     await load(cluster, [file], [east, west]);

@@ -28,7 +28,7 @@ class ScriptedServer {
   isMute = false;
   /** Hosts, in the order in which they were connected with. */
   readonly visited: string[] = [];
-  /** These take connections and say nothing. */
+  /** These accept connections and stay silent. */
   readonly hung = new Set<string>();
   /** Says that it does not know the session. */
   forgets = false;

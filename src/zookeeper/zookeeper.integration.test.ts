@@ -194,7 +194,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
     using(client(), async (zookeeper) => {
       await zookeeper.create("/hang", undefined, { mode: "ephemeral" });
       const leader = await ensemble.leader();
-      // The leader is not frozen: the question is what the client does, not the ensemble.
+      // The leader is not frozen, because the client is under test, not the ensemble.
       const frozen = [0, 1, 2].filter((i) => i !== leader)[0] as number;
       const servers = [ensemble.servers[frozen] as Address, ensemble.servers[leader] as Address];
       const pinned = client({ servers, random: keepingOrder() });
@@ -269,7 +269,7 @@ function keepingOrder(): Random {
   for (let seed = 1; ; seed++) if (new Random(seed).shuffle([1, 2])[0] === 1) return new Random(seed);
 }
 
-/** As every user of a session does: what was lost with a connection is asked again. */
+/** Retries requests that were lost with a connection, as every user of a session must. */
 async function retried<T>(ask: () => Promise<T>): Promise<T> {
   const deadline = Date.now() + 30_000;
   for (;;) {

@@ -5,7 +5,7 @@ import { buildProgram } from "../program.ts";
 
 const { signal } = new AbortController();
 
-/** What is said to a command line that is wrong: nothing runs. */
+/** The errors and suggestions for a wrong command line. No command runs. */
 async function saidTo(line: string): Promise<string> {
   const words = line.split(" ");
   const program = await buildProgram(signal, words[0]);

@@ -8,7 +8,7 @@ const { signal } = new AbortController();
 const toGoogle = { from: "aws/us-east-1", to: "gcp/*", dollarsPerGb: 0.05 };
 const toAzure = { from: "aws/us-east-1", to: "azure/*", dollarsPerGb: 0.06 };
 
-/** A table that somebody else changes once, just before our first change arrives. */
+/** A table that another user changes once, just before our first change arrives. */
 function contested(theirs: typeof toGoogle) {
   let table: PriceState = { version: 1, links: [], places: ["aws/us-east-1"] };
   const put = (link: typeof toGoogle): void => {

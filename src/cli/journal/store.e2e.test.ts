@@ -1,4 +1,4 @@
-/** What the command says of a shared log when no master runs. */
+/** The command's output for a shared log while no master runs. */
 
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";

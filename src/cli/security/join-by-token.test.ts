@@ -1,4 +1,4 @@
-/** What a node does at each start with a token, its settings and its directories. */
+/** How a node uses a token, its settings and its directories at each start. */
 
 import assert from "node:assert/strict";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";

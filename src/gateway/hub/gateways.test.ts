@@ -1,4 +1,7 @@
-/** What stock clients of the Hub do beside downloading `main`: names that they pin, quantizations, browsers, a model that changes under them. */
+/**
+ * Stock Hub client behaviour beyond downloading `main`: pinned names, quantizations, browsers, and a model that changes
+ * meanwhile.
+ */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
@@ -220,7 +223,7 @@ test("HEAD is answered as GET is, with a range too", async () => {
 test("a request for main during its replacement gets the new version, not a gone error", async () => {
   const { cluster, client } = world;
   await client.unmount("/models");
-  // Nobody would look at the store for an hour by itself.
+  // The store would not be synced for an hour.
   await client.mount("/models", "memory://models", { options: { sync: "never" } });
   cluster.put("/models/acme/live/config.json", "one");
   cluster.put("/models/acme/live/other.json", "stays");

@@ -198,7 +198,7 @@ print(name(lambda: hf_hub_download("acme/falls", "nope.json")))
       store.inject({ operation: "read", key, position: lastBlock, times: 1, fault: last });
       const first = await download(home, "acme/falls", "model.safetensors");
       if (version.startsWith("0.")) {
-        // This line gives up at a cut, and goes on when it is run again.
+        // This release line fails at a cut, and resumes when it is run again.
         assert.notEqual(first.exitCode, 0);
         succeeded(await download(home, "acme/falls", "model.safetensors"));
       } else succeeded(first);
@@ -214,7 +214,7 @@ print(name(lambda: hf_hub_download("acme/falls", "nope.json")))
       try {
         const key = "acme/busy/model.safetensors";
         busy.cluster.put(`/models/${key}`, model["onnx/quantised model.bin"] as Uint8Array);
-        // Longer than the gateway's own patience: the client is told to come back.
+        // Longer than the gateway's own timeout, so the client is told to retry.
         const fault = { kind: "delay", durationMs: 2000 } as const;
         busy.cluster.store("/models").inject({ operation: "read", key, times: 1, fault });
         const env = clientEnvironment(busy.hub, home);

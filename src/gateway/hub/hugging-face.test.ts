@@ -55,7 +55,7 @@ function assertNoXet({ headers, body }: Answer): void {
   if (String(headers["content-type"]).includes("json")) assert.doesNotMatch(String(body), /xet/i);
 }
 
-/** What the tests look at in the Hub's documents. */
+/** The fields of the Hub's documents that the tests check. */
 type Document = {
   readonly id: string;
   readonly sha: string;
@@ -409,7 +409,7 @@ test("names outside the repository are refused", async () => {
 test("many concurrent requests for one revision share a few recent lookups", async () => {
   const { cluster } = world;
   cluster.put("/models/acme/crowd/x", "1");
-  // A question takes a while, so that others come meanwhile.
+  // A lookup takes a while, so that others arrive meanwhile.
   const fault = { kind: "delay", durationMs: 50 } as const;
   const quicken = cluster.store("/models").inject({ operation: "list", key: "acme/crowd", fault });
   const asked = await cluster.asked("revision");
@@ -418,7 +418,7 @@ test("many concurrent requests for one revision share a few recent lookups", asy
   const requestCount = (await cluster.asked("revision")) - asked;
   assert.ok(requestCount > 0 && requestCount <= 20, `${requestCount} questions`);
   quicken();
-  // A question that began before a change may not answer one that began after it.
+  // A lookup that began before a change must not answer one that began after it.
   for (let round = 0; round < 20; round++) {
     const early = head("acme/crowd");
     cluster.put("/models/acme/crowd/x", `round ${round}`);

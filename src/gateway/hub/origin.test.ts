@@ -1,4 +1,7 @@
-/** The mirror over a fake Hub and a cluster in memory: what nobody mounted comes from there, once, and to whom it may. */
+/**
+ * The mirror over a fake Hub and an in-memory cluster: unmounted models come from the Hub, once, and only for
+ * authorized callers.
+ */
 
 import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";

@@ -7,7 +7,7 @@ import { ObjectOpener } from "./object-opener.ts";
 
 const path = "/b/k" as Path;
 
-/** A master whose answers are given by hand; `etag` is what the path holds when a question arrives. */
+/** A master that the test answers by hand. `etag` is the path's etag when a request arrives. */
 function makeOpener(): {
   opener: ObjectOpener;
   answers: (() => void)[];

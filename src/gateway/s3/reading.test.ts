@@ -141,7 +141,7 @@ async function listAll(input: Partial<ListObjectsV2CommandInput>): Promise<{ key
   return found;
 }
 
-/** What S3 answers for the same keys. */
+/** S3's response for the same keys. */
 function expected(prefix: string, delimiter: string, startAfter: string): { keys: string[]; prefixes: string[] } {
   const found = { keys: [] as string[], prefixes: new Set<string>() };
   for (const key of sorted) {

@@ -14,7 +14,7 @@ class HastyClock extends NodeClock {
   }
 }
 
-/** What a client gets when `work` ends only after it has seen the beginning of the answer. */
+/** The response that a client gets if `work` ends only after the response has begun. */
 async function answered(work: (begun: Promise<void>) => Promise<string>): Promise<{ status: number; text: string }> {
   const begun = Promise.withResolvers<void>();
   const clock = new HastyClock();

@@ -96,7 +96,7 @@ test("a copy is never ahead of its rate by more than a piece and the burst", asy
   });
   for (let elapsedMs = 0; elapsedMs < 1900; elapsedMs += 100) {
     const allowedBytes = (elapsedMs / 1000) * MiB;
-    // One piece more may be read ahead, one be under way.
+    // One piece more may be read ahead, one be in flight.
     assert.ok(writtenBytes <= allowedBytes + 3 * 64 * KiB, `${writtenBytes} bytes after ${elapsedMs} ms`);
     assert.ok(writtenBytes >= allowedBytes - 64 * KiB, `only ${writtenBytes} bytes after ${elapsedMs} ms`);
     assert.equal(done, false, `done after ${elapsedMs} ms`);

@@ -341,7 +341,7 @@ test("an abandoned body reports its wasted bytes, and a complete one reports non
   await sent.promise;
   response.destroy();
   assert.ok(lostBytes >= sentBytes - readBytes, `${lostBytes} bytes`);
-  // What may be on its way is little here; a system that does not tell makes it all that was to come.
+  // Little can be in flight here. A system that cannot report it counts everything that was still to come.
   if ((await systemCalls()) !== undefined) assert.ok(lostBytes < 1e6, `${lostBytes} bytes`);
 });
 

@@ -1,4 +1,4 @@
-/** What the authority issues, as OpenSSL and strict clients read it. */
+/** The certificates that the CA issues, as OpenSSL and strict clients read them. */
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

@@ -1,4 +1,4 @@
-/** Who should lead follows from the nodes alone, so it can be said of all small cases. */
+/** The leader follows from the nodes alone, so all small cases can be enumerated. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** Elections among masters that are objects of this process, by a real ensemble: who should lead, when, and what it costs. */
+/** Elections among in-process masters with a real ensemble: which master leads, when, and at what cost. */
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -51,7 +51,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
     await rm(directory, { recursive: true, force: true });
   });
 
-  /** A master with an RPC port that answers whatever comes, which claims as soon as it should and says so. */
+  /** A master whose RPC port answers any request, and that claims and announces leadership as soon as it is elected. */
   class Master {
     readonly id: string;
     readonly network = new CuttableNetwork(new TcpNetwork());
@@ -129,7 +129,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       return this.sessions.reduce((sum, session) => sum + session.requestCount, 0);
     }
 
-    /** As kill -9 does: its port is closed, and nothing is heard of it any more. */
+    /** Like kill -9: its port closes, and it goes silent. */
     async die(): Promise<void> {
       this.claims = false;
       this.network.cut();
@@ -230,7 +230,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       );
       await until(() => m3.election.view.leader?.id === "m2");
       assert.deepEqual(m3.epochs, []);
-      // Its session goes on now, and it learns that somebody else has claimed.
+      // Its session resumes, and it learns that another master has claimed leadership.
       m1.network.heal();
       await until(() => !m1.election.view.shouldLead);
     }));

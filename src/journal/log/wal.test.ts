@@ -413,7 +413,7 @@ test("a crash at any operation of the disk keeps the appended entries, in order,
           term++;
         }
         for (let n = 0; n < 6; n++) batch.push(entry(from + n, term, 150 + random.between(0, 100)));
-        // What the truncation voids is not acknowledged any more, whether or not it takes effect.
+        // Truncated entries no longer count as acknowledged, whether or not the truncation takes effect.
         durable = durable.slice(0, from - 1);
         for (let done = 0; done < batch.length; ) {
           const count = await wal.append(batch.slice(done));
@@ -457,7 +457,7 @@ test("a witness that a crash lost is no damage: it was never durable, whatever c
     const count = random.between(1, 30);
     for (const index of range(1, count)) await appendAll(wal, [entry(index, 1, random.between(8, 300))]);
     wal.witness();
-    // The power fails while the next batch, for which the log may go on in a new segment, is being flushed.
+    // The power fails while the next batch, for which the log may continue in a new segment, is being flushed.
     const rest = wal.append([entry(count + 1, 1, random.between(8, 600))]).catch(() => {});
     for (let turn = random.between(0, 12); turn > 0; turn--) await Promise.resolve();
     disk.crash({ random });
@@ -529,7 +529,7 @@ test("where overwrites need new space, a full disk refuses, keeps what was ackno
           return { type: recordType.entry, index: wal.lastIndex + 1 + n, term: 1, payload };
         });
         attempt++;
-        // Now and then some of what was refused come once more, as they were.
+        // Sometimes a refused batch is repeated unchanged.
         const batch = refused.length > 0 && random.chance(0.5) ? refused.slice(0, random.between(1, 6)) : fresh;
         refused = [];
         try {

@@ -31,7 +31,7 @@ const segmentBytes = 32 * KiB;
 const move = "00112233445566aa";
 const stride = 3;
 
-/** Both generations are kept by a log of one member: how a journal is replicated is not what is asked here. */
+/** Both generations use a single-member log, because replication is not under test here. */
 class Life {
   readonly clock = new RunningClock();
   readonly machine: ListMachine;
@@ -76,7 +76,7 @@ class Life {
     });
   }
 
-  /** As a start of the process does it. */
+  /** Starts the journal as a new process does. */
   static async begin(memory: MemoryDisk, operations = Number.POSITIVE_INFINITY): Promise<Life> {
     await settleMoves(memory, master);
     const moved = await readMoved(memory, `${master}/journal`);
@@ -103,7 +103,7 @@ class Life {
     while (this.journal.role !== "leader") await this.clock.sleep(5);
   }
 
-  /** Without power: what was not durable may be gone. */
+  /** Cuts the power, so data that was not durable may be lost. */
   async end(memory: MemoryDisk, random: Random): Promise<void> {
     this.clock.stop();
     await this.#kill();
@@ -162,7 +162,7 @@ function checkAll(life: Life, acknowledged: readonly string[], where: string): v
 test("a master that loses power at any step of a move loses nothing, and the move resumes or had not begun", async () => {
   const outcomes = { before: 0, moved: 0 };
   let isOver = false;
-  // Each run takes other ones of its steps.
+  // Each run tests a different subset of the steps.
   for (let operations = 1 + (seed % stride); !isOver; operations += stride) {
     const where = `seed ${seed}, power lost at operation ${operations}`;
     const memory = await formatted();
@@ -173,7 +173,7 @@ test("a master that loses power at any step of a move loses nothing, and the mov
       () => true,
       () => false,
     );
-    // Whoever cannot write tries for ever: its time is over when it has had more than it needs.
+    // A journal that cannot write retries forever, so end it after more time than it needs.
     const late = life.clock.sleep(20_000).then(() => false);
     isOver = await Promise.race([worked, life.died.then(() => false), late]);
     await life.end(memory, random);

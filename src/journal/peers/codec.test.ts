@@ -126,7 +126,7 @@ function stream(framefuls: readonly (readonly Message[])[]): Buffer {
   );
 }
 
-/** What a receiver believes of a stream, and the error that ended it. */
+/** The messages that a receiver accepts from a stream, and the error that ended it. */
 function receive(bytes: Uint8Array, cuts: readonly number[] = []): { messages: Message[][]; error: unknown } {
   const messages: Message[][] = [];
   const reader = new FrameReader({

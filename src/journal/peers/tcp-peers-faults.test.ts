@@ -291,7 +291,7 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
       const texts = m2.messages.map(describeMessage);
       assert.ok(texts.length > 5, `round ${round}: only ${texts.length} arrived`);
       assert.equal(new Set(texts).size, texts.length, `round ${round}: something came twice`);
-      // Heartbeats and appends come by connections of their own: each kind in its order.
+      // Heartbeats and appends use separate connections, so only each kind is ordered.
       for (const type of [" heartbeat ", " append "]) {
         const order = texts.filter((text) => text.includes(type));
         assert.deepEqual(
@@ -445,7 +445,10 @@ describe("messages between masters", () => {
   });
 });
 
-/** A network whose dialled connections show what is written to them, with what they are for; `undefined`: it gets stuck. */
+/**
+ * A network that passes the writes of dialled connections, with their channel, to `change`. `undefined` stalls the
+ * connection.
+ */
 function changed(
   plain: Network,
   change: (bytes: Uint8Array, channel: string | undefined) => Uint8Array | undefined,

@@ -80,7 +80,7 @@ test("an initial member that lost power during the bootstrap votes once another 
       written.m2.resolve();
       await killed;
       assert.equal((await readIdentity(group.disk("m2"), "/journal"))?.met, undefined);
-      // Only one is left that knows of the founding, and it needs a vote to lead.
+      // Only one master that knows of the bootstrap is left, and it needs a vote to lead.
       await group.kill(leader.id);
       group.network.heal();
       await group.open("m2");
@@ -107,7 +107,7 @@ test("a member that was fresh while another initial member still had its former 
   assert.equal(identity.reported("m2", { sees: { ...disks, m3: "disk-3" } }), false);
   identity.connected({ clusterId, id: "m3", incarnation: "disk-4" });
   assert.equal(identity.reported("m3", { sees: disks }), false);
-  // It leads, or has promised something: it does not say any more what it sees.
+  // It leads or has voted, so it no longer reports the disks that it sees.
   assert.equal(identity.reported("m2", {}), false);
   assert.equal(identity.reported("m2", { founded: { ...disks, m1: "disk-0" } }), false);
   assert.equal(identity.reported("m2", { sees: disks }), true);

@@ -262,7 +262,7 @@ test("a state that holds more than its log proves that the disk lost what it ack
   );
 });
 
-/** Applies entries that say so wrongly. */
+/** Applies marked entries wrongly. */
 class WrongMachine extends ListMachine {
   isWrong = false;
 
@@ -295,7 +295,7 @@ test("hazard 29: a standby detects and reports its diverged state and serves not
     const next = await nextLeader(group, leader);
     assert.equal(next.id, sound.id);
     await propose(next, "with its vote");
-    // Its next life knows it, too.
+    // It still knows after a restart.
     await group.close(victim.id);
     const again = await group.open(victim.id);
     assert.equal(again.diverged.length, 1);
@@ -404,7 +404,7 @@ test("hazard 31: proposals of a leader that is cut off are answered unknown with
     const codes = await Promise.all([1, 2, 3].map((n) => codeOf(propose(leader, `cut off ${n}`))));
     assert.deepEqual(codes, ["unknown-outcome", "unknown-outcome", "unknown-outcome"]);
     assert.ok(group.clock.monotonicMs() - startMs <= 2 * quickRaft.electionTimeoutMs);
-    // What comes now was never appended.
+    // Later proposals are never appended.
     assert.equal(await codeOf(propose(leader, "later")), "not-leader");
     const next = await nextLeader(group, leader);
     await propose(next, "meanwhile");

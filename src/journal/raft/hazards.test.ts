@@ -31,7 +31,7 @@ async function withGroup(
   }
 }
 
-/** What became of a promise by now. */
+/** Tracks a promise's outcome so far. */
 function watch(promise: Promise<unknown>): { outcome: string } {
   const watched = { outcome: "waits" };
   promise.then(
@@ -149,7 +149,7 @@ test("hazard 11: a leader whose disk hangs is replaced within a few election tim
         clock.monotonicMs() - beganMs <= 5 * quickRaft.electionTimeoutMs,
         `${clock.monotonicMs() - beganMs} ms`,
       );
-      // A majority has it without its disk, or nobody will say so: never a refusal.
+      // Either a majority commits it without the leader's disk, or the outcome is unknown. It is never refused.
       await group.until("it is answered", 1000, () => inDoubt.outcome !== "waits");
       assert.ok(["unknown-outcome", "resolved"].includes(inDoubt.outcome), inDoubt.outcome);
       assert.equal(leader.journal.mayRead, false);

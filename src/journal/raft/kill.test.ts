@@ -15,7 +15,7 @@ const limits = {
   digestEveryEntries: 250,
 };
 
-/** What was acknowledged, and by whom that can be seen. */
+/** Tracks the acknowledged proposals, and where they can be verified. */
 class Writers {
   readonly acknowledged = new Map<number, string>();
   readonly #group: RaftGroup;
@@ -41,9 +41,9 @@ class Writers {
         ({ index }) => this.acknowledged.set(index, text),
         () => {},
       );
-      // Whoever is killed answers nobody.
+      // A killed master never responds.
       await Promise.race([answer, this.#group.clock.sleep(300)]);
-      // A refusal comes at once: without a pause nobody else would ever have a turn.
+      // A refusal comes at once, so without a pause this loop would starve everything else.
       await this.#group.clock.sleep(5);
     }
   }
@@ -72,7 +72,7 @@ for (const [power, powerFails] of [
       for (let round = 0; round < 25; round++) {
         const id = random.pick(group.ids);
         await group.kill(id, powerFails);
-        // So many operations on its disk it lives to begin: it may die before it has started.
+        // It dies after this many disk operations, possibly before it has started.
         const operations = random.between(5, 400);
         const life = await group.open(id, { operations }).catch(() => undefined);
         if (life !== undefined) {

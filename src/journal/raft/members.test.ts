@@ -19,7 +19,7 @@ test("one master grows to three: each joins as a learner, catches up, and votes"
   await withGroup(["m1"], async (group) => {
     const first = await group.described();
     for (let n = 0; n < 200; n++) await propose(first, `early ${n} ${"x".repeat(300)}`);
-    // What the new ones need is cut: they begin with a snapshot.
+    // The entries that the new members need are compacted, so they start with a snapshot.
     await first.journal.checkpoint();
     for (let n = 0; n < 200; n++) await propose(first, `later ${n} ${"x".repeat(300)}`);
     await first.journal.checkpoint();
@@ -204,7 +204,7 @@ test("an impossible change is refused with the reason", async () => {
     assert.equal(await codeOf(cluster.changeMembers({ kind: "remove", id: "m1" })), "not-leader");
     assert.equal(await codeOf(cluster.transferLeadership(undefined)), "not-leader");
     assert.equal(await codeOf(standby.journal.propose(new TextEncoder().encode("no"))), "not-leader");
-    // A learner that is not there does not catch up; whoever asks can give up.
+    // An absent learner does not catch up, and the caller can give up.
     await led.changeMembers({ kind: "add", id: "m9", address: "m9:1" });
     for (let n = 0; n < 1100; n++) await propose(leader, `${n}`);
     const giveUp = new AbortController();
@@ -254,7 +254,7 @@ test("a learner that was never reached is not promoted, however short the log is
     giveUp.abort(new Error("given up"));
     await assert.rejects(promoted, /given up/);
     assert.deepEqual(leader.journal.configuration.learners, ["m2"]);
-    // As a voter it would be missed for ever: it does not know yet that it may vote.
+    // As a voter it would be missing forever, because it does not know yet that it may vote.
     await group.kill("m1", true);
     await group.open("m1");
     await proposeSomewhere(group, "alone");

@@ -44,7 +44,7 @@ function same(group: RaftGroup): void {
   for (const { id, machine } of others) assert.deepEqual(machine.list, first?.machine.list, `${id} and ${first?.id}`);
 }
 
-/** A leader that has cut what `behind`, a standby that is down, would need. */
+/** A leader that has compacted the entries which `behind`, a standby that is down, would need. */
 async function cutWithout(group: RaftGroup): Promise<{ leader: Master; behind: string }> {
   const leader = await group.described();
   const behind = group.ids.find((id) => id !== leader.id) as string;
@@ -97,7 +97,7 @@ test("hazard 21: a transfer whose sender dies in the middle is made by the next 
   await withGroup(async (group) => {
     const { leader, behind } = await cutWithout(group);
     const third = group.ids.find((id) => id !== behind && id !== leader.id) as string;
-    // It has what the other one lacks, and is not to win with less.
+    // It has entries that the other one lacks, which must not win with a shorter log.
     await group.settled();
     await group.master(third).journal.checkpoint();
     await group.open(behind);
@@ -117,7 +117,7 @@ test("hazard 24: a crash at any step of taking over a snapshot leaves the old st
     const { leader, behind } = await cutWithout(group);
     let isThrough = false;
     let steps = 0;
-    // Each round the process lives a little longer, until it lives through all of it.
+    // Each round the process survives a little longer, until it completes the installation.
     for (let operations = 20; !isThrough; operations += 1 + random.between(0, 3)) {
       steps++;
       const life = await group.open(behind, { operations }).catch(() => undefined);
@@ -129,7 +129,7 @@ test("hazard 24: a crash at any step of taking over a snapshot leaves the old st
         await group.until("dead or level", 5000, () => isOver() || life.machine.applied.index >= target);
         isThrough = life.fatal.length === 0 && life.machine.applied.index >= target;
         for (const error of life.fatal) assert.ok(isHeadpondError(error, "unavailable", "internal"), String(error));
-        // Whatever there is, is a beginning of what the leader has.
+        // Its state is always a prefix of the leader's.
         const { list } = life.machine;
         if (isThrough) assert.deepEqual(list, leader.machine.list.slice(0, list.length));
       }

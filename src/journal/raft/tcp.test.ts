@@ -180,7 +180,7 @@ describe(`Raft journals with the real peers (SEED=${seed})`, () => {
       await world.open(id, `new-${id}`);
       await world.until(`all know where ${id} is`, addressOf(id));
     }
-    // Who led goes, too, while another one leads: then each of them is somewhere else than at the founding.
+    // The former leader moves too, under another leader. Then every master has another address than at the bootstrap.
     await first.kill();
     await world.leader();
     await world.open(first.id, `new-${first.id}`);

@@ -1,4 +1,4 @@
-/** A store that one master may not write to any more, and one that has no space for anybody. */
+/** A store that denies writes to one master, and a store that is full for all. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -324,7 +324,7 @@ test("a standby lists the checkpoints again if the objects that it reads were re
       });
       await group.settled();
       const { resets } = second.machine;
-      // Its next read stands still while the log goes on, is saved twice, and is cut.
+      // Its next read hangs while the log grows, is checkpointed twice, and is compacted.
       hold.name = slotName({ epoch: 1, slot: 2 });
       const read = second.journal.readBarrier();
       await group.until("it reads", 1000, () => hold.isHeld);
@@ -498,7 +498,7 @@ test("a master detects that its state has diverged, and stops serving and leadin
     await write(first, "a", "b");
     await group.settled();
     const third = group.master("m3");
-    // A defect: what is in the state is not what was applied.
+    // Simulate a defect: the state differs from the applied entries.
     third.machine.list[0] = { index: 1, term: 1, text: "not a" };
     await Promise.all(Array.from({ length: 30 }, (_, n) => first.journal.propose(encode(`n${n}`))));
     await group.until("the alarm", 10_000, () => third.diverged.length > 0);
@@ -510,7 +510,7 @@ test("a master detects that its state has diverged, and stops serving and leadin
     await group.clock.sleep(200);
     assert.equal(third.journal.role, "standby");
     assert.deepEqual(group.store.names(checkpointsPrefix), []);
-    // Its next life remembers.
+    // It still knows after a restart.
     await group.kill("m3");
     const again = await group.open("m3");
     assert.equal(again.diverged.length, 1);
@@ -525,7 +525,7 @@ test("a master that does not know yet that its state differs publishes no checkp
       await group.leader();
       await group.open("m2");
       let asked = 0;
-      // Its own question, what the others say, hangs.
+      // Its read of the other masters' digests hangs.
       const before = async (call: string, name: string): Promise<void> => {
         if (call === "read" && name.startsWith("digests/") && asked++ === 0) await clock.sleep(60_000);
       };

@@ -26,7 +26,7 @@ async function withGroup(
 
 const encode = (text: string): Uint8Array => new TextEncoder().encode(text);
 
-/** What became of a proposal, or of a read. */
+/** The outcome of a proposal or a read. */
 function fateOf(promise: Promise<unknown>): Promise<"done" | { readonly code: string; readonly outcome: string }> {
   return promise.then(
     () => "done" as const,
@@ -52,7 +52,7 @@ function successor(group: SharedGroup, not: string): Promise<SharedMaster> {
   );
 }
 
-/** The process stands still, and its session ends. */
+/** The process is paused, and its session expires. */
 function freeze(group: SharedGroup, master: SharedMaster): void {
   master.isPaused = true;
   master.election.isDeaf = true;
@@ -88,7 +88,7 @@ test("hazard 33: a slot that a deposed primary creates where garbage collection 
       const first = await group.leader();
       await write(first, "a");
       const { term } = first.journal.status();
-      // Its next slot is on its way for very long.
+      // Its next slot stays in flight for a long time.
       freeze(group, first);
       const late = fateOf(first.journal.propose(encode("late")));
       const second = await successor(group, first.id);
@@ -118,7 +118,7 @@ test("hazard 34: a slot that a successor adopted is answered as unknown, never a
   withGroup({}, async (group) => {
     const first = await group.leader();
     await write(first, "a");
-    // The create takes effect, and then the primary stands still before it hears of that.
+    // The create takes effect, and the primary is paused before it gets the response.
     const before = group.store.history.length;
     const adopted = fateOf(first.journal.propose(encode("adopted")));
     await group.until("the slot is there", 1000, () => group.store.history.length > before);
@@ -224,12 +224,12 @@ test("hazard 38: a primary that the election has lost continues only as long as 
     await first.journal.readBarrier();
     assert.equal(first.journal.role, "leader");
     group.elections.isReachable = true;
-    // Its session ends, another one is told to lead: until that has claimed, the first may write.
+    // Its session expires and another master is elected. Until that one has claimed an epoch, the first may write.
     freeze(group, first);
     const second = await successor(group, first.id);
     await write(second, "b");
     thaw(first);
-    // It has not heard of the second, and writes nothing that would tell it.
+    // It does not know of the second, and makes no write that would reveal it.
     if ((await fateOf(first.journal.readBarrier())) === "done") assert.ok(textsOf(first).includes("b"), "a stale read");
     assert.notEqual(await fateOf(first.journal.propose(encode("too late"))), "done");
     await group.until("the first stands back", 5000, () => first.journal.role === "standby");
@@ -267,7 +267,7 @@ test("hazard 40: a new primary reads to the end behind its claim, so it has what
     const first = await group.leader();
     await write(first, "a");
     await group.settled();
-    // The second is misled: it claims while the first goes on writing.
+    // The second is misled: it claims while the first keeps writing.
     const acknowledged: string[] = [];
     let isOver = false;
     const writing = (async () => {

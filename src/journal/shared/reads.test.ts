@@ -1,4 +1,4 @@
-/** What reads of different masters see of each other. */
+/** Consistency between reads at different masters. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -34,7 +34,7 @@ test("a read at the primary sees what an earlier read at a standby saw, even bef
       isAnswered = true;
       return primary.machine.list.length;
     });
-    // Many looks at the epoch later.
+    // Wait for many epoch checks.
     await clock.sleep(200);
     assert.equal(isAnswered, false, "the primary's state does not have it yet");
     held.resolve();

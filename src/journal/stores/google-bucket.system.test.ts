@@ -62,7 +62,7 @@ test("shared google bucket: a machine in that cloud authenticates with its own a
   const host = `127.0.0.1:${(server.address() as AddressInfo).port}`;
   const before = { ...process.env };
   Object.assign(process.env, {
-    // Else Google's library runs gcloud, which asks around.
+    // Otherwise Google's library runs gcloud, which searches for a project.
     GOOGLE_CLOUD_PROJECT: "test",
     GCE_METADATA_HOST: host,
     METADATA_SERVER_DETECTION: "assume-present",

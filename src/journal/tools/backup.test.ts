@@ -1,4 +1,4 @@
-/** Backups and what is begun from them, over a disk in memory. */
+/** Backups and restores, over an in-memory disk. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** Who may do what at a master over real connections: tokens, grants, and what is refused to whom. */
+/** Permissions at a master over real connections: tokens, grants and refusals. */
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";

@@ -1,4 +1,4 @@
-/** What a master records of its callers, and how often it lets them ask. */
+/** A master's audit log and caller rate limits. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** Who somebody is by his certificate: masters and workers are parts of the cluster, people have their name, and nobody is what he says without proof. */
+/** Identity by certificate: masters and workers are nodes, users have their name, and no claim counts without proof. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -54,7 +54,7 @@ test("reports of many workers are journaled together, each once, and outlive the
   withMaster(async (master) => {
     const workers = await Promise.all(["a", "b", "c"].map((id) => FakeWorker.attach(master, { id })));
     const before = master.namespace.applied.index;
-    // The answer to one was lost: it is told again.
+    // One response was lost, so the report is sent again.
     await Promise.all([...workers, ...workers].map((worker) => reportEgress(master, worker, `meter-${worker.id}`, 1)));
     const entries = master.namespace.applied.index - before;
     assert.ok(entries <= 3, `${entries} entries for three workers`);
@@ -202,7 +202,7 @@ test("a hard budget is reserved before it is spent, and reports its waiters when
     const raised = await master.client.call(methods.setEgressBudget, { ...hard, limit: 3_000_000 });
     assert.deepEqual([raised.state, (await master.client.call(methods.job, { id: job.id })).reason], ["ok", undefined]);
     assert.equal((await demand("m2", 200_000)).allowances?.[0]?.refusal, undefined);
-    // What it does not want any more, others may have.
+    // An allowance that it returns is available to others.
     await demand("m2", 0, 0);
     assert.equal((await master.client.call(methods.egressBudgets, {})).budgets[0]?.aside, 0);
     await master.client.call(methods.setEgressBudget, { ...hard, limit: 1000 });

@@ -83,7 +83,7 @@ describe("a store that sends change notifications", () => {
 
   it("knows that MinIO encodes slashes, too", async () => {
     test.memory.put("acme/a b+c%é.bin", new Uint8Array(5));
-    // As recorded of RELEASE.2025-01-20T14-49-07Z, without what says who did it.
+    // Recorded from RELEASE.2025-01-20T14-49-07Z, without the fields that identify the user.
     const reported = {
       EventName: "s3:ObjectCreated:Put",
       Key: "weights/prod/acme/a b+c%é.bin",

@@ -87,7 +87,7 @@ describe("a webhook receiver", () => {
     await test.restart();
     const before = world.sent.length;
     world.answer = () => ({ status: 200 });
-    // A new leader that does not know whether they were told.
+    // A new leader does not know whether they were delivered.
     for (const commit of ["1", "2", "3"]) test.master.notices.emit(ready(commit));
     await eventually(
       "all",

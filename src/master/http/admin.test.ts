@@ -153,7 +153,7 @@ describe("a master over HTTP", () => {
     await (await post("sync", { path: "/m", recursive: true })).text();
     const policy = (await get("/")).headers.get("content-security-policy") ?? "";
     assert.match(policy, /default-src 'none'/);
-    // What was found a moment ago is shown for a while.
+    // A recent result is cached for a while.
     const text = await eventually("the page shows the model", async () => {
       const page = await (await get("/models")).text();
       return page.includes("&lt;script&gt;") ? page : undefined;

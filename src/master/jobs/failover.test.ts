@@ -1,4 +1,4 @@
-/** A master that is gone at every step of a load: whatever the step, the next one goes on, and the job is one job. */
+/** Stops the master at every step of a load. The next master always continues, and the job stays one job. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -11,7 +11,7 @@ const { methods } = masterService;
 const fileBytes = 100;
 const names = ["a", "b", "c.safetensors"];
 
-/** What a worker and the journal do in a load, in the order in which they do it. */
+/** The steps that a worker and the journal take in a load, in order. */
 type Step = { readonly what: string; readonly count: number };
 
 type Run = {
@@ -35,14 +35,14 @@ async function run(stopAt: number | undefined): Promise<Run> {
     steps.push({ what, count: steps.length });
     if (steps.length - 1 !== stopAt) return;
     reached.resolve();
-    // The master that is about to go sees nothing more of it.
+    // The master that is about to stop sees no further step.
     await restarted.promise;
   };
   const restarted = Promise.withResolvers<void>();
   const observe = (): void => {
     master.namespace.observe({
       applied: (_index, { kind }) => {
-        // Marks of progress come by time, and any number of them.
+        // Progress records are written by time, so their number varies.
         if (kind === "put-job") void step(kind);
       },
       made: () => {},
@@ -65,7 +65,7 @@ async function run(stopAt: number | undefined): Promise<Run> {
     await master.restart();
     observe();
     restarted.resolve();
-    // A process that lives through it attaches again; its counts go on.
+    // A worker that survives attaches again, and its counts continue.
     await Promise.all(workers.map((worker) => worker.reattach()));
   }
   const first = await asked;

@@ -85,7 +85,7 @@ test("a job's cache reservation counts until the job ends, except for failed fil
 test("a file that a worker reports done, but the block map never shows complete, is ordered again", () => {
   const run = begin();
   assert.equal(run.takeOrders(0).length, 1);
-  // It was whole for so short a time that no report said so.
+  // The file was complete so briefly that no report showed it.
   run.reported(worker, file.id, { ok: true }, false, 1000);
   assert.equal(run.takeOrders(1000).length, 0, "the report may be on its way");
   assert.deepEqual(run.takeOrders(60_000)[0]?.files, [file]);

@@ -18,7 +18,7 @@ test("no worker gets less than another that wants no more, and the whole limit i
       for (const [b, wantsB] of wants.entries()) {
         if (wantsA >= wantsB) assert.ok((shares[a] as number) >= (shares[b] as number) - 1e-9, says);
       }
-      // More than it wants it gets only when everybody has what he wants.
+      // A worker gets more than it wants only if every worker has what it wants.
       if ((shares[a] as number) < wantsA - 1e-9) {
         for (const [b, wantsB] of wants.entries()) assert.ok((shares[b] as number) <= wantsB + 1e-9, says);
       }

@@ -10,7 +10,7 @@ after(() => console.log(`origin-budget: seed ${seed}`));
 
 const configured = { bytesPerSecond: 1e9, requests: 300, requestsPerSecond: 500 };
 
-/** What a worker goes by, with its own clock. */
+/** The lease that a worker uses, with its own clock. */
 type Member = { readonly id: WorkerId; lease: OriginLease | undefined; sentMs: number; wants: boolean; active: number };
 
 function allowed({ lease, sentMs }: Member, nowMs: number): OriginRates {
@@ -57,7 +57,7 @@ for (const count of [40, 700]) {
         const { user, system } = process.cpuUsage(before);
         cpuMicroseconds += user + system;
         demands++;
-        // A worker whose answer was lost asks again soon, and goes by what it had.
+        // A worker whose response was lost asks again soon, and keeps using its old lease.
         if (random.chance(0.1)) continue;
         member.lease = answer;
         member.sentMs = nowMs;

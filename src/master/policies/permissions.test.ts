@@ -52,7 +52,7 @@ test("a policy needs permission on all that it can match, and an alias on its mo
         ["/m/bo/chat@prod -> /m/ann/chat/v1", false],
       ],
     );
-    // By way of an alias that she may read: it leads to what she may not.
+    // She may read the alias, but not its target.
     await assert.rejects(ann.call(methods.setAlias, { path: "/m/ann/chat@mine", target: prod }), denied);
     const load = { path: "/m/ann/chat/v1", to: "all" };
     await ann.call(methods.planLoad, { ...load, base: "/m/ann/chat/v0" });

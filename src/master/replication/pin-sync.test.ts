@@ -12,7 +12,7 @@ class Stage {
   readonly pinned = new Set<number>([1]);
   readonly sent: string[] = [];
   checks = 0;
-  /** While a file is looked at. */
+  /** Called while a file is being checked. */
   onCheck: () => void = () => {};
   readonly pins: PinSync;
 

@@ -36,7 +36,7 @@ async function attach(options: FakeWorkerOptions): Promise<FakeWorker> {
   return worker;
 }
 
-/** Somebody writes there through the first worker: who copies it? */
+/** The workers that copy a file which is written there through the first worker. */
 async function copiersOf(path: string): Promise<readonly WorkerId[]> {
   return (await write(path)).copiers;
 }

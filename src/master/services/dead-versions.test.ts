@@ -1,4 +1,4 @@
-/** What nobody can read any more is freed, and nothing that is still being written. */
+/** Unreadable versions are freed, and versions that are still being written are not. */
 
 import assert from "node:assert/strict";
 import { it } from "node:test";

@@ -26,7 +26,7 @@ function member(id: string, fields: Partial<JournalMember> = {}): JournalMember 
   };
 }
 
-/** As m1 sees it, which leads. */
+/** The members as the leader, m1, sees them. */
 function service(
   members: readonly JournalMember[] | undefined,
   removed: readonly string[] = [],

@@ -193,7 +193,7 @@ describe("block map", () => {
     const ids = Array.from({ length: 10_000 }, (_, i) => `${i + 1}-1` as FileVersionId);
     const workers = 1000;
     for (let n = 0; n < workers; n++) map.addWorker(w(n));
-    // Every hundredth worker reports everything: the cost of a holding is what is measured, not patience.
+    // Only every hundredth worker reports everything. That measures the memory per holding, and keeps the test short.
     for (let n = 0; n < workers; n += 100) {
       for (const id of ids) map.report(w(n), { id, blockCount: 250, complete: true, originBytes: 0 });
     }

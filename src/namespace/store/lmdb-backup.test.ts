@@ -80,7 +80,7 @@ test("a backup holds every row of one commit, whatever is written meanwhile, and
   let sawHoles = false;
   for (let round = 0; round < 3; round++) {
     const path = join(directory, `copy-${round}`);
-    // Commits go on before, in the turn of, and after the beginning: the copy is of one of them.
+    // Commits run before, during and after the start of the backup. The copy must match one of them.
     seen.splice(0, seen.length - 1);
     const writing = write(1000, round < 2 ? 0.3 : 0.9);
     let done = false;
@@ -99,7 +99,7 @@ test("a backup holds every row of one commit, whatever is written meanwhile, and
     const match = seen.find((rows) => rows[0]?.size === inodes.size && rows[1]?.size === names.size);
     assert.ok(match, `round ${round}: ${inodes.size} and ${names.size} rows`);
     assert.deepEqual([inodes, names], match);
-    // What is free in it is free to be used: a page that was in use after all would be overwritten now.
+    // Its free pages must be reusable: a page that was wrongly considered free would be overwritten now.
     const batch = new Batch();
     for (let i = 0; i < 3000; i++) batch.put(inodesTable, Buffer.from(`new-${i}`), Buffer.alloc(300, i));
     await copy.commit(batch);

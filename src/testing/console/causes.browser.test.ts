@@ -56,7 +56,7 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
 
   for (const scene of scenes) it(`${scene.kind}: ${scene.cause}`, () => readScene(scene, paths.get(scene) as string));
 
-  // Sentences change with time: a load fails a minute after it has lost its worker. So both sides are read anew.
+  // Sentences change with time: a load fails a minute after it has lost its worker. So both sides are read again.
   it("the command gives the same sentences", async () => {
     const masters = troubles.cluster.masters.join();
     // Without a path, models for which nothing waits are left out.

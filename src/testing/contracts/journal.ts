@@ -14,7 +14,7 @@ import { type Applied, type ListMachine, resultOf } from "./list-machine.ts";
 export type JournalHarness = {
   /** A journal over what is durable now, with an empty machine; started, and leading. `onRole` is set before the start. */
   open(onRole?: (role: Role) => void): Promise<{ readonly journal: Journal<string>; readonly machine: ListMachine }>;
-  /** The power fails: what was not durable is lost or torn, proposals under way are never answered. */
+  /** Cuts the power: data that was not durable is lost or torn, and pending proposals are never answered. */
   crash(): Promise<void>;
   dispose(): Promise<void>;
 };
@@ -292,7 +292,7 @@ async function collect(stream: AsyncIterable<Entry>, count: number, pauseTurns =
   return result;
 }
 
-/** Lets other work go on, in microtasks first and then in whole turns of the event loop. */
+/** Yields to other work, first in microtasks and then in whole event-loop ticks. */
 async function turns(count: number): Promise<void> {
   for (let n = 0; n < count; n++) await Promise.resolve();
   if (count % 3 === 0) await new Promise<void>((resolve) => setTimeout(resolve, 0));

@@ -1,8 +1,9 @@
 /**
- * Faults between masters and the bucket that holds their journal, as a program inside `runInNamespaces`: a real S3 server on a host of its own that is slow, lossy,
- * cut off from one master or from all, or stands still. As in masters-faults.ts clients work all the time, and what they saw must be linearizable.
+ * Faults between masters and the bucket that holds their journal, as a program inside `runInNamespaces`: a real S3
+ * server on a host of its own that is slow, lossy, cut off from one master or from all, or paused. As in
+ * masters-faults.ts clients work all the time, and what they saw must be linearizable.
  *
- *   bucket-masters-faults.ts SCENARIO SEED DIRECTORY
+ * bucket-masters-faults.ts SCENARIO SEED DIRECTORY
  */
 
 import assert from "node:assert/strict";

@@ -1,4 +1,4 @@
-/** Bytes that rot in a bucket: the store's own checksum tells, and nobody takes them for the model. */
+/** Bytes that rot in a bucket are detected by the store's own checksum, and never served as the model. */
 
 import assert from "node:assert/strict";
 import { open } from "node:fs/promises";

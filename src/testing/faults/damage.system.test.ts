@@ -1,4 +1,4 @@
-/** Damage at rest, as an operator meets it: what the master and the worker say, and that nothing wrong is served. */
+/** Damage at rest, as an operator meets it: the master and the worker report it, and serve nothing wrong. */
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -32,7 +32,7 @@ async function offsetOf(file: string, text: string): Promise<number> {
 type MasterCase = {
   readonly name: string;
   readonly harm: (files: { wal: string; checkpoint: string; master: string }) => Promise<void>;
-  /** What `journal verify` names; undefined: it is not the journal that is damaged. */
+  /** The expected output of `journal verify`; undefined if the journal itself is not damaged. */
   readonly verify?: RegExp;
   /** How the start fails; undefined: it starts, and shows everything. */
   readonly start?: RegExp;
@@ -158,7 +158,7 @@ test("damage in a master's files is named with file, offset and remedy, and lose
           assert.match(result, adviceForJournal);
           return;
         }
-        // What the message says to do helps.
+        // The remedy in the message works.
         await rename(join(master, "state/state.mdb"), join(cluster.directory, "moved-away"));
         assert.equal(await start(master), "started: 4");
       });

@@ -47,7 +47,7 @@ test("a master whose disk is full returns no-space, still serves reads, and acce
         await writeFile(ballast, Buffer.alloc(Math.max(0, bavail * bsize - MiB)));
         const acknowledged: string[] = [];
         const refused: unknown[] = [];
-        // The present segment takes some more; then there is nowhere to go on.
+        // The current segment takes some more entries, and then no new one can be created.
         for (let n = 0; refused.length === 0 && n < 4000; n++) {
           const path = `/f${n}`;
           await client.create(path, { attributes, timeoutMs: 5000 }).then(
@@ -118,12 +118,12 @@ test("a worker reserves no more than its disk has, evicts when others fill it, a
         };
         await until("the problem is told", async () => /has room for .* of a capacity of 1 GiB/.test(await problems()));
         assert.equal(sha256((await cluster.run("fs", "cat", "/m/held.bin")).bytes), sha256(held));
-        // What does not fit is read whole all the same, or refused by name; never cut short without a word.
+        // A file that does not fit is still read completely, or refused with an error. It is never silently truncated.
         const read = await cluster.run("fs", "cat", "/m/other.bin");
         if (read.code === 0) assert.equal(sha256(read.bytes), sha256(other));
         else assert.match(read.stderr, /\(no-space\)|the file system is full/);
 
-        // Others write there, too: the cache gives way.
+        // Other programs write there too, so the cache evicts.
         const { bavail, bsize } = await statfs(disk);
         const ballast = join(disk, "ballast");
         await writeFile(ballast, Buffer.alloc(bavail * bsize));

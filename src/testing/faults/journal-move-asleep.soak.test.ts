@@ -1,4 +1,7 @@
-/** A master that is ready for a move of the journal, sleeps through it and far longer than others wait, and wakes up: it goes along by itself (docs/internals/migration.md). */
+/**
+ * A master that is ready for a journal move is paused during it, far longer than the others wait. When it resumes, it
+ * completes the move by itself (docs/internals/migration.md).
+ */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -12,7 +15,7 @@ import { withMasters } from "../processes/cluster.ts";
 import type { MasterGroup, MasterNode } from "../processes/master-group.ts";
 import { hasZooKeeper, withZooKeeper } from "../processes/zookeeper-ensemble.ts";
 
-/** The old journal is closed after 30 s unless somebody is awaited. */
+/** The old journal is closed after 30 s unless a member is awaited. */
 const asleepMs = 45_000;
 const skip = (await hasZooKeeper()) ? false : "zookeeper (Debian) is not installed";
 

@@ -1,4 +1,4 @@
-/** What happens to a move of the journal when its driver, a standby or the leader dies before it is decided (docs/internals/migration.md). */
+/** A journal move whose driver, standby or leader dies before it is decided (docs/internals/migration.md). */
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn } from "node:child_process";

@@ -27,7 +27,7 @@ test("three masters go from Raft to ZooKeeper and back, to one local journal, an
         const journal = {
           zookeeper: {
             servers: zookeeper.servers.map(({ host, port }) => `${host}:${port}`),
-            // Of the configuration, and so the same for every move.
+            // The root is configured, and so the same for every move.
             root: "/headpond",
             store: `file://${store}`,
           },

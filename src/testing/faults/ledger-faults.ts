@@ -16,9 +16,9 @@ const regions = ["store/network", "aws/us-east-1", "gcp/us-central1"];
 const linkBytesPerSecond = 40e6;
 const files = 4;
 const fileBytes = 24 * MiB;
-/** Part by which the ledger may say more than the links, beside what killed workers had asked for. */
+/** The fraction by which the ledger may exceed the links' traffic, in addition to what killed workers had requested. */
 const surplusMax = 0.005;
-/** A load has one file: no worker has more of it under way. */
+/** A load has one file, so no worker has more than that in flight. */
 const surplusBytesMaxPerKill = fileBytes;
 const timeoutMs = 120_000;
 
@@ -57,7 +57,7 @@ async function main(seconds: number, seed: number, directory: string): Promise<v
     const { rows } = await cluster.client.egress.report({ by: ["place", "way"] });
     return rows.reduce((sum, { from, to, way, bytes }) => sum + (way === "store" || from !== to ? bytes : 0), 0);
   };
-  // All loads are over; what workers have counted comes within some seconds.
+  // All loads have ended, and the workers' counts arrive within some seconds.
   let [ledger, link] = [0, linkBytes()];
   await until("a ledger that stands still", timeoutMs, async () => {
     const before = [ledger, link];

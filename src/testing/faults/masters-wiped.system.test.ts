@@ -1,4 +1,4 @@
-/** A majority that has lost its disks: what it forgot must not be decided anew without those who remember. */
+/** A majority that has lost its disks must not decide again what it forgot, without the masters that remember. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

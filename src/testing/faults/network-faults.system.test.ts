@@ -1,4 +1,4 @@
-/** What strangers, broken clients and slow ones do to the ports of running processes. */
+/** Foreign, broken and slow clients on the ports of running processes. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -12,7 +12,7 @@ import { connect } from "../../client/connect.ts";
 import { type TestCluster, withCluster, writeModel } from "../processes/cluster.ts";
 import { descriptorsOf, residentBytesOf } from "../processes/process-facts.ts";
 
-/** Sends bytes and waits until the other side closes; what it answered. */
+/** Sends bytes, waits until the other side closes, and returns its response. */
 async function provoke(port: number, bytes: Uint8Array): Promise<string> {
   const socket = net.connect(port, "127.0.0.1");
   const parts: Buffer[] = [];
@@ -45,7 +45,10 @@ function portsOf(cluster: TestCluster): Ports {
   };
 }
 
-/** What a client of this release sends first: preface and hello (docs/formats/rpc.md), taken from a real one. */
+/**
+ * The first bytes that a client of this release sends: preface and hello (docs/formats/rpc.md), recorded from a real
+ * one.
+ */
 async function honestHello(): Promise<Buffer> {
   const listener = net.createServer().listen(0, "127.0.0.1");
   await once(listener, "listening");

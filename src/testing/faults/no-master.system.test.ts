@@ -1,4 +1,4 @@
-/** Masters that stop, die, or whose wall clock jumps, under workers and clients that go on. */
+/** Masters that stop, die, or whose wall clock jumps, under workers and clients that keep running. */
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
@@ -51,7 +51,7 @@ test("without a master, workers serve cached files and finish running work, and 
         { way: "SIGSTOP", name: "a", at: 0 },
         { way: "SIGKILL", name: "b", at: 1 },
       ] as const) {
-        // A read that is under way when the master goes: its bytes have yet to come from the origin.
+        // A read that is in flight when the master stops. Its bytes have yet to come from the origin.
         origin.bytesPerSecond = 3 * MiB;
         const path = `/models/org/m/${name}.safetensors`;
         const response = await fetch(`${cluster.workers[at]?.ready.endpoints["files"]}${path}`);

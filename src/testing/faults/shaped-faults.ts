@@ -23,20 +23,20 @@ import { mountMemory, ShapedCluster, until } from "../processes/shaped-cluster.t
 import type { OriginFile } from "../processes/shaped-origin.ts";
 
 const rate = 16e6;
-/** By which a file would take minutes. */
+/** A rate at which a file would take minutes. */
 const slowRate = 64e3;
 const fileBytes = 16 * MiB;
 const blockBytes = 4 * MiB;
 /** On a loaded machine a live owner may be paused past the failure timeout: this many blocks may change owner. */
 const startledBlocksMax = 2;
-/** What a worker that is gone, or cannot be heard, alone had. */
+/** Blocks that only a dead or unreachable worker had. */
 const orphanedBlocksMax = 3;
 const diskBytes = 400 * MiB;
 const timeoutMs = 120_000;
-/** Headers, acknowledgements and what TCP sends again, beside payload. */
+/** Headers, acknowledgements and TCP retransmissions, relative to the payload. */
 const linkOverhead = 1.06;
 
-/** Of each worker, when something failed. */
+/** Log bytes that are shown per worker after a failure. */
 const logShownBytes = 3000;
 
 const clock = new NodeClock();
@@ -53,14 +53,14 @@ class Stage {
     this.#files = [...files];
   }
 
-  /** A file that nobody has touched yet. */
+  /** A file that has not been used yet. */
   nextFile(): { readonly path: string; readonly file: OriginFile } {
     const file = this.#files[this.#next++];
     assert.ok(file !== undefined, "the origin has a file for each fault");
     return file;
   }
 
-  /** Runs one load with its fault, and judges what came of it. */
+  /** Runs one load with its fault, and checks the outcome. */
   async fault(
     name: string,
     run: (path: string, file: OriginFile) => Promise<JobStatus>,
@@ -110,7 +110,7 @@ class Stage {
     return this.cluster.client.load(path, { to });
   }
 
-  /** So much of the file has left the origin. */
+  /** Waits until this share of the file has left the origin. */
   async inFlight(beforeBytes: number, share = 0.4): Promise<void> {
     await until("bytes on their way", timeoutMs, async () => {
       return (await this.cluster.origin.count()).payloadBytes >= beforeBytes + share * fileBytes;
@@ -194,7 +194,7 @@ async function lateJoiner(stage: Stage, path: string): Promise<void> {
   say("late joiner: 0 bytes of the origin");
 }
 
-/** Killed half-way, it comes back with what was durable; the job ends with it. */
+/** A worker that is killed midway returns with its durable blocks, and the job completes on it too. */
 async function killedOwner(stage: Stage, path: string): Promise<JobStatus> {
   const sentBefore = await stage.sent();
   const job = await stage.load(path);
@@ -231,7 +231,7 @@ async function lossyLink(stage: Stage, path: string): Promise<JobStatus> {
   }
 }
 
-/** The leader is cut off from the other masters and from all workers; the job goes on under its successor. */
+/** The leader is cut off from the other masters and from all workers; the job continues under its successor. */
 async function partitionedMaster(stage: Stage, path: string): Promise<JobStatus> {
   const { network, masters, workerNames } = stage.cluster;
   const { group } = masters;

@@ -134,7 +134,7 @@ async function main(): Promise<void> {
   say("a version published at home is ready at both sites");
   await showLimits(home);
 
-  // Both loads are under way when one site is cut off and the other revoked.
+  // Both loads are running when one site is cut off and the other revoked.
   const before = { eu: receivedBytes("eu"), us: receivedBytes("us") };
   const loaded = (site: "eu" | "us"): number => (receivedBytes(site) - before[site]) / modelBytes;
   for (const site of ["eu", "us"]) network.slow(site, 16_000);

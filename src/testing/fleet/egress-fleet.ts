@@ -33,7 +33,7 @@ type Life = { readonly disk: MortalDisk; readonly meter: EgressMeter; isOver: bo
 
 const blockBytes = 4 * MiB;
 const chunkBytes = 64 * KiB;
-/** What the kernel takes before the worker reads it. */
+/** Bytes that the kernel buffers before the worker reads them. */
 const unreadBytesMax = 16 * chunkBytes;
 
 export class EgressFleet {
@@ -41,7 +41,7 @@ export class EgressFleet {
   readonly random: Random;
   readonly #harness: NamespaceHarness;
   readonly workers: FleetReader[] = [];
-  /** Part of all messages and entries that go wrong. */
+  /** The fraction of messages and entries that fail. */
   faults = 0;
   #leader: Leader;
 
@@ -63,7 +63,7 @@ export class EgressFleet {
     return fleet;
   }
 
-  /** What came over the links. */
+  /** Bytes that crossed the links. */
   get movedBytes(): number {
     return this.workers.reduce((sum, { movedBytes }) => sum + movedBytes, 0);
   }
@@ -78,7 +78,7 @@ export class EgressFleet {
     return { bytes: sum("bytes"), microDollars: sum("microDollars") };
   }
 
-  /** Another master leads; what the old one has proposed may still come into the log. */
+  /** Changes the leader. The old leader's proposals may still reach the log. */
   failOver(): void {
     this.#leader.isDeposed = true;
     this.#leader = this.#elect();
@@ -184,7 +184,7 @@ export class FleetReader {
     const life = { disk, meter, isOver: false };
     const reporter: EgressReporter = new EgressReporter({
       ...{ meter, allowances, clock, logger: silentLogger, limits: reporterLimits },
-      // A process that is dead says nothing, and hears no answer.
+      // A dead process sends nothing and gets no response.
       send: async (update) => {
         const never = new Promise<never>(() => {});
         if (life.isOver) return never;
@@ -199,7 +199,7 @@ export class FleetReader {
     for (let stream = 0; stream < 3; stream++) void this.#read(life, allowances);
   }
 
-  /** What is in the page cache stays. */
+  /** Kills the process. Data in the page cache survives. */
   async kill(): Promise<void> {
     if (this.#life === undefined) return;
     const { disk } = this.#life;
@@ -225,7 +225,7 @@ export class FleetReader {
         continue;
       }
       const endCount = await life.meter.begin(movement);
-      // Some reads break off; their bytes have come all the same.
+      // Some reads break off, but their bytes have still arrived.
       const endBytes = random.chance(0.1) ? random.between(0, blockBytes / chunkBytes) * chunkBytes : blockBytes;
       let [receivedBytes, readBytes] = [0, 0];
       while (readBytes < endBytes && !life.isOver) {

@@ -1,6 +1,6 @@
 /** Max-min fair shares of links for flows that each use two or three of them and want a bounded amount; by progressive filling in a few rounds. */
 
-/** Rounds of filling; what is left after them is less than a percent. */
+/** Rounds of progressive filling. The remainder after them is below one percent. */
 const rounds = 6;
 const flowsFirst = 1024;
 

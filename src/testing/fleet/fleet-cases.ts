@@ -116,7 +116,7 @@ export function randomRegions(seed: number, trouble: RegionTrouble): FleetCase {
   };
 }
 
-/** Half of the workers have heard of other prices, by which other regions read the origin. */
+/** Half of the workers have another price table, by which other regions read the origin. */
 function otherPrices(random: Random, workers: number, regions: number): NonNullable<FleetCase["otherPrices"]> {
   const locations = ["store/outside", ...Array.from({ length: regions }, (_, region) => `sim/r${region}`)];
   const links = locations.flatMap((from) =>

@@ -1,4 +1,7 @@
-/** Claims as a property: whatever happens to the processes, everybody gets everything, and the origin gives hardly a byte twice. */
+/**
+ * Property test of claims: under any process faults, every worker gets the whole file, and the origin rarely sends a
+ * byte twice.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -14,7 +17,7 @@ const allowed: Readonly<Record<FleetTrouble, { blocks: number; mean: number; sti
   none: { blocks: 0.01, mean: 1.0001, stillMs: 5000 },
   starved: { blocks: 3, mean: 1.02, stillMs: 20_000 },
   killed: { blocks: 3, mean: 1.02, stillMs: 20_000 },
-  // Hosts that vanish take with them what nobody else has of their claims, and are believed dead late.
+  // A host that vanishes takes its unique claimed blocks with it, and is detected late.
   anything: { blocks: 8, mean: 1.05, stillMs: 40_000 },
 };
 

@@ -1,4 +1,7 @@
-/** Regions that take blocks from each other, as a property: whatever happens, everybody gets everything, and hardly a byte comes into a region twice. */
+/**
+ * Property test of regions that exchange blocks: under any faults, every worker gets the whole file, and a byte rarely
+ * enters a region twice.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -43,10 +43,10 @@ export type FleetCase = {
   readonly blockBytes: number;
   readonly linkBytesPerSecond: number;
   readonly originBytesPerSecond: number;
-  /** What an object store gives on one connection, and how long it takes to begin; absent: all that there is, at once. */
+  /** An object store's throughput per connection and time to first byte. Unlimited and immediate if absent. */
   readonly originConnection?: ConnectionPace;
   readonly stepMs: number;
-  /** From a question to its answer. */
+  /** Time from a request to its response. */
   readonly roundTripMs: number;
   /** Maximum delay until orders reach the workers. */
   readonly startWithinMs?: number;
@@ -63,15 +63,18 @@ export type FleetCase = {
   readonly regionLinkBytesPerSecond?: number;
   /** The links of some regions, by number. */
   readonly slowRegions?: ReadonlyMap<number, number>;
-  /** What a GB costs from the origin, which is in no region then, and from region to region; absent: nothing, and regions take nothing from each other. */
+  /**
+   * Price per GB from the origin, which is then in no region, and between regions. If absent, traffic is free and
+   * regions do not exchange blocks.
+   */
   readonly dollarsPerGb?: number;
   /** How long some workers have a different price table. */
   readonly otherPrices?: { readonly workers: readonly number[]; readonly untilMs: number; readonly prices: Prices };
-  /** Links of regions through which nothing goes. */
+  /** Region links that are partitioned. */
   readonly cut?: readonly { readonly region: number; readonly atMs: number; readonly forMs: number }[];
   /** All bytes that move, each over one link, if the processors of one machine move them all. */
   readonly machineBytesPerSecond?: number;
-  /** This one holds the whole file, e.g. because it was written there, and loads nothing. */
+  /** This worker has the whole file, e.g. because it was written there, and loads nothing. */
   readonly writer?: number;
   /** Links of some workers, by number. */
   readonly slow?: ReadonlyMap<number, number>;
@@ -82,7 +85,7 @@ export type FleetCase = {
     readonly backMs?: number;
     readonly silently?: boolean;
   }[];
-  /** Workers whose bytes stop while they go on to answer. */
+  /** Workers that stop sending bytes but still answer probes. */
   readonly stall?: readonly Spell[];
   /** Processes that get no turn: the system accepts connections for them, and nothing else happens. */
   readonly pause?: readonly Spell[];
@@ -96,14 +99,14 @@ export type FleetCpu = {
   /** Main-thread time for each run that a worker fetches, and for each report that a coordinator answers. */
   readonly runMs: number;
   readonly reportMs: number;
-  /** What the cores of one worker can receive and forward. */
+  /** The throughput that one worker's cores can receive and forward. */
   readonly bytesPerSecond: number;
 };
 
 export type Spell = { readonly worker: number; readonly atMs: number; readonly forMs: number };
 
 export type FleetOutcome = {
-  /** Of each worker; undefined: it never had everything. */
+  /** Completion time of each worker; undefined if it never finished. */
   readonly doneMs: readonly (number | undefined)[];
   /** When each worker started, and when each file was complete on the last worker. */
   readonly startMs: readonly number[];
@@ -127,9 +130,9 @@ const lostMs = 10_000;
 /** Maximum delay until all workers have a new list. */
 const listWithinMs = 100;
 const holdersMax = 16;
-/** What a system takes of one stream while its process has no turn. */
+/** Bytes that the kernel buffers per stream while its process is not scheduled. */
 const receiveBufferBytes = 1024 * 1024;
-/** How long a connection is silent before its system asks the other one whether it is there. */
+/** Idle time before the kernel sends a keep-alive probe. */
 const keepAliveMs = 15_000;
 
 const requesterLeft = new HeadpondError("cancelled", "the requester left");
@@ -285,7 +288,7 @@ export class FleetSimulator implements FleetNetwork {
         from.clock.timer(half, () => end(() => reject(new HeadpondError("unavailable", `${to} refuses connections`))));
       };
       const target = this.#byId.get(to);
-      // What is lost on its way is sent again, and comes when the link is healed.
+      // Lost bytes are retransmitted, and arrive when the link is healed.
       this.#time.at(Math.max(this.#time.nowMs, this.#healedMs(from, target)) + half, () => {
         if (isOver || this.#vanished.has(to)) return;
         if (target === undefined || !target.alive) return refuse();
@@ -346,7 +349,7 @@ export class FleetSimulator implements FleetNetwork {
     return isOther ? otherPrices.prices : this.#prices;
   }
 
-  /** Until when two workers do not hear each other. */
+  /** The time until which two workers cannot reach each other. */
   #healedMs(one: FleetWorker, other: FleetWorker | undefined): number {
     if (other === undefined || one.region === other.region) return 0;
     return Math.max(this.#cutUntilMs[one.region] ?? 0, this.#cutUntilMs[other.region] ?? 0);
@@ -519,7 +522,7 @@ export class FleetSimulator implements FleetNetwork {
     });
   }
 
-  /** With what it held on its disk. */
+  /** Restarts a worker with the blocks on its disk. */
   #restart(number: number): void {
     const old = this.#workers[number] as FleetWorker;
     const worker = this.#place(
@@ -598,7 +601,7 @@ export class FleetSimulator implements FleetNetwork {
     const file = source?.files[fill.file.index];
     if (source === undefined || file === undefined || file.has(fill.block)) return fill.length;
     const upstream = file.fills.get(fill.block);
-    // A process that has no turn passes nothing on, but its system still sends what it was given.
+    // A paused process forwards nothing, but its kernel still sends buffered bytes.
     return (source.clock.isPaused ? upstream?.seenBytes : upstream?.filledBytes) ?? 0;
   }
 

@@ -16,7 +16,7 @@ export class FleetTime {
     return this.#nowMs;
   }
 
-  /** In whole milliseconds: what happens at about the same time happens together. */
+  /** Rounds to whole milliseconds, so that nearly simultaneous events run together. */
   at(atMs: number, run: () => void): Timer {
     const entry: Entry = { atMs: Math.ceil(Math.max(atMs, this.#nowMs)), sequence: this.#sequence++, run };
     const heap = this.#heap;
@@ -50,7 +50,7 @@ export class FleetTime {
     let ran = false;
     for (;;) {
       const next = this.#heap[0];
-      // What is set now, for now, has its turn after the promises of this one.
+      // A timer that is set now, for now, runs after this one's promises.
       if (next === undefined || next.atMs > atMs || next.sequence >= last) break;
       this.#removeFirst();
       const { run } = next;

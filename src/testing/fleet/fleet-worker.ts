@@ -52,7 +52,10 @@ export type FleetNetwork = {
   /** In load order. */
   readonly files: readonly FileDescriptor[];
   readonly limits: FleetWorkerLimits;
-  /** Rejects with `unavailable` when nobody listens there or the connection breaks, with `timeout`, or as the answer did. */
+  /**
+   * Rejects with `unavailable` if nothing listens there or the connection breaks, with `timeout`, or with the handler's
+   * error.
+   */
   ask<T>(
     from: FleetWorker,
     to: WorkerId,
@@ -144,7 +147,7 @@ export class FleetFill implements PlannedFill {
   seenBytes = 0;
   awaitsResources = false;
   readsOrigin = false;
-  /** The block before it was read just now: the origin gives both by one answer. */
+  /** The previous block was just read, so the origin sends both in one response. */
   isResumed = false;
   asking: WorkerId | undefined;
   #waiters: (() => void)[] = [];
@@ -336,7 +339,7 @@ export class FleetWorker {
     this.members.setList(list);
   }
 
-  /** What a peer asks for: resolves when bytes from `from` on are there. */
+  /** Serves a peer's request. Resolves when bytes from `from` on are available. */
   async serve(
     { file: { index }, block, filledBytes: from }: FleetFill,
     by: WorkerId,
@@ -406,7 +409,7 @@ export class FleetWorker {
     return this.files.flatMap(({ fills }) => [...fills.values()]);
   }
 
-  /** The process gets no turn; its system goes on. */
+  /** Pauses the process, while its kernel keeps running. */
   pause(forMs: number): void {
     if (!this.clock.isPaused) for (const fill of this.fills) fill.seenBytes = fill.filledBytes;
     this.clock.pause(forMs);
@@ -584,7 +587,7 @@ export class FleetWorker {
     return cost > 0 && !this.members.isAlone;
   }
 
-  /** From another region than the origin's: that may be cut off, and a store that is silent is given up. */
+  /** Reads an origin in another region. That region may be cut off, and a silent store is abandoned. */
   async #fromSilentOrigin(resources: FleetResources, signal: AbortSignal): Promise<void> {
     const { fill } = resources;
     const silent = new AbortController();

@@ -22,7 +22,7 @@ export type FleetOptions = {
   readonly workers: number;
   readonly budget: OriginRates;
   readonly readBytes: number;
-  /** What one read gets of the store, bytes per second. */
+  /** The store's throughput per read, in bytes per second. */
   readonly readRate: number;
   readonly lossRate?: number;
 };
@@ -30,7 +30,7 @@ export type FleetOptions = {
 type FleetWorker = {
   readonly id: WorkerId;
   readonly shares: OriginShares;
-  /** Reads that it wants to have under way or waiting. */
+  /** Reads that it wants to have in flight or waiting. */
   wanted: number;
   running: number;
   isCutOff: boolean;
@@ -42,11 +42,11 @@ export class OriginFleet {
   readonly clock = new ManualClock();
   readonly workers: FleetWorker[] = [];
   readonly #options: FleetOptions;
-  /** Undefined: nobody leads. */
+  /** Undefined while there is no leader. */
   #leader: OriginRateLimit | undefined;
   #term = 0;
   readonly #stop = new AbortController();
-  /** Bytes and requests that came sooner than the rates allow, as in a bucket that leaks. */
+  /** Bytes and requests that arrived ahead of their rates, as in a leaky bucket. */
   readonly #excess = { bytes: 0, requests: 0 };
   #excessAtMs = 0;
   excessBytesMax = 0;
@@ -105,7 +105,7 @@ export class OriginFleet {
     }
   }
 
-  /** From here on. */
+  /** Restarts the counts from now. */
   resetCounts(): void {
     this.activeMax = 0;
     this.allowedMax = { bytesPerSecond: 0, requests: 0 };

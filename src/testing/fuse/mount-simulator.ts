@@ -154,7 +154,7 @@ class MountSimulation {
     const clock = this.#clock;
     let isDead = false;
     const kill = (): void => {
-      // The dead server runs on, with memory that nobody else sees.
+      // The dead server keeps running, on a private copy of the state.
       this.#state = Buffer.from(this.#state);
       this.#server = undefined;
       this.#replaced++;

@@ -113,7 +113,7 @@ export class SimMount {
     const { product = { WritableFileSystem, Session } } = this.#parts;
     let [isDead, isRunning] = [false, false];
     const kill = (): void => {
-      // The dead server runs on, with memory that nobody else sees.
+      // The dead server keeps running, on a private copy of the state.
       this.#state = Buffer.from(this.#state);
       this.server = undefined;
       this.replacedCount++;

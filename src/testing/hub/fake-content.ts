@@ -14,9 +14,9 @@ export type HugeFile = { readonly hugeBytes: number };
 export type FakeContent = {
   readonly sizeBytes: number;
   readonly slice: (start: number, end: number) => Uint8Array;
-  /** Of the file, or of its pointer. */
+  /** The Git id of the file, or of its pointer. */
   readonly gitId: string;
-  /** Only of what LFS keeps. */
+  /** Only for files in LFS. */
   readonly lfs?: { readonly sha256: string; readonly pointerSize: number; readonly xetHash: string };
 };
 

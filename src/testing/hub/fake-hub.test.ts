@@ -1,4 +1,7 @@
-/** The fake Hub answers as the Hub does, to the Hub's own client, too; and each of its faults is the one that it is called. */
+/**
+ * The fake Hub responds as the real one does, also to the Hub's own client, and each of its faults has its named
+ * effect.
+ */
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";

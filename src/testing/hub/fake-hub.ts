@@ -19,7 +19,7 @@ import { RateBudget } from "./rate-budget.ts";
 import type { BodyFault } from "./send-body.ts";
 
 export type HubFault =
-  /** Answered at once, instead of what was asked for. */
+  /** An immediate response that replaces the requested one. */
   | {
       readonly kind: "status";
       readonly status: number;
@@ -34,7 +34,7 @@ export type HubFault =
   | { readonly kind: "egress-limit" }
   | BodyFault;
 
-/** Which requests: all that fit what is given. */
+/** Selects the requests that match all given fields. */
 export type RequestFilter = {
   readonly server?: "hub" | "cdn";
   readonly method?: string;
@@ -45,7 +45,7 @@ export type RequestFilter = {
 export type HubRequest = {
   readonly server: "hub" | "cdn";
   readonly method: string;
-  /** Path and query as they came. */
+  /** Path and query as received. */
   readonly path: string;
   readonly headers: http.IncomingHttpHeaders;
   /** 0: not answered yet. */
@@ -66,7 +66,7 @@ export async function startFakeHub(): Promise<FakeHub> {
 }
 
 export class FakeHub {
-  /** Every request, in the order in which they came. */
+  /** Every request, in order of arrival. */
   readonly requests: HubRequest[] = [];
   /** Bytes of all finished responses, with their headers. */
   sentBytes = 0;
@@ -88,7 +88,7 @@ export class FakeHub {
   readonly #cdn = this.#server("cdn");
   #ports: readonly [number, number] = [0, 0];
 
-  /** What `HF_ENDPOINT` takes. */
+  /** The value for `HF_ENDPOINT`. */
   get endpoint(): string {
     return `http://127.0.0.1:${this.#ports[0]}`;
   }
@@ -97,7 +97,10 @@ export class FakeHub {
     return `http://127.0.0.1:${this.#ports[1]}`;
   }
 
-  /** Files on top of those that the branch has, `null` for one that goes. Makes what is not there yet; answers the commit's id. */
+  /**
+   * Commits files on top of the branch; `null` removes a file. Creates a missing repository or branch. Returns the
+   * commit's id.
+   */
   addCommit(
     name: string,
     files: Readonly<Record<string, FakeFile | null>>,
@@ -113,7 +116,7 @@ export class FakeHub {
     return id;
   }
 
-  /** Gated, private, its licence and tags: what is given changes. */
+  /** Changes the given traits: gated, private, licence and tags. */
   setTraits(name: string, traits: Partial<RepositoryTraits>, kind: RepositoryKind = "model"): void {
     const repository = this.#repository(name, kind);
     repository.traits = { ...repository.traits, ...traits };
@@ -139,7 +142,7 @@ export class FakeHub {
     this.#repository(name, kind).deleteRef(ref);
   }
 
-  /** The old name goes on to lead to it. Old names without an organisation can be had so, too: `gpt2`. */
+  /** The old name redirects to the new one. This also models old names without an organisation, such as `gpt2`. */
   rename(from: string, to: string, kind: RepositoryKind = "model"): void {
     const repository = this.#repository(from, kind);
     this.#site.repositories.delete(`${kind} ${from}`);
@@ -176,7 +179,7 @@ export class FakeHub {
     };
   }
 
-  /** The next request that fits, when it has come. */
+  /** Resolves with the next matching request. */
   arrival(filter: RequestFilter = {}): Promise<HubRequest> {
     return new Promise((resolve) => this.#arrivals.add({ filter, resolve }));
   }
@@ -191,7 +194,7 @@ export class FakeHub {
     this.#site.expireSignedUrls();
   }
 
-  /** Nobody answers on either port any more, until the returned function is called. */
+  /** Stops responding on both ports, until the returned function is called. */
   async away(): Promise<() => Promise<void>> {
     await this.close();
     return () => this.listen();

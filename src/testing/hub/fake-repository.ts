@@ -46,7 +46,7 @@ export class FakeRepository {
     this.readers = new Set(readers);
   }
 
-  /** On top of what `branch` has; `null` removes a file. */
+  /** Commits on top of `branch`; `null` removes a file. */
   commit(changes: Readonly<Record<string, FakeFile | null>>, branch: string, title: string): string {
     const parent = this.find(branch) ?? this.find("main");
     const files = new Map(parent?.files);

@@ -29,9 +29,9 @@ export class FakeSite {
   readonly #faultOf: (answer: Answer) => BodyFault | undefined;
   /** By kind and name: `model org/name`. */
   readonly repositories = new Map<string, FakeRepository>();
-  /** Former names, likewise, and what they are now. */
+  /** Former names, keyed likewise, with the current names. */
   readonly moved = new Map<string, string>();
-  /** What the CDN has, by its own names. */
+  /** The CDN's contents, by its own names. */
   readonly contents = new Map<string, FakeContent>();
   #signer = 0;
 
@@ -94,7 +94,7 @@ export class FakeSite {
     else refuse(answer, 404, undefined, "Sorry, we can't find the page you are looking for.");
   }
 
-  /** What a repository is called now, if it is not called `name`. */
+  /** A repository's current name, if that is not `name`. */
   #newName(kind: RepositoryKind, name: string): string | undefined {
     if (this.repositories.has(`${kind} ${name}`)) return undefined;
     const moved = this.moved.get(`${kind} ${name}`);

@@ -1,4 +1,4 @@
-/** What a cluster costs the Hub, however many machines load a model. */
+/** The requests and bytes that a cluster costs the Hub, however many machines load a model. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

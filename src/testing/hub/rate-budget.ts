@@ -5,7 +5,7 @@ export type BudgetName = "api" | "resolvers";
 export type RateLimits = Readonly<Record<BudgetName, number>> & { readonly windowSeconds: number };
 
 export class RateBudget {
-  /** What an anonymous caller has on the Hub ("Rate limits" in its documentation). */
+  /** The Hub's limits for an anonymous caller ("Rate limits" in its documentation). */
   limits: RateLimits = { api: 500, resolvers: 3000, windowSeconds: 300 };
   readonly #used = new Map<string, number>();
   #window = -1;

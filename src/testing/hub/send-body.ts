@@ -22,7 +22,7 @@ export type Sending = {
   readonly content: FakeContent;
   readonly headers: Readonly<Record<string, string>>;
   readonly fault: BodyFault | undefined;
-  /** Text goes out packed where that is accepted; ranges are then ignored. */
+  /** Text is compressed if the client accepts that, and ranges are then ignored. */
   readonly packsText: boolean;
   readonly plainGetBytesMax: number;
 };
@@ -66,7 +66,7 @@ export async function sendBody(sending: Sending): Promise<void> {
       piece = Uint8Array.from(piece);
       piece[0] = (piece[0] ?? 0) ^ 1;
     }
-    // The callback comes, with an error, also when the reader has gone.
+    // The callback also fires, with an error, if the reader has gone.
     await new Promise((resolve) => response.write(piece, resolve));
   }
   if (fault?.kind === "cut") response.socket?.destroySoon();

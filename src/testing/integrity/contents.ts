@@ -10,7 +10,7 @@ export type ByteRange = { readonly start: number; readonly end: number };
 
 /** A summary of the bytes that a read returned, from which the oracle can judge it. */
 export type Observation = {
-  /** Of the first intact record. Undefined if there is none. */
+  /** The stamp of the first intact record. Undefined if there is none. */
   readonly stamp: Stamp | undefined;
   readonly lengthBytes: number;
   /** The file offsets at which the bytes differ from that version. */

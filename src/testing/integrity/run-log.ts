@@ -10,7 +10,9 @@ export class RunLog implements History {
   readonly damages: Damage[] = [];
   readonly wipes: WorkerEvent[] = [];
   readonly restarts: WorkerEvent[] = [];
-  /** Of successful reads by surface, acknowledged writes by path, faults that took effect, excuses and failures. */
+  /**
+   * Counts of successful reads by surface, acknowledged writes by path, faults that took effect, excuses and failures.
+   */
   readonly counts = new Map<string, number>();
   /** The first one, with the history that explains it. */
   violation: string | undefined;

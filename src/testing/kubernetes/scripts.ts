@@ -11,7 +11,7 @@ export const toolsDirectory = join(cacheDirectory, "kube-tools");
 
 const cgroupControllers = ["cpu", "cpuacct", "cpuset", "memory", "devices", "freezer", "blkio", "pids", "systemd"];
 const programs = ["micromamba", "apt-get", "debootstrap", "buildah", "ip", "nft", "openssl", "unshare", "nsenter"];
-/** Of the output that an error quotes. */
+/** Maximum output that an error quotes. */
 const quotedCharactersMax = 4000;
 
 export type RunOptions = { readonly input?: string; readonly env?: NodeJS.ProcessEnv };

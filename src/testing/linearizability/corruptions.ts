@@ -11,7 +11,7 @@ type PathOperation = Operation<PathInput, PathOutput>;
 type CountOperation = Operation<CountInput, number>;
 
 export type Corruption<O> = {
-  /** What a system that did this would be guilty of. */
+  /** The bug that would produce this corruption. */
   readonly name: string;
   readonly apply: (history: readonly O[], random: Random) => O[] | undefined;
 };
@@ -217,7 +217,7 @@ function saw(operation: Returned<PathInput, PathOutput>): boolean {
   return operation.outcome.output.code === "ok";
 }
 
-/** Of counters that were raised without doubt only: a raise of unknown outcome explains much. */
+/** Only counters whose increments all have a known outcome, because an unknown one can explain many histories. */
 function certain(history: readonly CountOperation[], counter: string): boolean {
   return !history.some(({ input, outcome }) => input.counter === counter && outcome.kind === "unknown");
 }

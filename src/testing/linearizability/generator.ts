@@ -65,7 +65,7 @@ function generate<Input, Output>(
   return history;
 }
 
-/** Of paths: each client mostly asks for a version that it has seen. */
+/** A history of path operations. Each client mostly asks for a version that it has seen. */
 export function pathHistory(options: GeneratorOptions): History<PathInput, PathOutput> {
   const rows = new Map<string, { value: string; version: number }>();
   const seen = new Map<string, number>();

@@ -3,7 +3,7 @@
 import { assert } from "../../base/assert.ts";
 import type { Operation, Outcome } from "./model.ts";
 
-/** One call that was begun. It is ended once, or counts as unknown. */
+/** One started call. It is ended once, or its outcome counts as unknown. */
 export interface Call<Output> {
   returned(output: Output): void;
   /** It may have happened or may yet. */

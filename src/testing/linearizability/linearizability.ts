@@ -20,7 +20,7 @@ export const checkLimitsDefault: CheckLimits = { stepsMax: 3_000_000 };
 
 export type Verdict =
   | { readonly kind: "linearizable"; readonly operations: number; readonly parts: number; readonly steps: number }
-  /** For people: the part, how far it went, and what could not follow. */
+  /** A readable explanation: the partition, how far the search got, and the operation that could not follow. */
   | { readonly kind: "violation"; readonly keys: readonly string[]; readonly explanation: string }
   | { readonly kind: "undecided"; readonly keys: readonly string[]; readonly steps: number };
 

@@ -10,7 +10,10 @@ export type Outcome<Output> =
 export type Operation<Input, Output> = {
   readonly client: string;
   readonly input: Input;
-  /** By any clock or counter that all clients share. What returned at the same time as another was called is not before it. */
+  /**
+   * By any clock or counter that all clients share. A call that returns at the time when another is made does not
+   * precede it.
+   */
   readonly calledAt: number;
   readonly outcome: Outcome<Output>;
 };
@@ -18,7 +21,9 @@ export type Operation<Input, Output> = {
 export interface Model<State, Input, Output> {
   /** Before the first operation, whatever the keys. States are values: `step` makes new ones. */
   readonly initial: State;
-  /** What the operation touches. Operations that share a key, directly or by others, are searched together. */
+  /**
+   * The keys that the operation touches. Operations that share a key, directly or transitively, are searched together.
+   */
   keysOf(input: Input): readonly string[];
   /**
    * The next state if the operation can return `output` in `state`, else `undefined`. An `output` of `undefined` was

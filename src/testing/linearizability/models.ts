@@ -18,7 +18,7 @@ export type PathInput =
   | { readonly kind: "rename"; readonly from: string; readonly to: string };
 
 export type PathOutput =
-  /** Of `create`, `set`, `rename` the version that the change made; of `stat` the current one. */
+  /** For `create`, `set` and `rename`, the version that the change made. For `stat`, the current one. */
   | { readonly code: "ok"; readonly version: number; readonly value?: string }
   | { readonly code: "not-found" }
   | { readonly code: "already-exists" }
@@ -138,7 +138,7 @@ function describeOutput(output: PathOutput): string {
   return `${output.value === undefined ? "ok" : output.value}@${output.version}`;
 }
 
-/** `raise` answers with the count after it: what is applied twice leaves a gap. */
+/** `raise` returns the new count, so an increment that is applied twice leaves a gap. */
 export type CountInput = { readonly kind: "raise" | "read"; readonly counter: string };
 
 export const countModel: Model<number, CountInput, number> = {

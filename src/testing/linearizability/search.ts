@@ -14,7 +14,7 @@ export type SearchFailure<State, Input, Output> = {
   /** The longest order that was found, and the state after it. */
   readonly order: readonly Operation<Input, Output>[];
   readonly state: State;
-  /** What could have been next by its time. */
+  /** The operations that could have come next according to their times. */
   readonly candidates: readonly Operation<Input, Output>[];
   readonly placed: number;
   readonly total: number;
@@ -31,18 +31,18 @@ type Known<Input, Output> = {
 type Candidate = {
   readonly isKnown: boolean;
   readonly at: number;
-  /** Of an unknown one: the known one that it is placed for. */
+  /** For an unknown operation: the known one that it is placed for. */
   readonly target: number;
 };
 
 /** How many unknown operations may come in a row, one pass after the other. */
 const chainsMax: readonly number[] = [1, 2, 4, Number.POSITIVE_INFINITY];
 
-/** One place in the order that is being tried. */
+/** One position in the order that is being tried. */
 type Frame<State> = {
   readonly state: State;
   readonly fingerprint: string;
-  /** How the place was reached; `undefined`: the beginning. */
+  /** The candidate that led to this position; `undefined` at the start. */
   readonly by: Candidate | undefined;
   readonly before: Frame<State> | undefined;
   /** Unknown operations in a row that led here. */
@@ -69,7 +69,7 @@ export class HistorySearch<State, Input, Output> {
   #placed = 0;
   /** Unknown ones that are placed, as bits. */
   #spent = 0n;
-  /** What has failed: by placed known ones and state, the sets of spent unknown ones. */
+  /** Memo of failures: for each set of placed known operations and state, the sets of used unknown ones. */
   readonly #failed = new Map<string, bigint[]>();
   steps = 0;
 
@@ -147,7 +147,7 @@ export class HistorySearch<State, Input, Output> {
     return present(deepest, "a search begins somewhere");
   }
 
-  /** The next place to try from here; `undefined` if there is none. */
+  /** The next position to try from here; `undefined` if there is none. */
   #descend(frame: Frame<State>): Frame<State> | undefined {
     const model = this.#model;
     while (frame.next < frame.candidates.length) {
@@ -196,7 +196,7 @@ export class HistorySearch<State, Input, Output> {
     return { state, fingerprint, by, before, chain, candidates, next: 0 };
   }
 
-  /** What may be next, by time: known ones first, those that returned early first. */
+  /** The operations that may come next by their times: known ones first, ordered by return time. */
   #candidates(state: State): readonly Candidate[] {
     const all = this.#known;
     const result: Candidate[] = [];
@@ -230,7 +230,10 @@ export class HistorySearch<State, Input, Output> {
     return Math.min(...this.#inTime().map((at) => this.#known[at]?.returnedAt ?? 0));
   }
 
-  /** Unknown ones that may be next in a chain before `target`: they share a key with it, or with one that does, as far as the chain may go. */
+  /**
+   * The unknown operations that may come next in a chain before `target`. They share a key with it, directly or through
+   * others, within the chain's length.
+   */
   #chainTo(target: number, chain: number): readonly Candidate[] {
     const left = this.#chainMax - chain;
     const { operation } = this.#known[target] as Known<Input, Output>;
@@ -261,7 +264,7 @@ export class HistorySearch<State, Input, Output> {
       const twin = this.#twins[at] as number;
       if (twin < 0 || this.#isSpent(twin)) result.push({ isKnown: false, at, target });
     }
-    // One after another of the same distance may be needed together.
+    // Several at the same distance may be needed together.
     if (left === 1 && result.length > 1) this.#isCut = true;
     return result;
   }
@@ -296,7 +299,7 @@ export class HistorySearch<State, Input, Output> {
     this.#low = Math.min(this.#low, at);
   }
 
-  /** Which known ones are placed, and the state. */
+  /** A key for the set of placed known operations and the state. */
   #key(fingerprint: string, target: number | undefined): string {
     let key = target === undefined ? `${this.#low}` : `${target}<${this.#low}`;
     for (let at = this.#low, left = this.#placed - this.#low; left > 0; at++) {
@@ -314,7 +317,9 @@ export class HistorySearch<State, Input, Output> {
     else sets.push(this.#spent);
   }
 
-  /** Before a target less is tried: what failed for all fails for it, not the other way round. */
+  /**
+   * The search before a target is narrower, so a general failure implies a failure for the target, but not the reverse.
+   */
   #hasFailed(fingerprint: string, by: Candidate): boolean {
     const isDominated = (target: number | undefined): boolean =>
       this.#failed.get(this.#key(fingerprint, target))?.some((set) => (set & ~this.#spent) === 0n) ?? false;

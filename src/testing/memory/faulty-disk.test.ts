@@ -1,4 +1,4 @@
-/** Faults strike where they are aimed, as often as they are told, and nowhere else. */
+/** Faults hit only their targets, the configured number of times. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -13,11 +13,11 @@ export type StoreOperation = "create" | "read" | "list" | "remove" | "upload" | 
 export type StoreEffect =
   /** Not done: `unavailable` by default, of outcome "none". `no-space` is a full store, `denied` lost rights. */
   | { readonly kind: "fail"; readonly code?: "unavailable" | "no-space" | "denied" }
-  /** Done, but the caller is told `unavailable` with the outcome "unknown". */
+  /** The call takes effect, but fails with `unavailable` and the outcome "unknown". */
   | { readonly kind: "lost-answer" }
-  /** Not done now: the caller is told `unavailable` with the outcome "unknown", and it is done when `until` is fulfilled. */
+  /** The call fails with `unavailable` and the outcome "unknown", and takes effect when `until` resolves. */
   | { readonly kind: "lands-later"; readonly until: Promise<void> }
-  /** A create that succeeds and is told that the name exists, as a repeated request is. */
+  /** A create that succeeds but reports that the name exists, as a repeated request does. */
   | { readonly kind: "lies-exists" }
   | { readonly kind: "slow"; readonly delayMs: number }
   /** Begins when `until` is fulfilled, or never: the caller's signal ends it. */
@@ -65,19 +65,19 @@ export class FaultySharedStore implements SharedStore {
     this.#clock = clock;
   }
 
-  /** Arms a fault; the answer disarms it. Of several that match, the first armed one strikes. */
+  /** Arms a fault, and returns a function that disarms it. Of several matching faults, the first armed one fires. */
   inject(fault: StoreFault): () => void {
     const armed: ArmedFault = { fault, seenCount: 0 };
     this.#faults.add(armed);
     return () => void this.#faults.delete(armed);
   }
 
-  /** From now on chance decides, too; `undefined`: no more. */
+  /** Adds random faults from now on; `undefined` stops them. */
   chaos(chaos: StoreChaos | undefined): void {
     this.#chaos = chaos;
   }
 
-  /** Disarms everything. What is to land later still does. */
+  /** Disarms all faults. Delayed creates still land. */
   heal(): void {
     this.#faults.clear();
     this.#chaos = undefined;

@@ -17,7 +17,7 @@ type DataChange =
 export class MemoryFileNode {
   readonly inode: number;
   modifiedMs: number;
-  /** What readers see. */
+  /** The content that readers see. */
   content = new SparseBytes();
   /** The state that survives any crash: `content` without `#unsynced`. */
   #durable = new SparseBytes();

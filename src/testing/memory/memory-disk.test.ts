@@ -1,4 +1,7 @@
-/** What only the memory disk does: crash and fill up. The contract it shares with the real one is in `io/disk/disk.integration.test.ts`. */
+/**
+ * Behaviour specific to the memory disk: crashing and filling up. The contract that it shares with the real one is in
+ * `io/disk/disk.integration.test.ts`.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -10,7 +10,7 @@ export class MemoryElections {
   /** In order of their coming. */
   #line: Candidate[] = [];
   readonly #members = new Map<string, MemoryElection>();
-  /** What each announced last. */
+  /** The epoch that each master announced last. */
   readonly announced = new Map<string, number>();
   leader: ElectionView["leader"];
 
@@ -90,7 +90,7 @@ export class MemoryElection implements Election {
   readonly #candidate: Candidate;
   readonly #listeners: ((view: ElectionView) => void)[] = [];
   #view: ElectionView = { shouldLead: false, leader: undefined, candidates: [], connected: false };
-  /** The process stands still, or is cut off: it hears nothing. */
+  /** The process is paused or partitioned, and receives nothing. */
   isDeaf = false;
 
   constructor(elections: MemoryElections, candidate: Candidate) {
@@ -134,7 +134,7 @@ export class MemoryElection implements Election {
     this.learn({ ...this.#view, connected: false });
   }
 
-  /** Whatever the others are told. */
+  /** Overrides this member's view, regardless of what the others see. */
   pretend(shouldLead: boolean): void {
     this.#view = { ...this.#view, shouldLead };
     for (const listener of this.#listeners) listener(this.#view);

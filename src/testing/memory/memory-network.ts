@@ -62,7 +62,7 @@ export class MemoryNetwork implements Network {
     if (!options.oneWay) this.#partitions.add(`${to}>${from}`);
   }
 
-  /** Ends all partitions; what was held back arrives. */
+  /** Ends all partitions, and delivers the bytes that were held back. */
   heal(): void {
     this.#partitions.clear();
     for (const wake of [...this.#waiting]) wake();

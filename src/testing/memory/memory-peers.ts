@@ -1,9 +1,10 @@
 /**
- * The other masters without a network, for tests and simulations: messages are handed over by the clock, so that the same
- * clock, seed and calls give the same history. Links can be slow, lose messages, and be cut in one direction or both.
+ * An in-memory peer transport for tests and simulations. The clock delivers messages, so the same clock, seed and calls
+ * give the same history. Links can be slow, lose messages, and be cut in one or both directions.
  *
- * A link is there when one of two masters that run has the other as a member and neither refuses the other. The death of a master
- * breaks its links at once, a cut one is silent. Checkpoints travel in pieces and are written to the receiver's disk.
+ * A link exists between two running masters if one has the other as a member and neither refuses the other. A master's
+ * death breaks its links at once, while a cut link is silent. Checkpoints travel in chunks and are written to the
+ * receiver's disk.
  */
 
 import type { Address } from "../../base/address.ts";
@@ -24,7 +25,7 @@ import type { Message, NodeId } from "../../raft/types.ts";
 
 export type MemoryPeerNetworkOptions = {
   readonly clock: Clock;
-  /** Of one message; 0: the next turn. By default 0. */
+  /** Delay of one message. The default, 0, delivers in the next tick. */
   readonly delayMs?: (from: NodeId, to: NodeId) => number;
   /** Whether this message gets lost. By default none does. */
   readonly loses?: (message: Message) => boolean;
@@ -54,12 +55,12 @@ export class MemoryPeerNetwork {
     return this.#options.chunkBytes ?? 16 * KiB;
   }
 
-  /** For one life of a master. */
+  /** The transport for one run of a master. */
   peers(place: MemoryPeerPlace): MemoryPeers {
     return new MemoryPeers(this, place);
   }
 
-  /** What `from` sends to `to` is lost until `heal`. */
+  /** Drops messages from `from` to `to` until `heal`. */
   cut(from: NodeId, to: NodeId): void {
     this.#cuts.add(`${from}>${to}`);
   }
@@ -204,7 +205,7 @@ export class MemoryPeers implements Peers {
     this.kill();
   }
 
-  /** As the end of the process: links break, nothing is sent or delivered any more. */
+  /** Simulates the end of the process: links break, and nothing more is sent or delivered. */
   kill(): void {
     if (this.#closed) return;
     this.#closed = true;

@@ -1,6 +1,7 @@
 /**
- * Shared storage in memory, for tests and simulations: what one process created all see. Each process has a view of its own, whose calls take
- * time, fail, or lose their answers, as the test says; a killed process's creates may still land later, as those of a real one do.
+ * In-memory shared storage for tests and simulations. All processes see the same objects. Each has its own view, whose
+ * calls can be delayed, fail or lose their responses. A killed process's creates may still land later, as in a real
+ * store.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -9,12 +10,12 @@ import type { SharedObject, SharedStore } from "../../journal/stores/shared-stor
 
 export type SharedCall = "create" | "read" | "list" | "remove" | "upload" | "download";
 
-/** What becomes of one call. */
+/** The outcome of one call. */
 export type CallFate =
   | "works"
-  /** Nothing happens, and an error says so or not. */
+  /** The call has no effect, and its error may or may not say so. */
   | "fails"
-  /** It happens, and the answer is lost. */
+  /** The call takes effect, and its response is lost. */
   | "answer-lost"
   /** `create`: an error now; it happens at some time later, if the name is free then. */
   | "lands-later"
@@ -25,7 +26,7 @@ export type CallFate =
 export type ViewOptions = {
   /** Before the call reaches the store. */
   readonly before?: (call: SharedCall, name: string) => Promise<void>;
-  /** When it has: before the answer is heard. */
+  /** Runs after the call has taken effect, before its response is delivered. */
   readonly after?: (call: SharedCall, name: string) => Promise<void>;
   readonly fate?: (call: SharedCall, name: string) => CallFate;
   readonly listsNothing?: boolean;
@@ -35,7 +36,7 @@ export type ViewOptions = {
 
 export class MemorySharedStore {
   readonly objects = new Map<string, Buffer>();
-  /** Creates that are under way for long. */
+  /** Creates that are delayed in flight. */
   readonly late: { readonly name: string; readonly bytes: Buffer }[] = [];
   /** Every successful create, in order. */
   readonly history: string[] = [];
@@ -53,7 +54,7 @@ export class MemorySharedStore {
     return "created";
   }
 
-  /** One of the creates that were under way for long lands now. */
+  /** Lands one of the delayed creates. */
   land(at: number): void {
     const [write] = this.late.splice(at, 1);
     if (write !== undefined) this.create(write.name, write.bytes);

@@ -1,6 +1,6 @@
 /**
- * A store in memory that survives a simulated crash of the process as LMDB does: with the batches that were committed, without
- * the one under way. For tests and simulations; nothing is bounded.
+ * An in-memory store that survives a simulated process crash as LMDB does: committed batches stay, and the running one
+ * is lost. For tests and simulations, so nothing is bounded.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -62,7 +62,7 @@ export class MemoryStore implements Store {
     this.commits++;
   }
 
-  /** The process dies: the commit under way is lost, what was committed stays for the next user of this store. */
+  /** Simulates a crash: the running commit is lost, and committed data stays for the store's next user. */
   crash(): void {
     this.#incarnation++;
   }

@@ -11,7 +11,7 @@ export type MortalDisk = {
   readonly kill: () => Promise<void>;
 };
 
-/** `operations`: how many it lives to begin. */
+/** `operations`: the number of operations that it starts before it dies. */
 export function mortalDisk(real: Disk, operations = Number.POSITIVE_INFINITY): MortalDisk {
   let left = operations;
   let dead = false;

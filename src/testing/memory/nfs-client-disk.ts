@@ -18,7 +18,7 @@ export type NfsClientDiskDependencies = {
   readonly clock: Clock;
   readonly random: Random;
   readonly lookupCache: LookupCache;
-  /** How long names, facts and listings are believed. */
+  /** How long names, attributes and listings are cached. */
   readonly cacheMs: number;
 };
 
@@ -132,7 +132,7 @@ export class NfsClientDisk implements Disk {
     return this.#server.lock(path);
   }
 
-  /** What the cache of names says; `undefined`: ask the server. */
+  /** The name cache's answer; `undefined` if the server must be asked. */
   #known(path: string): boolean | undefined {
     const known = this.#fresh(this.#lookups, path);
     if (this.#lookupCache === "none") return undefined;

@@ -14,7 +14,7 @@ export class MemoryPolicy {
   isOn = true;
   /** Questions that masters were asked. */
   asked = 0;
-  /** What keeps the masters from answering. */
+  /** The error that the masters return instead of an answer. */
   trouble: HeadpondError | undefined;
   #version = 1;
   readonly #grants: Grant[] = [];

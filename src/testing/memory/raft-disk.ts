@@ -1,7 +1,7 @@
 /**
- * The disk under a consensus core in tests: a durable log with hard state and checkpoint, and the queue of writes that
- * have not reached it. One flush at a time, which takes all that queued up, in order; a crash keeps a prefix of the
- * records of the flush under way and nothing of what waited.
+ * The disk under a consensus core in tests: a durable log with hard state and checkpoint, and a queue of pending
+ * writes. One flush runs at a time, and takes all queued writes in order. A crash keeps a prefix of the running flush's
+ * records, and none of the queued ones.
  */
 
 import { assert, present } from "../../base/assert.ts";
@@ -78,7 +78,7 @@ export class RaftDisk implements LogStorage {
     return index <= this.#base.index || this.term(index) === term;
   }
 
-  /** What a start would find. */
+  /** The configurations that a restart would find. */
   get configurations(): readonly LoggedConfiguration[] {
     const { point } = this.#checkpoint;
     const inLog = this.#entries
@@ -103,7 +103,7 @@ export class RaftDisk implements LogStorage {
     this.#queue.push({ install: checkpoint });
   }
 
-  /** Begins to flush what is queued: all up to a snapshot, or a snapshot alone. Whether there is anything. */
+  /** Starts flushing the queue: everything up to a snapshot, or a snapshot alone. Returns whether there is anything. */
   beginFlush(): boolean {
     assert(!this.isFlushing, "one flush at a time");
     const at = this.#queue.findIndex((write) => "install" in write);
@@ -121,7 +121,7 @@ export class RaftDisk implements LogStorage {
       : { token: last.token, installed: undefined };
   }
 
-  /** The power goes out: of the records under way, the first `random` few are there. */
+  /** Cuts the power. A random prefix of the records being flushed survives. */
   crash(random: Random): void {
     const records: (() => void)[] = [];
     for (const write of this.#flushing) {

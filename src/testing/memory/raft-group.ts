@@ -1,6 +1,6 @@
 /**
- * Several Raft journals in one process over memory: their disks, their peers, and what a test does to them. Each master's
- * state is a list (contracts/list-machine.ts), so that every difference shows.
+ * Several Raft journals in one process, with in-memory disks and peers, and the faults that a test can inject. Each
+ * master's state is a list (contracts/list-machine.ts), so that every difference shows.
  */
 
 import { present } from "../../base/assert.ts";
@@ -36,14 +36,14 @@ export type Master = {
   readonly peers: MemoryPeers;
   readonly fatal: HeadpondError[];
   readonly diverged: string[];
-  /** What others said when they refused it. */
+  /** The reasons that other masters gave for refusing it. */
   readonly refusals: string[];
 };
 
 export type MasterView = {
   /** Its own view of the disk, e.g. one with faults. */
   readonly wrap?: (disk: Disk) => Disk;
-  /** How many operations on the disk it lives to begin. */
+  /** The number of disk operations that it starts before it dies. */
   readonly operations?: number;
   /** Heard from before the start on. */
   readonly onRole?: (role: Role) => void;
@@ -74,7 +74,7 @@ export class RaftGroup {
     this.#ids = options.ids ?? ["m1", "m2", "m3"];
   }
 
-  /** Formats all founders and starts them. */
+  /** Formats all initial members and starts them. */
   static async start(options: RaftGroupOptions): Promise<RaftGroup> {
     const group = new RaftGroup(options);
     for (const id of group.#ids) await group.format(id);
@@ -120,7 +120,7 @@ export class RaftGroup {
     });
   }
 
-  /** Starts a master on what its disk has. */
+  /** Starts a master from its disk. */
   async open(id: string, view: MasterView = {}): Promise<Master> {
     const { random, limits } = this.#options;
     const mortal = mortalDisk(view.wrap?.(this.disk(id)) ?? this.disk(id), view.operations);
@@ -166,7 +166,7 @@ export class RaftGroup {
     return master;
   }
 
-  /** The end of a process. `powerFails`: what was not flushed is lost, too. */
+  /** Kills a process. With `powerFails`, unflushed data is lost too. */
   async kill(id: string, powerFails = false): Promise<void> {
     const master = this.#masters.get(id);
     this.#masters.delete(id);
@@ -175,7 +175,7 @@ export class RaftGroup {
     await killed;
   }
 
-  /** One that has failed is killed. */
+  /** A master that has failed is killed instead. */
   async close(id: string): Promise<void> {
     const master = this.#masters.get(id);
     if (master !== undefined && master.fatal.length > 0) return this.kill(id);
@@ -200,7 +200,7 @@ export class RaftGroup {
     });
   }
 
-  /** The leader, when it has written down where all members are: then it writes nothing more by itself. */
+  /** The leader, once it has recorded all members' addresses and so writes nothing more by itself. */
   async described(timeoutMs = 10_000): Promise<Master> {
     const isDescribed = ({ journal }: Master): boolean => {
       const { lastIndex, appliedIndex } = journal.status();

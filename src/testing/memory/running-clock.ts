@@ -13,7 +13,7 @@ export class RunningClock extends ManualClock {
     this.#run();
   }
 
-  /** The time stands still from now on. */
+  /** Stops the clock. */
   stop(): void {
     this.#running = false;
   }

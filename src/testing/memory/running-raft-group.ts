@@ -11,7 +11,7 @@ console.log(`seed ${seed}`);
 
 export const three = ["m1", "m2", "m3"];
 
-/** Formats and starts these founders; at the end none of them may have failed. */
+/** Formats and starts these initial members. None of them may have failed at the end. */
 export async function withGroup(
   ids: readonly string[],
   run: (group: RaftGroup) => Promise<void>,

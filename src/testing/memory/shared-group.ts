@@ -54,11 +54,11 @@ export type SharedView = {
   readonly after?: ViewOptions["after"];
   /** Listings show nothing: they are hints. */
   readonly listsNothing?: boolean;
-  /** How many calls of the store it lives to begin. */
+  /** The number of store calls that it starts before it dies. */
   readonly calls?: number;
   readonly onRole?: (role: Role) => void;
   readonly bootId?: string;
-  /** What the state's own store has; by default nothing. */
+  /** The initial contents of the state's own store; empty by default. */
   readonly state?: readonly Applied[];
 };
 
@@ -111,7 +111,7 @@ export class SharedGroup {
     await formatSharedJournal({ disk, clock, store: this.store.view(), directory: sharedDirectory, id, clusterId });
   }
 
-  /** Starts a master on what its disk has. */
+  /** Starts a master from its disk. */
   async open(id: string, view: SharedView = {}): Promise<SharedMaster> {
     const { random, limits, parallelCalls = 8 } = this.#options;
     const mortal = mortalDisk(this.disk(id));
@@ -172,7 +172,7 @@ export class SharedGroup {
     return master;
   }
 
-  /** The end of a process. `powerFails`: what was not flushed to its own disk is lost, too. */
+  /** Kills a process. With `powerFails`, unflushed data on its own disk is lost too. */
   async kill(id: string, powerFails = false): Promise<void> {
     const master = this.#masters.get(id);
     this.#masters.delete(id);
@@ -181,7 +181,7 @@ export class SharedGroup {
     await killed;
   }
 
-  /** One that has failed is killed. */
+  /** A master that has failed is killed instead. */
   async close(id: string): Promise<void> {
     const master = this.#masters.get(id);
     if (master !== undefined && master.fatal.length > 0) return this.kill(id);

@@ -20,7 +20,7 @@ export class Wire {
   readonly #sockets = new Set<net.Socket>();
   #target: Address | undefined;
 
-  /** Listens; those who come before `connectTo` are turned away. */
+  /** Listens, and refuses connections until `connectTo` is called. */
   static async listen(): Promise<Wire> {
     const wire = new Wire();
     await new Promise<void>((listening) => wire.#server.listen(0, "127.0.0.1", listening));
@@ -57,7 +57,7 @@ export class Wire {
         other.destroy();
       });
     }
-    /** Bytes that came of the body of a file; undefined: something else is being answered. */
+    /** Bytes received of a file's body; undefined during any other response. */
     let bodyBytes: number | undefined;
     const frames = this.#framesOf(near);
     near.on("data", (chunk: Buffer) => {

@@ -14,7 +14,7 @@ export type WorkloadParts = {
   readonly stage: Stage;
   readonly history: History;
   readonly random: Random;
-  /** Of files that are replaced. */
+  /** Sizes of the files that are replaced. */
   readonly sizesBytes: readonly number[];
   /** How many programs each actor runs. */
   readonly programCount: number;

@@ -32,7 +32,7 @@ export async function startAzureServer(): Promise<AzureServer | { readonly missi
   const { port, close } = await startServerProgram(process.execPath, (port) => ({
     args: [
       ...[found.program, "--blobHost", "127.0.0.1", "--blobPort", String(port), "--inMemoryPersistence", "--silent"],
-      // It would tell Microsoft of its use, and refuse versions of the protocol that are newer than itself.
+      // It would send telemetry to Microsoft, and refuse newer protocol versions.
       ...["--disableTelemetry", "--skipApiVersionCheck"],
     ],
   }));

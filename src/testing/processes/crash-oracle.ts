@@ -12,11 +12,11 @@ const clientPath = fileURLToPath(new URL("./crash-client.ts", import.meta.url));
 const allowedFailures = new Set(["unavailable", "overloaded", "timeout", "under-store", "not-leader"]);
 
 export class CrashOracle {
-  /** What is acknowledged: a value, or null for taken away. */
+  /** The acknowledged state: a value, or null for a removed path. */
   readonly sure = new Map<string, string | null>();
   /** Changes with an unknown outcome: each happened completely or not at all. */
   readonly unknown: Change[] = [];
-  /** What should never have been answered. */
+  /** Responses that should never have occurred. */
   readonly violations: string[] = [];
   /** Every value that was ever begun. */
   readonly values = new Set<string>();
@@ -62,7 +62,7 @@ export class CrashOracle {
     }
   }
 
-  /** Compares with what is there (value by path); what is wrong, in words. */
+  /** Compares with the actual values by path, and describes each difference. */
   check(present: ReadonlyMap<string, string>): string[] {
     const problems = [...this.violations];
     const loose = new Set<string>();

@@ -1,4 +1,4 @@
-/** A web server that holds files and misbehaves as it is told: an under store for tests of faults. Counts what it sends. */
+/** A web server with scriptable faults, used as an under store in fault tests. Counts the bytes that it sends. */
 
 import { once } from "node:events";
 import http from "node:http";
@@ -35,7 +35,7 @@ export class FaultOrigin {
   /** Bodies that are being sent, and the most that were at once. */
   active = 0;
   activeMax = 0;
-  /** Of one request for bytes of a file; in place of `faults`. */
+  /** Chooses the fault for one request for a file's bytes, instead of `faults`. */
   decide: (name: string) => Fault | undefined = () => undefined;
   retryAfterSeconds = 1;
 

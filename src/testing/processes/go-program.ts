@@ -20,7 +20,7 @@ export type GoProgram = { readonly binary: string } | { readonly missing: string
 export type GoSource = {
   readonly module: string;
   readonly version: string;
-  /** Packages that the folder of this program in `go/` has something smaller for, and where there. */
+  /** Packages for which this program's folder in `go/` has a smaller stand-in, with its location there. */
   readonly standIns?: Readonly<Record<string, string>>;
 };
 

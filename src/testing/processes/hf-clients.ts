@@ -24,10 +24,10 @@ export async function pythonClient(
   requirements: readonly string[],
   base?: string,
 ): Promise<PythonClient> {
-  // One pip for all: to install it takes longer than most of what it installs.
+  // One shared pip, because installing it takes longer than most packages.
   const pip = await environment("pip", (directory) => [["python3", "-m", "venv", directory]]);
   if ("missing" in pip) return pip;
-  // What is imported compiles itself, and that is little of it.
+  // Skip compiling: only a few modules are imported, and they are compiled on first use.
   const install = ["install", "--quiet", "--disable-pip-version-check", "--no-input", "--no-compile", ...requirements];
   return environment(name, (directory) => [
     [

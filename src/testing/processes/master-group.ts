@@ -27,12 +27,12 @@ export type MasterGroupOptions = {
   readonly zookeeper?: Readonly<Record<string, unknown>> & { readonly store: string };
   /** Where master `index` sees the store, if not all see it at one place. */
   readonly storeOf?: (index: number) => string;
-  /** Of the founders' logs; as in production if absent. */
+  /** Segment size of the initial members' logs. Default: as in production. */
   readonly segmentBytes?: number;
   readonly environment?: NodeJS.ProcessEnv;
   /** Where master `index` (from 0) listens; 127.0.0.1 if absent. */
   readonly host?: (index: number) => string;
-  /** What its process is started with: `ip netns exec NAME`. */
+  /** The command prefix for its process, e.g. `ip netns exec NAME`. */
   readonly prefix?: (index: number) => readonly string[];
 };
 
@@ -42,7 +42,7 @@ const pollMs = 20;
 const mastersMax = 24;
 const portsPerMaster = 3;
 
-/** One master: what stays of it when its process ends. */
+/** One master, with the state that outlives its process. */
 export class MasterNode {
   readonly index: number;
   readonly id: string;
@@ -53,7 +53,7 @@ export class MasterNode {
   readonly directory: string;
   /** Once it has been ready. */
   role: StartedRole | undefined;
-  /** From its start on. */
+  /** Set once it has started. */
   process: ServerProcess | undefined;
 
   constructor(index: number, host: string, port: number, directory: string) {
@@ -69,7 +69,7 @@ export class MasterNode {
     return this.process !== undefined && !this.process.hasExited;
   }
 
-  /** What it says of the cluster; `undefined`: no answer within a second. */
+  /** Its view of the cluster; `undefined` without a response within a second. */
   async status(): Promise<ClusterStatus | undefined> {
     try {
       const response = await fetch(`http://${this.http}/api/v1/cluster`, { signal: AbortSignal.timeout(askTimeoutMs) });
@@ -79,7 +79,7 @@ export class MasterNode {
     }
   }
 
-  /** What `/readyz` says. */
+  /** The response of `/readyz`. */
   async readiness(): Promise<{ readonly status: number; readonly text: string }> {
     const response = await fetch(`http://${this.http}/readyz`, { signal: AbortSignal.timeout(2 * askTimeoutMs) });
     return { status: response.status, text: (await response.text()).trim() };
@@ -99,7 +99,7 @@ export class MasterNode {
     this.process?.child.kill("SIGCONT");
   }
 
-  /** The end of what it logged. */
+  /** The tail of its log. */
   get log(): string {
     return this.process?.log ?? "";
   }
@@ -125,13 +125,13 @@ export class MasterGroup {
   async found(count: number): Promise<void> {
     for (let made = 0; made < count; made++) await this.addNode();
     this.#founders = Object.fromEntries(this.nodes.map(({ id, journal }) => [id, journal]));
-    // All are waited for: one that is left starting would live on.
+    // Wait for all, because one that is still starting would be leaked.
     const started = await Promise.allSettled(this.nodes.map((node) => this.start(node)));
     for (const outcome of started) if (outcome.status === "rejected") throw outcome.reason;
     await this.leader();
   }
 
-  /** Starts a master that does not run; with what it has on its disk. */
+  /** Starts a stopped master from its disk. */
   async start(node: MasterNode, args: readonly string[] = [], readyTimeoutMs?: number): Promise<void> {
     const { directory, master, journal, raft, environment = process.env, prefix } = this.#options;
     const zookeeper = this.#sharedBy(node.index);
@@ -171,7 +171,7 @@ export class MasterGroup {
     );
   }
 
-  /** What an operator does once, and a careless one again when the disk is lost. */
+  /** Formats the directory, which an operator does once, and a careless one again after losing the disk. */
   async #format({ id, directory, index }: MasterNode): Promise<void> {
     const disk = new NodeDisk({ isPrivate: true });
     await disk.makeDirectory(directory);
@@ -204,7 +204,7 @@ export class MasterGroup {
     await this.start(node);
   }
 
-  /** A new master, which joins; `replace`: the id of a dead one that it takes the place of. Resolves when it is what it shall be. */
+  /** Joins a new master. `replace` is the id of a dead master that it replaces. Resolves when it has its final role. */
   async join(
     options: { readonly replace?: string; readonly learner?: boolean; readonly readyTimeoutMs?: number } = {},
   ): Promise<MasterNode> {
@@ -216,12 +216,12 @@ export class MasterGroup {
     return node;
   }
 
-  /** Takes its disk away. It must not run. */
+  /** Wipes its disk. It must not be running. */
   async wipe(node: MasterNode): Promise<void> {
     await rm(node.directory, { recursive: true, force: true });
   }
 
-  /** Puts its disk aside, until `restore` brings it back in place of the one that it has then. It must not run. */
+  /** Moves its disk aside, until `restore` puts it back in place of the current one. It must not be running. */
   async hide(node: MasterNode): Promise<void> {
     await rename(node.directory, `${node.directory}.away`);
   }
@@ -285,7 +285,7 @@ export class MasterGroup {
     await Promise.all(this.nodes.map((node) => node.kill()));
   }
 
-  /** One more, with an empty directory, which is not started. */
+  /** Adds a master with an empty directory, without starting it. */
   async addNode(): Promise<MasterNode> {
     const index = this.nodes.length;
     const host = this.#options.host?.(index) ?? "127.0.0.1";

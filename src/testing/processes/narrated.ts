@@ -20,7 +20,7 @@ export async function show(masters: readonly string[], ...args: readonly string[
   if (code !== 0) throw new Error(`headpond ${args.join(" ")} ended with ${code}`);
 }
 
-/** What a command prints, without showing it. Throws when it fails. */
+/** Returns a command's output without showing it. Throws if it fails. */
 export async function outputOf(...args: readonly string[]): Promise<string> {
   const { code, output } = await run(args);
   if (code !== 0) throw new Error(`headpond ${args.join(" ")} ended with ${code}`);

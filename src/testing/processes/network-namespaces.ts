@@ -33,8 +33,8 @@ export function whyNoNamespaces(): string | false {
 export type InsideResult = { readonly code: number | string; readonly log: string };
 
 /**
- * Runs `node SCRIPT ARGS` in namespaces of its own. Its lines go to `onLine` as they come; what it writes to stderr is in the
- * result. When `signal` fires, it and all that it started are killed.
+ * Runs `node SCRIPT ARGS` in namespaces of its own. Its lines go to `onLine` as they come; its stderr is in the result.
+ * When `signal` fires, it and all that it started are killed.
  */
 export async function runInNamespaces(
   script: URL,
@@ -102,18 +102,18 @@ export class HostNetwork {
     return `198.18.0.${at + 1}`;
   }
 
-  /** What a command begins with to run on that host. */
+  /** The command prefix for running on that host. */
   prefix(host: string): readonly string[] {
     return host === "self" ? [] : ["ip", "netns", "exec", host];
   }
 
-  /** What `from` sends to `to` vanishes from now on; the other way is left as it is. */
+  /** Drops packets from `from` to `to` from now on. The other direction is unaffected. */
   cutOneWay(from: string, to: string): void {
     this.#cuts.add(`${from}>${to}`);
     this.#apply();
   }
 
-  /** Those pairs do not hear each other any more, all from one moment on. */
+  /** Partitions all these pairs at the same moment. */
   cut(...pairs: readonly (readonly [string, string])[]): void {
     for (const [one, other] of pairs) this.#cuts.add(`${one}>${other}`).add(`${other}>${one}`);
     this.#apply();

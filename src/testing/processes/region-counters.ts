@@ -12,7 +12,7 @@ export type CountedSource = { readonly name: string; readonly port: number } & (
   | { readonly region: number }
 );
 
-/** Of IP and TCP, with the time stamps that each segment has. */
+/** IP and TCP headers, with the timestamp option. */
 const headerBytes = 52;
 const table = "table bridge counted";
 

@@ -13,11 +13,11 @@ export type S3Clients = Readonly<Record<"tools" | "s3fs" | "streamer", PythonCli
 
 export type S3Keys = { readonly accessKeyId: string; readonly secretAccessKey: string };
 
-/** Of a worker on loopback. */
+/** The keys of a worker on loopback. */
 export const headpondKeys: S3Keys = { accessKeyId: "headpond", secretAccessKey: "headpond" };
 
 export async function findS3Clients(): Promise<S3Clients> {
-  // The last one is what s3torchconnector speaks S3 with: it is tried also where there is no PyTorch.
+  // The last one is s3torchconnector's S3 client, which is tested even without PyTorch.
   const tools = [
     "boto3==1.45.6",
     "awscli==1.46.3",

@@ -1,6 +1,7 @@
 /**
- * Real S3 servers for tests, each on a directory of its own: versitygw (Apache-2.0), which is built if need be, and MinIO for a second opinion, which
- * conda-forge has built. What cannot be had is said by `findS3Server`, and the tests that want it say so by name.
+ * Real S3 servers for tests, each on its own directory: versitygw (Apache-2.0), which is built if necessary, and
+ * conda-forge's MinIO for a second opinion. `findS3Server` reports an unavailable server, and its tests are skipped by
+ * name.
  */
 
 import fs from "node:fs";
@@ -18,11 +19,11 @@ export type S3Server = {
   readonly region: string;
   readonly accessKeyId: string;
   readonly secretAccessKey: string;
-  /** Where the objects of a bucket are files, to look at and to damage. */
+  /** The directory in which objects are stored as files, for tests to inspect and damage. */
   readonly directory: string;
   readonly makeBucket: (name: string) => void;
   readonly close: () => Promise<void>;
-  /** It stands still, connections stay open. */
+  /** Pauses the server. Connections stay open. */
   readonly freeze: () => void;
   readonly thaw: () => void;
 };

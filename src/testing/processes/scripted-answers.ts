@@ -5,7 +5,7 @@ import type { AddressInfo } from "node:net";
 
 export type AskedRequest = {
   readonly method: string;
-  /** Path and query, as they came. */
+  /** Path and query as received. */
   readonly url: string;
   readonly headers: http.IncomingHttpHeaders;
   readonly body: string;
@@ -15,13 +15,13 @@ export type ScriptedAnswer =
   | { readonly status: number; readonly headers?: http.OutgoingHttpHeaders; readonly body?: string }
   /** The request has been read, and the connection breaks. */
   | "cut"
-  /** Made of what was asked so far, the last of which is answered. */
+  /** Computed from the requests so far, of which the last is being answered. */
   | ((asked: readonly AskedRequest[]) => ScriptedAnswer);
 
 export type AnsweringServer = {
   readonly origin: string;
   readonly asked: readonly AskedRequest[];
-  /** To be given after all that are still to be given. After the last one every connection breaks. */
+  /** Queues responses. After the last one, every connection breaks. */
   readonly answer: (...answers: readonly ScriptedAnswer[]) => void;
   readonly close: () => Promise<void>;
 };

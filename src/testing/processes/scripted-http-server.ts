@@ -1,6 +1,6 @@
 /**
- * A web server for tests that serves bytes from memory, and misbehaves as told: slow, throttling, cutting bodies off,
- * lying about ranges. It understands enough of S3 (GET and HEAD of `/bucket/key`) to stand before its client.
+ * A test web server that serves bytes from memory, with scriptable faults: delays, throttling, truncated bodies and
+ * wrong ranges. It implements enough of S3 (GET and HEAD of `/bucket/key`) to serve its client.
  */
 
 import http from "node:http";
@@ -16,7 +16,7 @@ export type HttpFault =
     }
   /** The body ends, and the connection with it, after that many bytes. */
   | { readonly kind: "cut"; readonly afterBytes: number }
-  /** Nothing comes after that many bytes of the body, for ever. */
+  /** The body stalls forever after that many bytes. */
   | { readonly kind: "stall"; readonly afterBytes: number }
   /** A write that takes effect, but whose answer never comes. */
   | { readonly kind: "lost-answer" }
@@ -28,7 +28,7 @@ export type HttpFault =
   | { readonly kind: "change"; readonly afterBytes: number; readonly change: () => void }
   | { readonly kind: "ignore-range" }
   | { readonly kind: "wrong-range" }
-  /** Another range than the one asked for, said honestly. */
+  /** A shorter range than requested, correctly declared. */
   | { readonly kind: "shorter-range"; readonly length: number }
   | { readonly kind: "headers"; readonly headers: http.OutgoingHttpHeaders };
 
@@ -54,7 +54,7 @@ export type HttpTraits = {
   readonly head: boolean;
   readonly ranges: boolean;
   readonly index: "json" | "html" | "none";
-  /** What is absent is said to be so as S3 says it, and DELETE works. */
+  /** Missing objects get S3's error document, and DELETE works. */
   readonly s3: boolean;
   /** `If-None-Match` of a PUT is honoured. */
   readonly conditions: boolean;
@@ -105,7 +105,7 @@ export class ScriptedHttpServer {
   /** `path` is decoded, and begins with a slash. */
   put(path: string, bytes: Uint8Array, metadata: Readonly<Record<string, string>> = {}): void {
     this.#changes++;
-    // Every change is a second later than the one before: Last-Modified tells no finer.
+    // Each change is one second later than the previous one, which is the precision of Last-Modified.
     const modified = new Date(1_700_000_000_000 + this.#changes * 1000).toUTCString();
     this.#files.set(path, { bytes: Uint8Array.from(bytes), etag: `"${digestHex("md5", bytes)}"`, modified, metadata });
   }

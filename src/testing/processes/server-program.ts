@@ -11,15 +11,15 @@ const startTimeoutMs = 20_000;
 
 export type Launch = { readonly args: readonly string[]; readonly env?: Readonly<Record<string, string>> };
 
-/** Where it runs, if not here: the address that it listens on, and what it is started with. */
+/** For a server on another host: its listen address and command prefix. */
 export type ServerPlace = { readonly host: string; readonly prefix: readonly string[] };
 
 export type RunningServer = {
   readonly port: number;
   readonly directory: string;
-  /** SIGKILL, and what it kept goes. */
+  /** Sends SIGKILL, and removes its data. */
   readonly close: () => Promise<void>;
-  /** It stands still, connections stay open. */
+  /** Pauses the server. Connections stay open. */
   readonly freeze: () => void;
   readonly thaw: () => void;
 };

@@ -18,7 +18,7 @@ import { type OriginFile, ShapedOrigin } from "./shaped-origin.ts";
 export type ShapedWorker = {
   readonly bytesPerSecond?: number;
   readonly region?: number;
-  /** Of its cache; as much as is needed if absent. */
+  /** Its cache capacity. Default: as much as is needed. */
   readonly capacity?: string;
 };
 
@@ -31,12 +31,12 @@ export type ShapedClusterOptions = {
   readonly regionLinkBytesPerSecond?: number;
   /** `cloud/region` of each region, for prices; `shaped/region-N` if absent. */
   readonly regions?: readonly string[];
-  /** What the masters are told of the rates, for the bound. */
+  /** The rates that the masters are given for computing the minimum load time. */
   readonly linkBytesPerSecond?: number;
   readonly originBytesPerSecond?: number;
   /** Workers that have a host and are not started. */
   readonly leaveOut?: readonly string[];
-  /** Of the mount of the origin. */
+  /** Options of the origin's mount. */
   readonly mountOptions?: Readonly<Record<string, string>>;
   /** Sections of the workers' configuration, beside what every worker here has. */
   readonly worker?: Readonly<Record<string, unknown>>;
@@ -134,7 +134,7 @@ export class ShapedCluster {
     return this.#options.workers.map((_, index) => `n${index + 1}`);
   }
 
-  /** Starts a worker that does not run, with what it has on its disk. */
+  /** Starts a stopped worker from its disk. */
   async startWorker(name: string): Promise<void> {
     const { directory, workers, worker, regions } = this.#options;
     const { region = 0, capacity = "1TiB" } = workers[Number(name.slice(1)) - 1] ?? {};
@@ -163,7 +163,7 @@ export class ShapedCluster {
     return role;
   }
 
-  /** The end of what a worker has logged in this life. */
+  /** The tail of the log of a worker's current process. */
   logOf(name: string): string {
     return this.#workers.get(name)?.process.log ?? "";
   }
@@ -207,7 +207,7 @@ export class ShapedCluster {
     return output.slice(0, 64);
   }
 
-  /** Copies that differ from what the origin has; none: all is well. */
+  /** The copies that differ from the origin's file. */
   async wrongCopies(workers: readonly string[]): Promise<string[]> {
     const wrong: string[] = [];
     for (const { path, file } of await this.files()) {
@@ -227,7 +227,7 @@ export class ShapedCluster {
     await this.origin.stop();
   }
 
-  /** Also one that does not get ready is stopped in the end. */
+  /** Tracks the process, so that it is stopped even if it never becomes ready. */
   #keep(name: string, process: StartedRole["process"]): void {
     this.#workers.set(name, { process, ready: { event: "ready", endpoints: {} } });
   }
@@ -260,7 +260,7 @@ async function startMasters(
   return { addresses: [config.master.rpc], group: undefined, close: () => running.stop("SIGKILL") };
 }
 
-/** A file system in memory, which is gone with the mount namespace that this program has for itself. */
+/** Mounts an in-memory file system, which disappears with this program's mount namespace. */
 export function mountMemory(directory: string, size: string): void {
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
   const done = spawnSync("mount", ["-t", "tmpfs", "-o", `size=${size}`, "tmpfs", directory], { encoding: "utf8" });

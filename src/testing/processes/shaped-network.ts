@@ -26,20 +26,20 @@ export type ShapedHost = {
 
 export type ShapedNetworkOptions = {
   readonly hosts: readonly ShapedHost[];
-  /** Of the link that a region has to the first one; needed where there is more than one region. */
+  /** Rate of each region's link to the first one. Required with more than one region. */
   readonly regionLinkBytesPerSecond?: number;
 };
 
 const bridgeTables = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 const prefixLength = 16;
 const frameBytes = 1514;
-/** Of a full frame, with the time stamps that TCP puts into each segment. */
+/** Payload of a full frame, given TCP's timestamp option. */
 const payloadBytes = 1448;
 const headerBytes = frameBytes - payloadBytes;
-/** What a port may send at once: less, and the timer's grain is felt. */
+/** A port's burst. With less, the timer's granularity affects the rate. */
 const burstSeconds = 0.002;
 const burstBytesMin = 16 * 1024;
-/** Packets that go as one are half of what a port may send at once at most: a longer one would be cut again. */
+/** Offloaded segments are at most half of a port's burst, because a longer one would be split again. */
 const segmentShare = 0.5;
 const queueSeconds = 0.02;
 const queueBytesPerSender = 12 * 1024;
@@ -91,7 +91,7 @@ export class ShapedNetwork {
     return downlinkOf(region);
   }
 
-  /** What a command begins with to run on that host. */
+  /** The command prefix for running on that host. */
   prefix(name: string): readonly string[] {
     this.#of(name);
     return ["ip", "netns", "exec", name];
@@ -127,7 +127,7 @@ export class ShapedNetwork {
     return { in: counted(uplinkOf(region), "tx"), out: counted(uplinkOf(region), "rx") };
   }
 
-  /** The payload of TCP in them: without the headers of packets, which go as one where the machine lets them. */
+  /** The TCP payload in them, without packet headers. Packets are coalesced where the machine allows it. */
   regionPayload(region: number): { readonly in: number; readonly out: number } {
     const payload = (direction: "rx" | "tx"): number =>
       counted(uplinkOf(region), direction) - headerBytes * counted(uplinkOf(region), direction, "packets");
@@ -143,7 +143,7 @@ export class ShapedNetwork {
     this.cut(...(inside ?? []).flatMap(([one]) => (outside ?? []).map(([other]) => [one, other] as const)));
   }
 
-  /** Those pairs do not hear each other any more. */
+  /** Partitions these pairs. */
   cut(...pairs: readonly (readonly [string, string])[]): void {
     for (const [one, other] of pairs) this.#cuts.add(`${one}>${other}`).add(`${other}>${one}`);
     this.#applyFaults();
@@ -155,7 +155,7 @@ export class ShapedNetwork {
     this.#applyFaults();
   }
 
-  /** Nothing is cut or lost any more. Rates stay. */
+  /** Ends all partitions and packet loss. Rates stay. */
   heal(): void {
     this.#cuts.clear();
     this.#losses.clear();
@@ -171,7 +171,7 @@ export class ShapedNetwork {
   #layOut(regionLink: number | undefined): void {
     run("mkdir", ["-p", "/run/netns"]);
     run("mount", ["-t", "tmpfs", "tmpfs", "/run/netns"]);
-    // Where it is loaded, each packet on a bridge goes through the machine's tables for routed ones.
+    // If that module is loaded, every bridged packet also passes the machine's tables for routed packets.
     if (existsSync(bridgeTables)) writeFileSync(bridgeTables, "0");
     const own = "02:00:00:00:ff:01";
     const lines = ["link set lo up"];

@@ -16,7 +16,7 @@ import { ServerProcess } from "./role-process.ts";
 export type OriginFile = { readonly name: string; readonly sizeBytes: number; readonly sha256: string };
 
 export type OriginCount = {
-  /** Of bodies of files, once the kernel has taken them. */
+  /** Bytes of file bodies that the kernel has accepted. */
   readonly payloadBytes: number;
   readonly requests: number;
   readonly refused: number;
@@ -31,7 +31,7 @@ export type Throttle = {
   readonly retryAfterSeconds?: number;
 };
 
-/** What each connection gives, and how long it takes to begin. */
+/** The throughput per connection, and the time to first byte. */
 export type ConnectionPace = { readonly bytesPerSecond: number; readonly firstByteMs: number };
 
 type OriginCommand =
@@ -58,7 +58,7 @@ export class ShapedOrigin {
     readonly address: string;
     readonly port?: number;
     readonly prefix: readonly string[];
-    /** Of each file. */
+    /** Size of each file. */
     readonly fileBytes: readonly number[];
   }): Promise<ShapedOrigin> {
     const { address, port = 80, prefix, fileBytes } = options;

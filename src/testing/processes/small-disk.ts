@@ -1,4 +1,4 @@
-/** Small file systems in memory, for what happens when a disk is full. */
+/** Small in-memory file systems, for tests of full disks. */
 
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";

@@ -45,7 +45,7 @@ export type ZooKeeperOptions = {
   readonly auth?: { readonly user: string; readonly password: string };
   /** Also listen with TLS. PEM files: the certificate with its key, and the CA for clients. */
   readonly tls?: { readonly identityPath: string; readonly caPath: string };
-  /** Where they listen, and what they are started with: another host of a `HostNetwork`. */
+  /** The host of a `HostNetwork` on which they listen, and their command prefix. */
   readonly host?: string;
   readonly prefix?: readonly string[];
 };
@@ -148,7 +148,7 @@ function tlsLines(tls: ZooKeeperOptions["tls"], address: Address | undefined): r
   ];
 }
 
-/** ZooKeeper's plain-text questions: four letters, an answer, the end. */
+/** Sends one of ZooKeeper's four-letter commands, and returns the response. */
 function fourLetters({ host, port }: Address, word: string): Promise<string> {
   return new Promise((resolve, reject) => {
     const socket = connect({ host, port }, () => socket.write(word));

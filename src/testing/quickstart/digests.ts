@@ -31,7 +31,7 @@ export async function digestOverHttp(base: string, like: readonly FileDigest[]):
   return digests;
 }
 
-/** What a Hub says that a repository has. */
+/** The digests that a Hub lists for a repository. */
 export async function digestsOfHub(endpoint: string, name: string): Promise<FileDigest[]> {
   const url = `${endpoint}/api/models/${name}/tree/main?recursive=true`;
   const response = await fetch(url);

@@ -56,7 +56,7 @@ export async function withFleet(
   }
 }
 
-/** What a load has cost, and where to go on; with `keep` it then waits for Ctrl-C. */
+/** Shows what a load has cost and the next steps. With `keep` it then waits for Ctrl-C. */
 export async function showResult(
   { masters, statusPage, workers, lastJob }: Fleet,
   {
@@ -66,7 +66,7 @@ export async function showResult(
     next,
   }: {
     readonly verified: string;
-    /** Of `performance.now()`. */
+    /** By `performance.now()`. */
     readonly beganMs: number;
     readonly keep: boolean;
     /** Commands to try, in a terminal of their own. */

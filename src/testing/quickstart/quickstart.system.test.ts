@@ -1,4 +1,4 @@
-/** The quickstart on a user's own model: the first thing that anybody runs. */
+/** The quickstart on a user's own model, which is the first thing that a new user runs. */
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

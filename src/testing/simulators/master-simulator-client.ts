@@ -1,6 +1,6 @@
 /**
- * A client in a simulated cluster: the product's own `ClusterClient` and `Session` in a process of its own, which changes and reads a
- * few paths and writes down what it was told. It may pause and die like any other process.
+ * A client in a simulated cluster: the product's own `ClusterClient` and `Session` in a simulated process, which
+ * changes and reads a few paths and records the responses. It may pause and die like any other process.
  */
 
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -31,10 +31,10 @@ export type SimulatedClientOptions = {
   readonly paths: number;
   /** Mean wait between two operations. */
   readonly thinkMs: number;
-  /** Operations that it has under way at once, at most. */
+  /** Maximum operations in flight. */
   readonly concurrency: number;
   readonly fillerBytes: number;
-  /** What it gives an operation before its outcome counts as unknown. */
+  /** The time after which an operation's outcome counts as unknown. */
   readonly timeoutMs: number;
   readonly counts: ClientCounts;
   /** Never the same twice. */
@@ -50,7 +50,7 @@ export class SimulatedClient {
   /** Versions that it has seen, to change by. */
   readonly #versions = new Map<string, number>();
   #isStopped = false;
-  /** Operations under way. */
+  /** Operations in flight. */
   active = 0;
 
   constructor(options: SimulatedClientOptions) {
@@ -201,7 +201,7 @@ export class SimulatedClient {
     return { [attribute]: value, filler: "x".repeat(this.#options.fillerBytes) };
   }
 
-  /** From the leader, or from any master: what it answers is linearizable all the same. */
+  /** Reads from the leader or from any master. The result is linearizable either way. */
   async #stat(path: string, timeoutMs: number): Promise<PathOutput> {
     const fromAny = this.#random.chance(0.4);
     this.#options.counts[fromAny ? "standbyReads" : "reads"]++;

@@ -26,7 +26,7 @@ export type MasterFaultsOptions = {
   readonly clients: SimulatedClient[];
   readonly profile: Profile;
   readonly newClient: () => void;
-  /** As the configuration files of the masters have them for ever. */
+  /** The initial members, as the masters' configuration files permanently list them. */
   readonly founders: () => Readonly<Record<string, string>>;
   readonly shared: SharedStorage | undefined;
 };
@@ -57,7 +57,7 @@ export class MasterFaults {
   #isHealed = false;
   #ids = 100;
   #isChanging = false;
-  /** Members that are to go: their disks are lost. */
+  /** Members that must be removed, because their disks are lost. */
   readonly #lost = new Set<string>();
   /** The intended final number of voters. */
   #voters: number;
@@ -187,7 +187,7 @@ export class MasterFaults {
       oracle.fail(`${machine.id} ended without a reason from outside: ${reason.stack ?? reason.message}`);
       return;
     }
-    // What the failed flush was to make durable may or may not be on the disk.
+    // The data of the failed flush may or may not be on the disk.
     void machine.losePower().then(() => this.#startLater(machine));
   }
 
@@ -313,7 +313,7 @@ export class MasterFaults {
     return voters.filter(({ id }) => isBad(id)).length <= (voters.length - 1) / 2;
   }
 
-  /** A disk is lost for good: a new master comes in its place. */
+  /** Loses a disk permanently. A new master replaces it. */
   #wipe(): void {
     const machine = this.#any(0.3);
     if (this.#options.shared !== undefined) {
@@ -325,7 +325,7 @@ export class MasterFaults {
     this.#replace(machine);
   }
 
-  /** What is on the own disk is a copy of what is in the store: the master comes back under its name. */
+  /** The local disk is only a cache of the store, so the master returns under its name. */
   #wipeCopy(machine: Machine): void {
     const { world, oracle } = this.#options;
     if (!machine.isUp) return;
@@ -427,7 +427,7 @@ export class MasterFaults {
       this.#isChanging = false;
       world.note(`${change.kind} ${change.id}: ${text}`);
     };
-    // A master that dies answers nobody.
+    // A master that dies never responds.
     life.process.onDeath(() => world.events.after(1, () => end("it died")));
     world.events.after(patienceMs + 500, () => end("no answer"));
     journal.cluster.changeMembers(change, deadline.signal).then(
@@ -449,7 +449,7 @@ export class MasterFaults {
     leader.journal.cluster.transferLeadership(target).catch(() => {});
   }
 
-  /** Puts right what can be: lost members go, machines that are no members join, learners become voters. */
+  /** Acts as the operator: removes lost members, joins spare machines, and promotes learners. */
   #operate(): void {
     const { machines, profile } = this.#options;
     const leader = this.#leader();

@@ -1,7 +1,7 @@
 /**
- * One machine of a simulated cluster of masters: a disk and a state that outlive processes, and the master that runs there. What runs
- * is the product: `Master` with its RPC, `RaftJournal` over its log and its peers, `Namespace`. Only what is outside of a process is
- * simulated.
+ * One machine of a simulated cluster of masters: a disk and a state that outlive processes, and the master that runs
+ * there. It runs the product's code: `Master` with its RPC, `RaftJournal` with its log and peers, and `Namespace`. Only
+ * the process's environment is simulated.
  */
 
 import { basename } from "node:path";
@@ -51,7 +51,7 @@ export type MasterParts = {
   readonly Namespace: typeof Namespace;
 };
 
-/** What the masters have in common when their log is in shared storage. */
+/** The resources that the masters share when their log is in shared storage. */
 export type SharedStorage = {
   readonly store: MemorySharedStore;
   readonly troubles: StoreTroubles;
@@ -73,14 +73,14 @@ export type MachineOptions = {
   readonly featureLevel?: number;
   /** Absent: no under stores are simulated. */
   readonly openUnderStore?: (uri: string, process: SimProcess) => Promise<UnderStore>;
-  /** Every so often the state goes to its store. */
+  /** Interval at which the state is flushed to its store. */
   readonly flushStateMs: number;
   readonly segmentBytes: number;
   readonly clock: () => SimClockOptions;
   /** The master's process ended by itself. */
   readonly onEnd: (machine: Machine, reason: HeadpondError) => void;
   readonly onDiverged: (machine: Machine, reason: string) => void;
-  /** It is made and not started yet. */
+  /** Called when a master is created, before it starts. */
   readonly onLife: (life: MasterProcess) => void;
   readonly onOpen: (machine: Machine, life: MasterProcess) => void;
   readonly onApplied: (machine: Machine, life: MasterProcess) => void;
@@ -89,7 +89,7 @@ export type MachineOptions = {
 
 export type SimulatedJournal = Journal<CommandResult> & { readonly cluster: JournalCluster };
 
-/** A master while its process lives. */
+/** A master, for the lifetime of its process. */
 export type MasterProcess = {
   readonly process: SimProcess;
   readonly namespace: Namespace;
@@ -103,11 +103,11 @@ export class Machine {
   readonly host: string;
   readonly disk = new MemoryDisk();
   readonly troubles = new DiskTroubles();
-  /** Of its way to shared storage. */
+  /** Faults on its path to shared storage. */
   readonly storeTroubles = new StoreTroubles();
   /** When it was paused or its disk hung last: an excuse for being slow. */
   lastTroubleMs = 0;
-  /** Its disk was damaged or lost: it may refuse to start, and must not come back as the member that it was. */
+  /** Its disk was damaged or lost: it may refuse to start, and must not return as the same member. */
   isSpoilt = false;
   readonly #options: MachineOptions;
   readonly #state = new StateAtRest();
@@ -144,7 +144,7 @@ export class Machine {
     return `${this.host}:${peerPort}`;
   }
 
-  /** Makes an empty disk a member's. `founders` of all members by id, or `undefined` to join. */
+  /** Formats an empty disk for a member. `founders` has all initial members by id, or is `undefined` to join. */
   async format(founders: Readonly<Record<string, string>> | undefined): Promise<void> {
     const { shared } = this.#options;
     if (shared !== undefined) {
@@ -164,7 +164,7 @@ export class Machine {
     });
   }
 
-  /** All is lost: a new, empty disk. `id`: who the master will be then. */
+  /** Replaces the disk with an empty one. `id` is the master's new id. */
   async wipe(id: string): Promise<void> {
     for (const name of await this.disk.list("/")) await this.disk.removeTree(`/${name}`);
     await this.disk.syncDirectory("/");
@@ -173,8 +173,8 @@ export class Machine {
   }
 
   /**
-   * Damages a checkpoint, or a part of the log that is not its newest: a bit flips, or a sector that was meant for another place is written there.
-   * Returns what; `undefined`: there is no such thing.
+   * Damages a checkpoint, or an older part of the log, with a flipped bit or a misdirected sector write. Returns a
+   * description, or `undefined` if there is nothing to damage.
    */
   async rot(random: Random): Promise<string | undefined> {
     const list = async (of: string): Promise<string[]> =>
@@ -307,7 +307,7 @@ export class Machine {
     });
   }
 
-  /** The process dies; the machine goes on. */
+  /** Kills the process. The machine keeps running. */
   kill(): void {
     this.#life?.process.kill();
     this.#life = undefined;
@@ -340,7 +340,7 @@ export class Machine {
     this.#options.world.events.after(stopTimeoutMs, () => end("killed"));
   }
 
-  /** Process and unsynced bytes are gone, and nobody is told. */
+  /** The process and its unsynced bytes are lost, and its peers are not notified. */
   async losePower(): Promise<void> {
     const { network, world } = this.#options;
     network.losePower(this.host);

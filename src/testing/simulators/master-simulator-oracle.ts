@@ -12,7 +12,7 @@ export class Violation extends Error {
   override readonly name = "Violation";
 }
 
-/** How long a proposal may wait at a master that runs, leads no more and has nothing left to apply. */
+/** Maximum wait of a proposal at a running master that no longer leads and has nothing left to apply. */
 const promptMs = 1000;
 
 type Applied = { readonly term: number; readonly digest: string; readonly by: string };
@@ -20,7 +20,7 @@ type Waiting = { readonly sinceMs: number };
 
 export class MasterOracle {
   readonly #world: SimWorld;
-  /** By index: what the first master that stopped there had. */
+  /** By index: the state of the first master that stopped there. */
   readonly #applied = new Map<number, Applied>();
   /** By machine: the last entry that it applied on this disk. */
   readonly #reached = new Map<Machine, number>();
@@ -54,7 +54,7 @@ export class MasterOracle {
     );
   }
 
-  /** After a start on the same disk: what was applied before was in the log. */
+  /** After a restart on the same disk, checks that all entries applied before were in the log. */
   recovered(machine: Machine, life: MasterProcess): void {
     const before = this.#reached.get(machine) ?? 0;
     const { lastIndex } = life.journal.status();

@@ -21,7 +21,7 @@ export function drawProfile(random: Random) {
     concurrency: random.between(1, 3),
     thinkMs: random.pick([50, 150, 400]),
     paths: random.pick([2, 4, 6]),
-    /** Of an attribute that fills up the log. */
+    /** Size of an attribute that pads the log. */
     fillerBytes: random.pick([0, 1000, 3000]),
     timeoutMs: random.pick([1500, 4000]),
     cutMs: every(0.7, 500, 1500, 5000),

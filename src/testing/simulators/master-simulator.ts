@@ -1,10 +1,10 @@
 /**
- * A whole cluster of masters and their clients in one thread: one seed, one history. The product runs as it is (RPC, sessions, master,
- * Raft journal, log, peers, namespace); clocks, disks, networks and processes are simulated. Machines lose power, disks hang, fail, fill
- * up and are lost, processes are killed and paused, the network delays, stalls, breaks and is cut in any way, wall clocks
- * jump; members come and go, leadership is handed over, checkpoints are made and sent. An oracle looks after every event
- * (master-simulator-oracle.ts). Then all faults end: the cluster must come to rest with equal states, and what the clients saw must be
- * linearizable.
+ * A whole cluster of masters and their clients in one thread: the seed determines the history. The product runs as it
+ * is (RPC, sessions, master, Raft journal, log, peers, namespace); clocks, disks, networks and processes are simulated.
+ * Machines lose power, disks hang, fail, fill up and are lost, processes are killed and paused, the network delays,
+ * stalls, breaks and is cut in any way, wall clocks jump; members come and go, leadership is handed over, checkpoints
+ * are made and sent. An oracle checks invariants after every event (master-simulator-oracle.ts). Then all faults end:
+ * the cluster must converge with equal states, and what the clients saw must be linearizable.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -34,13 +34,13 @@ export type MasterSimulationOptions = {
   readonly seed: number;
   /** Simulated milliseconds with faults. */
   readonly ticks: number;
-  /** Of the masters; Raft's by default. */
+  /** The masters' journal type. Default: Raft. */
   readonly journal?: "raft" | "shared";
   /** Classes with a planted bug, to test the simulator. */
   readonly parts?: Partial<MasterParts>;
   readonly profile?: Partial<Profile>;
   readonly onLine?: (line: string) => void;
-  /** The masters' own log goes into the lines, too. */
+  /** Also includes the masters' own logs in the output. */
   readonly verbose?: boolean;
 };
 
@@ -48,7 +48,7 @@ export type MasterSimulationResult = {
   readonly seed: number;
   readonly ticks: number;
   readonly violation: string | undefined;
-  /** Of everything that was written into the transcript. */
+  /** Hash of the whole transcript. */
   readonly transcript: string;
   /** Its last lines. */
   readonly lines: readonly string[];
@@ -56,7 +56,7 @@ export type MasterSimulationResult = {
 };
 
 const healMs = 20_000;
-/** Masters that are no members, while members come and go. */
+/** Spare masters for membership changes. */
 const spareMachines = 2;
 
 export async function simulateMasters(options: MasterSimulationOptions): Promise<MasterSimulationResult> {
@@ -180,7 +180,7 @@ class MasterSimulation {
         masterLimits: {
           housekeeping: { sessionTimeoutMs: profile.sessionTimeoutMs, intervalMs: 1000 },
           settleMs: 100,
-          // A ring that nobody watches costs most of a start.
+          // A full-size event ring, which no test watches, would dominate the start-up cost.
           events: { keptMax: 256 },
         },
         flushStateMs: profile.flushStateMs,

@@ -46,7 +46,7 @@ test("12 random seeds violate no invariant of the masters", async (t) => {
 
 test("masters that crash and lose disks while they bootstrap a cluster still come up", async () => {
   const troubled = { killMs: 200, wipeMs: 100, resetMs: 100, cutMs: 100, pauseMs: 1000, comesBackUnderItsName: 1 };
-  // Histories in which a founder that is gone must not be waited for.
+  // Histories in which an initial member that is gone must not be awaited.
   const known = [
     { seed: 3_000_054, size: 3, downMs: 2000, powerMs: 300, cutMs: 1000, resetMs: 1000, pauseMs: 300 },
     { seed: 3_000_174, size: 3, downMs: 50, powerMs: 800, wipeMs: 300, comesBackUnderItsName: 0.5 },

@@ -22,7 +22,7 @@ type Planted = {
 };
 
 const sources = new URL("../../", import.meta.url);
-/** By its place here, which stands behind the URL of each module of it. */
+/** By index, which is appended to the URL of each of the copy's modules. */
 const copies: Planted[] = [];
 const markPattern = /\?planted=([0-9]+)$/;
 let importers: ReadonlyMap<string, readonly string[]> | undefined;
@@ -69,13 +69,13 @@ export function plantCopy(name: string, edits: readonly Edit[]): PlantedCopy {
   };
 }
 
-/** By URL, of all modules of the product. */
+/** The importers of every product module, by URL. */
 function findImporters(): ReadonlyMap<string, readonly string[]> {
   const found = new Map<string, string[]>();
   for (const file of readdirSync(sources, { recursive: true, encoding: "utf8" })) {
     if (!file.endsWith(".ts") || file.endsWith(".test.ts") || file.startsWith("testing/")) continue;
     const importer = new URL(file, sources);
-    // What is imported for its types is not there when the code runs.
+    // Type-only imports do not exist at run time.
     const text = readFileSync(importer, "utf8").replaceAll(/^(?:import|export) type [^;]*;/gm, "");
     for (const { specifier } of findImports(text)) {
       if (!specifier.startsWith(".")) continue;

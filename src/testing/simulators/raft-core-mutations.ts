@@ -8,17 +8,20 @@ import type { RaftClass } from "./raft-core-node.ts";
 import type { Profile } from "./raft-core-simulator.ts";
 
 export type Mutation = {
-  /** What is wrong, as a hazard. */
+  /** A description of the bug, as a hazard. */
   readonly name: string;
   readonly edits: readonly Edit[];
-  /** Where it shows sooner than in histories of all kinds. */
+  /** A profile that exposes the bug sooner than random histories do. */
   readonly profile?: Partial<Profile>;
 };
 
 /** `file`: of the core. */
 const edit = (file: string, find: string, replace: string): Edit => productEdit(`raft/${file}`, find, replace);
 
-/** A fast cluster with idle clients, one member that does not hear the leader, and a leader that hears of nothing. */
+/**
+ * A fast cluster with idle clients, one member that receives nothing from the leader, and a leader that receives
+ * nothing.
+ */
 const deafMember: Partial<Profile> = {
   ...{ size: 3, loss: 0, delayMs: 1, flushMs: 1, straggle: 0, proposeMs: 20, readMs: 10, lullMs: 1500, malice: 1 },
   ...{
@@ -28,13 +31,13 @@ const deafMember: Partial<Profile> = {
     changeMs: Number.POSITIVE_INFINITY,
   },
 };
-/** Members come and go while logs are cut and members are away. */
+/** Membership changes while logs are compacted and members are down. */
 const restlessMembers: Partial<Profile> = {
   ...{ size: 3, loss: 0, delayMs: 3, flushMs: 1, checkpointMs: 60, keepEntries: 0, changeMs: 300, crashMs: 1200 },
   ...{ downMs: 2000, cutMs: 1200, proposeMs: 20 },
 };
 
-/** By itself it hides much of what a forgotten vote can do. */
+/** The wait after a restart would hide most effects of a forgotten vote. */
 const noWaitAfterRestart = edit(
   "election",
   "Math.max(this.#leaderContactMs, restartedAtMs)",

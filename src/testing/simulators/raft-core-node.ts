@@ -1,6 +1,6 @@
 /**
- * One member in a simulated cluster: the core, its disk, and the driver between them that a journal would be. It can be
- * paused (what comes in waits), crash (what was not flushed is gone), and have a disk that is slow or hangs.
+ * One member in a simulated cluster: the core, its disk, and the driver that a journal would provide. It can be paused
+ * (input waits), crash (unflushed data is lost), and have a slow or hanging disk.
  */
 
 import { present } from "../../base/assert.ts";
@@ -13,7 +13,7 @@ import { entryHash, nextState, payloadNumber, type RaftOracle, Violation } from 
 
 export type RaftClass = typeof Raft;
 
-/** What the members of one simulation share. */
+/** State shared by the members of one simulation. */
 export type World = {
   readonly Raft: RaftClass;
   readonly events: EventQueue;
@@ -46,11 +46,11 @@ export class SimulatedNode {
   readonly id: NodeId;
   readonly disk: RaftDisk;
   readonly #world: World;
-  /** Clocks differ in what they show and how fast they go. */
+  /** Clocks differ in offset and rate. */
   readonly #clockRate: number;
   #clockOffsetMs: number;
   #raft: Raft | undefined;
-  /** Counts lives: what was begun in an earlier one does not end. */
+  /** Counts restarts. Work that began before a restart never completes. */
   #life = 0;
   #paused = false;
   readonly #inbox: (() => void)[] = [];
@@ -60,7 +60,7 @@ export class SimulatedNode {
   #applying: readonly Entry[] = [];
   #knownCommit = 0;
   #nextContext = 1;
-  /** Reads under way: what was committed when they were asked for. */
+  /** Pending reads, with the commit index at the time of the request. */
   #reads = new Map<number, number>();
   /** Accepted proposals, by index. */
   #waiters = new Map<number, { readonly term: number; readonly number: number }>();
@@ -82,7 +82,7 @@ export class SimulatedNode {
     return this.#paused;
   }
 
-  /** Of a member that is up. */
+  /** The core of a running member. */
   get raft(): Raft {
     return present(this.#raft, `${this.id} is up`);
   }
@@ -132,7 +132,7 @@ export class SimulatedNode {
     this.#paused = true;
   }
 
-  /** Goes on. What came in meanwhile, a read that came in just now and the next tick are met in any order. */
+  /** Resumes. Input that arrived meanwhile, a new read and the next tick are handled in any order. */
   thaw(): void {
     if (!this.#paused || !this.isUp) return;
     this.#paused = false;
@@ -220,7 +220,7 @@ export class SimulatedNode {
     this.#enter(() => this.raft.tick(this.#clock()));
   }
 
-  /** Runs something in the process, or when it goes on. */
+  /** Runs a function in the process, now or when it resumes. */
   #enter(run: () => void): void {
     if (!this.isUp) return;
     if (this.#paused) {
@@ -232,7 +232,7 @@ export class SimulatedNode {
     this.#drain();
   }
 
-  /** What a driver does with what is ready. */
+  /** Handles the core's `ready` output, as a driver does. */
   #drain(): void {
     const { oracle, counts, send } = this.#world;
     const raft = this.raft;
@@ -275,7 +275,10 @@ export class SimulatedNode {
     for (const message of ready.messages) send(message, this.disk.checkpoint.state);
   }
 
-  /** A member that does not lead has told every proposer something, or will when it applies what is committed. */
+  /**
+   * Checks that a member which does not lead has answered every proposer, or will when it applies the committed
+   * entries.
+   */
   #checkWaiters(raft: Raft): void {
     for (const [index, { term }] of this.#waiters) {
       if (index > raft.commitIndex) throw new Violation(`${this.id} forgot the proposal ${term}/${index}`);

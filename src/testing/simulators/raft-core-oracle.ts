@@ -37,7 +37,7 @@ export class RaftOracle {
     return index === 0 ? 0 : this.#at(index).state;
   }
 
-  /** The client was told that this payload will never be anywhere. */
+  /** The client was told that this payload will never be committed. */
   refused(payload: Uint8Array): void {
     this.#refused.add(payloadNumber(payload));
   }
@@ -46,7 +46,7 @@ export class RaftOracle {
     const other = this.#leaders.get(raft.term) ?? id;
     if (other !== id) throw new Violation(`election safety: ${other} and ${id} both lead term ${raft.term}`);
     this.#leaders.set(raft.term, id);
-    // What was committed in later terms is none of its business: its votes may have come late.
+    // Ignore entries that were committed in later terms, because its votes may have arrived late.
     const last = this.#committed.findLastIndex(({ leaderTerm }) => leaderTerm < raft.term) + 1;
     const term = raft.termAt(last);
     if (last > 0 && term !== this.#at(last).term) {

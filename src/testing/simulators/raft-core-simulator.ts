@@ -1,9 +1,9 @@
 /**
- * A whole cluster of consensus cores in one thread: one seed, one history. The network loses, delays, repeats and reorders
- * messages and is cut in two, one way or between two members only; disks are slow, hang and lose what was not flushed;
- * processes pause, crash and start again; clocks differ; members come and go, leadership is handed over, logs are cut;
- * clients propose and read. An oracle checks everything after every step (raft-core-oracle.ts). Then all faults end, and
- * the cluster must come to rest with everything decided.
+ * A whole cluster of consensus cores in one thread: the seed determines the history. The network loses, delays, repeats
+ * and reorders messages and is cut in two, one way or between two members only; disks are slow, hang and lose unflushed
+ * data; processes pause, crash and start again; clocks differ; members come and go, leadership is handed over, logs are
+ * compacted; clients propose and read. An oracle checks everything after every step (raft-core-oracle.ts). Then all
+ * faults end, and the cluster must converge with everything decided.
  */
 
 import { AssertionError } from "../../base/assert.ts";
@@ -43,7 +43,9 @@ export function simulate(options: SimulationOptions): SimulationResult {
   return new Simulation(options).run();
 }
 
-/** How hard this history is: drawn from the seed. Means in milliseconds; `Infinity`: never. */
+/**
+ * The fault intensity of this history, drawn from the seed. Values are means in milliseconds; `Infinity` means never.
+ */
 export type Profile = ReturnType<typeof drawProfile>;
 
 function drawProfile(random: Random) {
@@ -235,7 +237,7 @@ class Simulation {
     }
   }
 
-  /** A leader that does not hear of its successor goes on as long as it may. */
+  /** A leader that does not learn of its successor continues as long as it may. */
   #isolateLeader(challenger: NodeId): void {
     const random = this.#random;
     if (this.#isHealed || !random.chance(this.#profile.malice)) return;
@@ -248,7 +250,7 @@ class Simulation {
     this.#events.after(endMs + this.#profile.delayMs, () => this.#isolated.delete(leader.id));
   }
 
-  /** The journal tells what became of a transfer, but not always. */
+  /** The journal usually, but not always, reports a transfer's outcome. */
   #reportSnapshot({ from, to }: Message, failed: boolean): void {
     if (this.#random.chance(0.3)) return;
     this.#events.after(this.#random.between(1, 60), () => {
@@ -294,7 +296,7 @@ class Simulation {
     });
   }
 
-  /** So fast that what is on its way finds it again. */
+  /** Restarts so fast that messages in flight still reach it. */
   #restart(id: NodeId): void {
     const node = this.#nodes.get(id);
     this.#events.after(0, () => node?.isUp === true && node.crash());

@@ -49,7 +49,7 @@ for (const mutation of mutations) {
       const { violation } = simulate(options);
       if (violation === undefined) continue;
       t.diagnostic(`seed ${seed}: ${violation.split("\n")[0]}`);
-      // The same history is sound without the bug, so what was found is the bug.
+      // The same history passes without the bug, so the violation is due to the bug.
       assert.equal(simulate({ seed, ticks, ...(profile === undefined ? {} : { profile }) }).violation, undefined);
       return;
     }

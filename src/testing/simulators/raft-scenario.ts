@@ -44,7 +44,7 @@ const roundsMax = 200;
 
 type Member = { readonly disk: RaftDisk; raft: Raft | undefined; paused: boolean; hung: boolean };
 
-/** The text with what really happens in place of what it says. */
+/** Returns the text with the actual results in place of the recorded ones. */
 export function playScenario(text: string): string {
   const player = new Player();
   const lines: string[] = [];
@@ -194,7 +194,10 @@ class Player {
     member.raft.tick(this.#nowMs);
   }
 
-  /** Puts entries of the given terms, `1x3 4x2`, on the disk, as if written in former lives; `term=7` is the hard state's. */
+  /**
+   * Writes entries of the given terms, e.g. `1x3 4x2`, to the disk, as if by earlier runs. `term=7` sets the hard
+   * state's term.
+   */
   #writeLog(id: NodeId, args: readonly string[]): void {
     const terms = args
       .filter((arg) => !arg.startsWith("term="))
@@ -278,7 +281,7 @@ class Player {
     this.#network = this.#network.filter((message) => !travels(message, link));
   }
 
-  /** What is under way on the link overtakes: last sent, first delivered. */
+  /** Reorders the messages in flight on the link: last sent, first delivered. */
   #swap(link: string): void {
     const swapped = this.#network.filter((message) => travels(message, link)).reverse();
     this.#network = this.#network.filter((message) => !travels(message, link)).concat(swapped);
@@ -289,7 +292,7 @@ class Player {
     return member !== undefined && !member.paused;
   }
 
-  /** Ends the writes of one member. Whether there were any. */
+  /** Completes one member's writes. Returns whether there were any. */
   #flush(id: NodeId): boolean {
     const member = this.#member(id);
     if (member.raft === undefined || member.hung || member.disk.isIdle) return false;

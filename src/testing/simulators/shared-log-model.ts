@@ -12,7 +12,7 @@ export type ModelBounds = {
   readonly values: number;
   /** Epochs that may be claimed in all. */
   readonly epochs: number;
-  /** Writes of one writer that are under way at a time. */
+  /** Maximum writes in flight per writer. */
   readonly window: number;
 };
 
@@ -20,7 +20,7 @@ export type LeftOut =
   | "none"
   /** Acknowledges when the slots are there, without reading the epoch again. */
   | "epoch-read"
-  /** Believes what it read or sealed without looking at the checkpoints again. */
+  /** Trusts what it has read or sealed without checking the checkpoints again. */
   | "checkpoint-look"
   /** Acknowledges a slot although one before it is missing. */
   | "contiguity"
@@ -29,7 +29,7 @@ export type LeftOut =
 
 export type ModelResult = {
   readonly states: number;
-  /** What went wrong, and the steps that lead there; absent: nothing did. */
+  /** The violation and the steps that lead to it; absent if there is none. */
   readonly violation?: { readonly what: string; readonly steps: readonly string[] };
 };
 
@@ -40,7 +40,7 @@ type Writer = {
   e: number;
   at: Position;
   mem: string[];
-  /** What the last read gave, until it is believed. */
+  /** The result of the last read, until it is trusted. */
   seen: string;
   next: number;
   left: number;
@@ -56,7 +56,7 @@ type Model = {
   checkpoint: { upTo: Position; vals: string[] };
   acked: string[];
   writers: Writer[];
-  /** Writes of writers that have given up: they may still land. */
+  /** Writes of writers that have given up, which may still land. */
   late: { e: number; s: number; v: string }[];
   standby: { at: Position; applied: string[]; seen: string; pc: "read" | "look" };
 };
@@ -344,7 +344,7 @@ function clone({ claimed, slots, checkpoint, acked, writers, late, standby }: Mo
   };
 }
 
-/** Writers are alike, and what is a set has no order. */
+/** Writers are interchangeable, and sets have no order. */
 function keyOf({ claimed, slots, checkpoint, acked, writers, late, standby }: Model): string {
   const all = [
     Object.keys(slots)

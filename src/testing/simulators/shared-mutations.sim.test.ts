@@ -14,7 +14,7 @@ for (const mutation of sharedMutations) {
       const { violation } = await simulateShared({ ...options, parts });
       if (violation === undefined) continue;
       t.diagnostic(`seed ${seed}: ${violation.split("\n")[0]?.slice(0, 300)}`);
-      // The same history is sound without the bug, so what was found is the bug.
+      // The same history passes without the bug, so the violation is due to the bug.
       assert.equal((await simulateShared(options)).violation, undefined);
       return;
     }

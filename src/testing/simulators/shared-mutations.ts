@@ -5,24 +5,24 @@ import type { SharedParts } from "./shared-simulator-machine.ts";
 import type { SharedProfile } from "./shared-simulator-profile.ts";
 
 export type SharedMutation = {
-  /** What is wrong. */
+  /** A description of the bug. */
   readonly name: string;
   readonly edits: readonly Edit[];
-  /** Where it shows sooner than in histories of all kinds. */
+  /** A profile that exposes the bug sooner than random histories do. */
   readonly profile: Partial<SharedProfile>;
 };
 
 const never = Number.POSITIVE_INFINITY;
-/** Nothing goes wrong but what is said beside it. */
+/** No faults, except those that a mutation's profile adds. */
 const calm: Partial<SharedProfile> = {
   ...{ size: 3, clients: 3, thinkMs: 5, fillerBytes: 0, parallelCalls: 8, delayMs: 2, sessionMs: 300 },
   ...{ lostRequest: 0, lostAnswer: 0, lateRequest: 0, oneLosesRequests: 0, existsAfterSuccess: 0, staleListing: 0 },
   ...{ killMs: never, stopMs: never, powerMs: never, downMs: 50, pauseMs: never, outageMs: never, fullMs: never },
   ...{ electionMs: never, misleadMs: never, transferMs: never, checkpointMs: never, checkpointEveryEntries: 100_000 },
 };
-/** Primaries are deposed all the time, and what they had under way lands later. */
+/** Primaries are deposed constantly, and their writes in flight land later. */
 const deposed: Partial<SharedProfile> = { ...calm, misleadMs: 100, pauseMs: 300, lateRequest: 0.05, delayMs: 10 };
-/** What they left is taken away meanwhile. */
+/** Their leftovers are garbage collected meanwhile. */
 const collected: Partial<SharedProfile> = {
   ...deposed,
   ...{ checkpointMs: 20, checkpointEveryEntries: 10, thinkMs: 3, lateRequest: 0.1 },

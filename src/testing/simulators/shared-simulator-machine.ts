@@ -1,6 +1,7 @@
 /**
- * One machine of a simulated cluster of shared journals: a disk and a state that outlive processes, and the journal that runs there. The state is a
- * list, so that every difference shows; like a database it keeps what it has flushed, and after a power failure anything.
+ * One machine of a simulated cluster of shared journals: a disk and a state that outlive processes, and the journal
+ * that runs there. The state is a list, so that every difference shows; like a database it keeps flushed data, and may
+ * hold anything after a power failure.
  */
 
 import type { HeadpondError } from "../../base/errors.ts";
@@ -58,7 +59,7 @@ export class SharedMachine {
   readonly diskTroubles = new DiskTroubles();
   readonly storeTroubles = new StoreTroubles();
   readonly #options: SharedMachineOptions;
-  /** What the state's own store has. */
+  /** The contents of the state's own store. */
   #atRest: Applied[] = [];
   #boot = 1;
   #lives = 0;
@@ -77,7 +78,7 @@ export class SharedMachine {
     return this.#life?.isOpen === true ? this.#life.journal : undefined;
   }
 
-  /** Before anything goes wrong. */
+  /** Formats the machine, before any fault. */
   async format(): Promise<void> {
     const { clock } = new SimProcess(this.#options.world, "format", this.#options.clock());
     const store = this.#options.store.view();
@@ -135,7 +136,7 @@ export class SharedMachine {
     process.after(world.random.between(1, 200), flush);
   }
 
-  /** The process dies; the machine goes on. */
+  /** Kills the process. The machine keeps running. */
   kill(): void {
     this.#life?.process.kill();
     this.#life = undefined;
@@ -187,7 +188,7 @@ export class SharedMachine {
   }
 }
 
-/** Begins with what was flushed. */
+/** A list that starts with the flushed entries. */
 class RestingList extends ListMachine {
   readonly #onApplied: (entries: readonly Applied[]) => void;
 

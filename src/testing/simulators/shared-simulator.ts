@@ -25,7 +25,7 @@ export type SharedSimulationOptions = {
   readonly parts?: Partial<SharedParts>;
   readonly profile?: Partial<SharedProfile>;
   readonly onLine?: (line: string) => void;
-  /** The journals' own log goes into the lines, too. */
+  /** Also includes the journals' own logs in the output. */
   readonly verbose?: boolean;
 };
 
@@ -58,12 +58,12 @@ class SharedSimulation {
   readonly #troubles = new StoreTroubles();
   readonly #elections: SimElections;
   readonly #machines: SharedMachine[] = [];
-  /** By index: what the first that applied it had. */
+  /** By index: the entry as the first master to apply it saw it. */
   readonly #log = new Map<number, { readonly term: number; readonly text: string; readonly by: string }>();
   readonly #acknowledged = new Map<number, string>();
   readonly #refused = new Set<string>();
   #highestAcknowledged = 0;
-  /** Of what was acknowledged, or shown by a read. */
+  /** The highest index that was acknowledged, or shown by a read. */
   #highestSeen = 0;
   #values = 0;
   #isHealed = false;
@@ -271,7 +271,7 @@ class SharedSimulation {
     }
   }
 
-  // What goes wrong.
+  // Schedules the faults.
 
   #faults(): void {
     const p = this.#profile;
@@ -384,7 +384,7 @@ class SharedSimulation {
   #isAtRest(): boolean {
     const leaders = this.#machines.filter(({ journal }) => journal?.role === "leader");
     if (leaders.length !== 1 || this.#machines.some(({ journal }) => journal === undefined)) return false;
-    // Clients go on asking: level means level within a moment.
+    // Clients keep writing, so the masters need only agree within a moment.
     const indexes = this.#machines.map(({ journal }) => journal?.status().appliedIndex ?? 0);
     return Math.min(...indexes) >= this.#highestAcknowledged;
   }

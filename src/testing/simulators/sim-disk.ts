@@ -1,7 +1,7 @@
 /**
- * A machine's disk as one simulated process sees it: operations take time, hang, fail and run out of space, and end only in a process
- * that is alive to hear it. What is on the disk is a `MemoryDisk` that outlives the process, and loses what was not synced when the
- * machine loses power.
+ * A machine's disk as one simulated process sees it. Operations take time, hang, fail and run out of space, and
+ * complete only while the process is alive. The data is in a `MemoryDisk` that outlives the process, and loses unsynced
+ * data when the machine loses power.
  */
 
 import type { Random } from "../../base/random.ts";
@@ -9,13 +9,13 @@ import type { Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptio
 import type { MemoryDisk } from "../memory/memory-disk.ts";
 import type { SimProcess } from "./sim-world.ts";
 
-/** Of one machine; shared by the lives of its processes. */
+/** The disk faults of one machine, shared by its successive processes. */
 export class DiskTroubles {
-  /** Of a flush, at most. */
+  /** Maximum duration of a flush. */
   flushMs = 1;
   /** Nothing that changes the disk ends before this moment of simulated time. */
   hungUntilMs = 0;
-  /** The next flush fails, and with it what it was to make durable. */
+  /** The next flush fails, and its data is not made durable. */
   failsNextFlush = false;
 }
 
@@ -165,7 +165,7 @@ function gateOf(process: SimProcess, troubles: DiskTroubles): Gate {
     flush: (operation) =>
       new Promise((resolve, reject) => {
         if (!process.isAlive) return;
-        // The disk may have everything long before it says so, or just then.
+        // The data may be durable long before the flush returns, or only just then.
         const isEarly = random.chance(0.3);
         let early: Promise<void> | undefined;
         const fails = troubles.failsNextFlush;

@@ -41,7 +41,7 @@ export class SimElections {
 
   enter(member: SimElection): void {
     if (this.#line.some((one) => one.member === member)) return;
-    // One that comes again takes the place of its former self.
+    // A returning candidate replaces its former entry.
     this.#line = this.#line.filter(({ candidate }) => candidate.id !== member.id);
     this.#line.push({ candidate: member.candidate, member });
     this.notifyAll();

@@ -8,9 +8,9 @@ import type { Random } from "../../base/random.ts";
 import type { Connection, Listener, Network } from "../../io/network.ts";
 import type { SimProcess, SimWorld } from "./sim-world.ts";
 
-/** What is wrong with the network; may be changed at any time. */
+/** The network's faults. They may be changed at any time. */
 export class NetworkTroubles {
-  /** One way, at most. */
+  /** Maximum one-way delay. */
   delayMs = 1;
   /** Probability that a piece stalls its direction for `stallMs`. */
   stall = 0;
@@ -22,7 +22,7 @@ export class NetworkTroubles {
 type Place = { readonly process: SimProcess; readonly accept: (connection: Connection) => void };
 
 const windowBytes = 256 * 1024;
-/** How often a connection that is not answered is asked for again. */
+/** Retry interval for an unanswered connection attempt. */
 const connectAgainMs = 100;
 
 export class SimNetwork {
@@ -64,7 +64,7 @@ export class SimNetwork {
     this.wake();
   }
 
-  /** What was held back goes on, as far as it can: call after cuts have changed. */
+  /** Delivers held-back bytes where possible. Call it after the partitions have changed. */
   wake(): void {
     for (const pair of this.#pairs) pair.wake();
   }
@@ -190,7 +190,7 @@ class Pair {
     for (const end of [this.calling, this.called]) end.fail("ECONNRESET");
   }
 
-  /** The kernel of a process that was killed says so to the other end, unless it has no power either. */
+  /** The kernel of a killed process resets its connections, unless the machine has lost power too. */
   died(process: SimProcess): void {
     for (const end of [this.calling, this.called]) if (end.side.process === process) end.abandon();
   }
@@ -212,11 +212,11 @@ class SimConnection implements Connection {
   #peer: SimConnection | undefined;
   #onPairClosed: () => void = () => {};
   #onData: ((chunk: Uint8Array) => void) | undefined;
-  /** Of our own: sent, and not with the other end's kernel yet. */
+  /** Packets that were sent and have not reached the other end's kernel. */
   #inFlight: Packet[] = [];
   #underWayBytes = 0;
   #isMoving = false;
-  /** Of the other end: arrived, and not taken by the process yet. */
+  /** Packets that have arrived from the other end, and that the process has not read. */
   #arrived: Packet[] = [];
   #isPaused = false;
   #needsDrain = false;
@@ -279,7 +279,7 @@ class SimConnection implements Connection {
 
   destroy(error?: Error): void {
     if (this.#isClosed) return;
-    // What was queued is lost, and the other end learns that it was the end.
+    // Queued packets are lost, and the other end sees the connection end.
     this.#inFlight = [];
     this.#hasEnded = true;
     this.#send({ end: "fin" });
@@ -309,7 +309,7 @@ class SimConnection implements Connection {
     this.#move();
   }
 
-  /** One parcel after the other crosses the network. */
+  /** Packets cross the network one at a time. */
   #move(): void {
     if (this.#isMoving || this.#inFlight.length === 0) return;
     if (!this.#network.passes(this.side.host, this.#to)) return;
@@ -317,7 +317,7 @@ class SimConnection implements Connection {
     this.#network.world.events.after(this.#network.delay(), () => {
       this.#isMoving = false;
       if (!this.#network.passes(this.side.host, this.#to)) return;
-      // All that was written in one turn arrives in one piece.
+      // All bytes written in one tick arrive in one piece.
       const packets = this.#inFlight.splice(0);
       for (const packet of packets) this.#peer?.arrive(packet);
       this.#underWayBytes = 0;
@@ -329,7 +329,7 @@ class SimConnection implements Connection {
 
   arrive(packet: Packet): void {
     if (this.#isClosed) {
-      // Of a process that is no more: the kernel answers for it.
+      // The process is dead, so its kernel responds.
       if ("bytes" in packet) this.#peer?.answerForTheDead();
       return;
     }

@@ -1,6 +1,7 @@
 /**
- * Shared storage as one simulated process sees it: requests and answers take time, get lost, come twice or much too late, and a create of a
- * process that is dead by then lands all the same. What is stored outlives all of them (memory/memory-shared-store.ts).
+ * Shared storage as one simulated process sees it. Requests and responses take time, get lost, or arrive twice or very
+ * late, and a dead process's create still lands. The stored objects outlive all processes
+ * (memory/memory-shared-store.ts).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -9,18 +10,18 @@ import type { SharedObject, SharedStore } from "../../journal/stores/shared-stor
 import type { MemorySharedStore } from "../memory/memory-shared-store.ts";
 import type { SimProcess } from "./sim-world.ts";
 
-/** Of the store, for all or for one machine. Probabilities are of one call. */
+/** The store's faults, for all machines or for one. Probabilities are per call. */
 export class StoreTroubles {
-  /** One way, at most. */
+  /** Maximum one-way delay. */
   delayMs = 2;
-  /** The request gets lost: nothing happens, and nobody says so. */
+  /** The request is lost, without effect or error. */
   lostRequest = 0;
   lostAnswer = 0;
-  /** A request is under way for seconds before it takes effect. */
+  /** A request stays in flight for seconds before it takes effect. */
   lateRequest = 0;
   /** "exists" of a create that has just succeeded. */
   existsAfterSuccess = 0;
-  /** A listing lacks some of what is there. */
+  /** A listing omits some existing objects. */
   staleListing = 0;
   /** Until then nothing gets through. */
   downUntilMs = 0;

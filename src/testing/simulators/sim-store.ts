@@ -1,7 +1,7 @@
 /**
- * The store of a simulated master's state. It outlives the process with what was committed, as LMDB's file does; when the machine loses
- * power it may be as it was, older, or damaged. Copies are files on the master's own disk, so that they can be torn, sent to others and
- * checked like any checkpoint.
+ * The store of a simulated master's state. Committed data outlives the process, as LMDB's file does; when the machine
+ * loses power it may be unchanged, older, or damaged. Copies are files on the master's own disk, so that they can be
+ * torn, sent to others and checked like any checkpoint.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -11,17 +11,17 @@ import { Batch, inodesTable, namesTable, rowsTable, type Store, type Table } fro
 import { MemoryStore } from "../memory/memory-store.ts";
 
 const tables: readonly Table[] = [inodesTable, namesTable, rowsTable];
-/** A copy of every so manieth commit is kept: what an older state can be. */
+/** Every nth commit is copied, as a candidate for an older state. */
 const olderEveryCommits = 5;
 
-/** What a machine keeps of the state, whichever process uses it. */
+/** The state that a machine keeps across its processes. */
 export class StateAtRest {
   #memory = new MemoryStore();
   #hasOlder = false;
   /** Commits that no loss of power undoes, if there were none behind them. */
   #syncedCommits = 0;
 
-  /** For the next process: what an earlier one had under way is lost. */
+  /** Opens the store for the next process. An earlier process's running commit is lost. */
   open(disk: Disk): Store {
     this.#memory.crash();
     return new SimStore(disk, this.#memory, {
@@ -53,7 +53,7 @@ export class StateAtRest {
     void this.#memory.backup("older");
   }
 
-  /** Of names only: the rest would not even open. */
+  /** Loses only name rows, because without the others the state would not even open. */
   async #loseRows(random: Random): Promise<void> {
     const batch = new Batch();
     this.#memory.scan(namesTable, Buffer.alloc(0), (key) => {
@@ -92,7 +92,7 @@ class SimStore implements Store {
 
   async sync(): Promise<void> {
     const { commits } = this.#memory;
-    // As any flush of this disk it takes time, hangs and fails.
+    // Like any flush of this disk, it takes time, and can hang or fail.
     await this.#disk.syncDirectory("/");
     this.#events.onSync(commits);
   }

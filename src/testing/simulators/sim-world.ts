@@ -1,10 +1,11 @@
 /**
- * Simulated time and the processes that live in it: real code that runs as if each process had a machine of its own. Everything
- * that reaches a process (timers, ends of disk operations, bytes of the network) comes through its gate, so that a paused process
- * stands still and a dead one is never heard of again, whatever promises it left behind.
+ * Simulated time and its processes: real code that runs as if each process had its own machine. Everything that reaches
+ * a process (timers, disk completions, network bytes) passes its gate, so a paused process makes no progress and a dead
+ * one never runs again, whatever promises it left behind.
  *
- * After each event all that can go on without the world outside does so. One seed, one order of events: the transcript's hash proves
- * it. It leaves out `setTimeout` and real threads: code under simulation takes its time from the clock that it is given.
+ * After each event, everything that can proceed without external input does so. The seed determines the order of
+ * events, which the transcript's hash proves. `setTimeout` and real threads are not simulated: code under simulation
+ * must use the clock that it is given.
  */
 
 import type { Random } from "../../base/random.ts";
@@ -36,7 +37,7 @@ export class SimWorld {
     return this.#eventCount;
   }
 
-  /** Writes into the transcript: what is the same in two runs of one seed. */
+  /** Appends to the transcript, which is identical in two runs of one seed. */
   note(text: string): void {
     const line = `${this.nowMs.toFixed(3)} ${text}`;
     this.#hash(line);
@@ -111,13 +112,13 @@ export class SimWorld {
 }
 
 export type SimClockOptions = {
-  /** How fast its monotonic clock goes; 1 is right. */
+  /** The rate of its monotonic clock; 1 is exact. */
   readonly rate: number;
   readonly monotonicOffsetMs: number;
   readonly wallOffsetMs: number;
 };
 
-/** One life of one process. */
+/** One run of one process. */
 export class SimProcess {
   readonly name: string;
   readonly clock: SimClock;
@@ -141,7 +142,7 @@ export class SimProcess {
     return this.#isPaused;
   }
 
-  /** Runs something in the process: now, or when it goes on, or never if it is dead. */
+  /** Runs a function in the process: now, when it resumes, or never if it is dead. */
   enter(run: () => void, isTimer = false): void {
     if (!this.#isAlive) return;
     if (this.#isPaused) this.#waiting.push({ isTimer, run });
@@ -156,7 +157,10 @@ export class SimProcess {
     this.#isPaused = true;
   }
 
-  /** What came in meanwhile happens one after the other; timers come first or in between, as the kernel likes. */
+  /**
+   * Resumes. Input that arrived meanwhile is handled in order, and timers fire first or in between, as in a real
+   * kernel.
+   */
   thaw(): void {
     if (!this.#isPaused || !this.#isAlive) return;
     this.#isPaused = false;
@@ -165,7 +169,7 @@ export class SimProcess {
     for (const { run } of waiting) this.after(0, run);
   }
 
-  /** Calls back when the process dies: for what the kernel cleans up. */
+  /** Calls back when the process dies, for resources that the kernel cleans up. */
   onDeath(run: () => void): void {
     this.#onDeath.push(run);
   }

@@ -40,7 +40,7 @@ export async function runHistory(name: SoakName, seed: number): Promise<History>
 
 if (import.meta.main) {
   const [name = "", first = "", seeds = ""] = process.argv.slice(2);
-  // Errors are part of every history, and their stacks a twentieth of its time. Who repeats one seed sees them.
+  // Every history has errors, and their stacks cost a twentieth of its time. Rerunning one seed shows them.
   Error.stackTraceLimit = 0;
   process.once("disconnect", () => process.exit());
   for (let seed = Number(first); seed < Number(first) + Number(seeds); seed++) {

@@ -28,9 +28,9 @@ export type UnderStoreFault =
   /** Fails before anything is asked of the store. */
   | { readonly kind: "error"; readonly error: Error }
   | { readonly kind: "throttle"; readonly retryAfterMs: number }
-  /** Waits, then goes on as usual. */
+  /** Waits, then continues as usual. */
   | { readonly kind: "delay"; readonly durationMs: number }
-  /** Waits for something else to happen, then goes on as usual. */
+  /** Waits for something else to happen, then continues as usual. */
   | { readonly kind: "wait"; readonly until: Promise<void> }
   /** Never answers; ends when the signal fires. */
   | { readonly kind: "hang" }
@@ -44,18 +44,18 @@ export type UnderStoreFault =
   | { readonly kind: "change"; readonly afterBytes: number }
   /** `read` flips one bit of the byte at this place of the range. */
   | { readonly kind: "flip"; readonly atByte: number }
-  /** `head` and `list` tell sizes that are wrong by this much. */
+  /** `head` and `list` report sizes that are wrong by this much. */
   | { readonly kind: "wrong-size"; readonly deltaBytes: number };
 
 export type FaultRule = {
   readonly operation: UnderStoreOperation;
-  /** Of any key, if absent. */
+  /** Matches any key if absent. */
   readonly key?: string;
-  /** Of reads, only those that begin there. */
+  /** For reads: only those that start at this position. */
   readonly position?: number;
-  /** How many matching calls go unharmed first. */
+  /** Number of matching calls to skip first. */
   readonly skip?: number;
-  /** How many calls are harmed then; all, if absent. */
+  /** Number of calls to affect after that; all if absent. */
   readonly times?: number;
   readonly fault: UnderStoreFault;
 };
@@ -65,7 +65,7 @@ type ActiveRule = { readonly rule: FaultRule; seen: number; readonly remove: () 
 export class FaultyUnderStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits;
-  /** As the store below: absent where it has none. */
+  /** Present only if the wrapped store has it. */
   readonly currentRoot?: NonNullable<UnderStore["currentRoot"]>;
   readonly confirm?: NonNullable<UnderStore["confirm"]>;
   /** Faults of `write` also apply to `stage`. */
@@ -125,7 +125,7 @@ export class FaultyUnderStore implements UnderStore {
     }
   }
 
-  /** Adds a fault; the first rule that matches a call is applied. Returns what takes it away. */
+  /** Adds a fault; the first rule that matches a call is applied. Returns a function that removes it. */
   inject(rule: FaultRule): () => void {
     const active: ActiveRule = {
       rule,

@@ -34,7 +34,7 @@ export type MemoryUnderStoreDependencies = {
   readonly digestsByHead?: boolean;
   /** The directory that a mount shows, to begin with: `moveRoot` changes it. */
   readonly root?: string;
-  /** Asked whether the store really has the bytes whose digest it tells. */
+  /** Asked whether the store really has the bytes whose digest it lists. */
   readonly confirm?: (key: string) => boolean | Promise<boolean>;
   readonly repositoryDepth?: number;
 };
@@ -90,7 +90,7 @@ export class MemoryUnderStore implements UnderStore {
   readonly #objects = new Map<string, StoredObject>();
   /** Children of each directory; a directory exists when it has an entry here. */
   readonly #directories = new Map<string, Map<string, "file" | "directory">>([["", new Map()]]);
-  /** Of the directory listed last, until anything changes: pages of a big directory are not sorted again and again. */
+  /** The last listed directory, cached until any change, so that a large one is not sorted again for each page. */
   #sorted: { readonly key: string; readonly entries: readonly ListEntry[] } | undefined;
   #lastVersion = 0;
   #root: string;
@@ -115,7 +115,10 @@ export class MemoryUnderStore implements UnderStore {
     };
   }
 
-  /** Replaces or creates an object at once, with a new etag even if the bytes are the same. `told`: what it says of it instead. */
+  /**
+   * Replaces or creates an object at once, with a new etag even if the bytes are the same. `told` overrides the
+   * metadata that it reports.
+   */
   put(key: string, bytes: Uint8Array, attributes: Partial<Omit<ObjectInfo, "key" | "sizeBytes">> = {}): ObjectInfo {
     checkFileKey(key);
     if (this.#directories.has(key)) throw new HeadpondError("is-a-directory", `${key} is a directory in ${this.uri}`);

@@ -147,7 +147,10 @@ test("az: a SAS that is replaced in its file is used from then on, and the old o
 const cloud = await startAnsweringServer();
 after(() => cloud.close());
 
-/** Azure's library looks for credentials in many places: here all of them are one server, or a directory that is empty. Gives back what that was asked. */
+/**
+ * Azure's library searches many places for credentials. Here they are all one server, or an empty directory. Returns
+ * that server's requests.
+ */
 async function inCloud(body: () => Promise<void>): Promise<AnsweringServer["asked"]> {
   const before = { ...process.env };
   const askedBefore = cloud.asked.length;
@@ -192,7 +195,7 @@ test("az: a machine in Azure authenticates with its own identity, with one token
 
 test("az: an unexpired token is used when no new one is available", async () => {
   const asked = await inCloud(async () => {
-    // So soon before its end it is renewed.
+    // It is renewed this close to its expiry.
     cloud.answer(tokenFor(200), listing, { status: 400 }, listing);
     const store = await open("az://models", { endpoint: cloud.origin });
     for (let i = 0; i < 2; i++) await store.list("");

@@ -1,4 +1,7 @@
-/** Blocks of another cluster from workers that a test plays: which one is asked, and what happens when it gives nothing, or too little. */
+/**
+ * Blocks of another cluster, from scripted workers: which worker is asked, and what happens if it sends nothing or too
+ * little.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

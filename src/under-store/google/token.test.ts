@@ -76,7 +76,7 @@ test("gs: a mount may have credentials of its own, in a file that is read here",
     await store.list("");
     assert.match(server.asked[0]?.body ?? "", /subject_token=who-i-am/);
     assert.deepEqual([server.asked.length, server.asked[1]?.headers.authorization], [2, "Bearer of-the-mount"]);
-    // What the store refuses may have been replaced.
+    // A credential that the store refuses may have been replaced.
     fs.writeFileSync(key, JSON.stringify({ ...credentials, audience: "//replaced" }));
     server.answer({ status: 401 }, given, listing);
     await store.list("");

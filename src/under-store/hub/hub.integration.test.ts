@@ -1,6 +1,7 @@
 /**
- * The real Hub, as far as it can be reached: names, lists, ranges and ids of one small public model. Redirects, rights and limits are left
- * to the fake one, because what answers as huggingface.co on a closed network may be a cache that has none of them.
+ * The real Hub, as far as it can be reached: names, lists, ranges and ids of one small public model. Redirects,
+ * permissions and limits are left to the fake one, because what answers as huggingface.co on a closed network may be a
+ * cache that has none of them.
  */
 
 import assert from "node:assert/strict";
@@ -52,7 +53,7 @@ test("hub origin: reads huggingface.co", { timeout: 120_000 }, async (context) =
   assert.ok(files.some(({ key }) => key === `${root}/config.json`));
   for (const { key, sizeBytes, etag } of files) {
     if (sizeBytes > smallBytesMax || etag.length !== 40) continue;
-    // What is read whole has been compared with its Git id.
+    // A complete read has been verified against its Git id.
     assert.equal((await readBytes(store, key, { position: 0, length: sizeBytes, etag })).length, sizeBytes);
   }
   const weights = await fileAt(store, `${root}/model.safetensors`);

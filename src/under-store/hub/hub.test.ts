@@ -22,7 +22,7 @@ import { entryOrderKey, type ListEntry, type UnderStore } from "../under-store.t
 const weights = Buffer.alloc(3_000_000, "weights of a model ");
 const files = { "config.json": '{"model_type":"tiny"}', "onnx/model.onnx": weights, "empty.txt": "" };
 
-/** Time goes on as it does, and by as much as a test says. */
+/** A clock that runs in real time, and that a test can advance. */
 class JumpingClock extends NodeClock {
   jumpedMs = 0;
 
@@ -468,7 +468,7 @@ test("hub: callers get the access that the Hub grants them, with one check per t
   hub.setTraits("org/m", { license: "apache-2.0" });
   hub.setTraits("org/gated", { gated: "manual" });
   hub.setTraits("org/private", { private: true });
-  // The mount itself may read everything: nobody else gets more by it.
+  // The mount itself may read everything, which gives no caller more access.
   const store = await open(hub, "hf://", { token: hub.tokens.good });
   context.after(() => store.close());
   const { good, other, invalid } = hub.tokens;

@@ -1,4 +1,4 @@
-/** Names, lists and headers of the Hub, and what is remembered of its answers. Random parts print their seed. */
+/** The Hub's names, lists and headers, and the cache of its responses. Random parts print their seed. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** Requests of ours go where the AWS SDK sends its own. They are compared, none is sent. */
+/** Headpond's requests go to the same URLs as the AWS SDK's. They are only compared, never sent. */
 
 import assert from "node:assert/strict";
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
@@ -35,7 +35,7 @@ function regionOf(headers: Readonly<Record<string, string>>): string | undefined
   return /Credential=[^/]+\/\d+\/([^/]+)\//.exec(headers["authorization"] ?? "")?.[1];
 }
 
-/** Where the SDK asks for an object, and where we do. */
+/** The URLs at which the SDK and Headpond request an object. */
 async function placesOf(settings: Partial<S3Settings>): Promise<{ readonly sdk: Place; readonly own: Place }> {
   const connection = new S3Connection(
     {

@@ -24,7 +24,7 @@ function descriptor(blocks: number): FileDescriptor {
   };
 }
 
-/** An index as a life leaves it: a whole start, then records. */
+/** An index as a worker leaves it: a complete header, then records. */
 function sampleIndex(random: Random): { readonly bytes: Buffer; readonly checksums: Uint8Array } {
   const state = emptyIndexState(descriptor(20));
   const checksums = random.bytes(20 * 8);

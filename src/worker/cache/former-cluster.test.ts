@@ -31,7 +31,7 @@ function describe(inode: number, sizeBytes: number): FileDescriptor {
   return describeFile(inode, sizeBytes, blockSizeBytes);
 }
 
-/** As files of `workers://` are. */
+/** Describes a file as `workers://` does. */
 function workerStorageFile(inode: number, sizeBytes: number): FileDescriptor {
   const file = describe(inode, sizeBytes);
   const value = digestHex("sha256", contentOf(file));
@@ -138,7 +138,7 @@ test("a restored cluster keeps the cached files that it knows, and sets aside po
   const { cache, logger } = await open(disk);
   await assert.rejects(bind(cache, restored, "away"), (error) => isHeadpondError(error, "unavailable"));
   assert.equal(cache.usage().files, remembered.size + 4);
-  // Who was told of an id by the restored masters may ask for it already.
+  // A client that got an id from the restored masters may already ask for it.
   assert.equal(cache.get("1-1" as FileVersionId), undefined);
   await assert.rejects(cache.open(known[0] as FileDescriptor), (error) => isHeadpondError(error, "unavailable"));
   await bind(cache, restored, remembered);
@@ -156,7 +156,7 @@ test("a restored cluster keeps the cached files that it knows, and sets aside po
   assert.equal(again.cache.problems().length, 1);
   await again.cache.close();
   await disk.removeTree("/c/set-aside");
-  // The former cluster does not get back what has joined the restored one.
+  // The former cluster does not get back files that have joined the restored one.
   const back = await open(disk);
   await assert.rejects(back.cache.bindCluster(first, askNobody), /belongs to first. Nothing was erased/);
   await back.cache.close();

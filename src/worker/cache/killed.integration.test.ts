@@ -34,7 +34,7 @@ test(`a worker killed again and again while it fills serves only right blocks af
     const sizeBytes = 300 * testBlockBytes + 1234;
     const { file, bytes } = cluster.addFile(sizeBytes, { seed });
     let held = 0;
-    // Six lives at least; more, and longer ones, where the machine is so slow that nothing became durable in them.
+    // At least six runs, and more and longer ones if the machine is so slow that nothing became durable.
     for (let round = 0; round < 6 || (held === 0 && round < 30); round++) {
       await fillAndKill(cluster.directory, sizeBytes, random.between(0, 120) + Math.max(0, round - 5) * 200);
       const logger = new RecordingLogger();

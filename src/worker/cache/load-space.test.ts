@@ -1,4 +1,7 @@
-/** What loads take of a worker: room before bytes, and turns by urgency. */
+/**
+ * The resources that loads take on a worker: space is reserved before bytes are fetched, and reads are ordered by
+ * priority.
+ */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -35,9 +38,9 @@ test("a load reserves space for all its files first: a later one fails with no-s
     removeFault();
     await cluster.until("the first has ended", () => reportsOf(cluster, first).size === mine.length);
     assert.deepEqual([...new Set(reportsOf(cluster, first).values())], ["ok"]);
-    // The sum may be a moment old.
+    // The total may be slightly out of date.
     await cluster.until("all is kept until the jobs are over", () => worker.cache.keptBytes() === 80 * testBlockBytes);
-    // The first is over everywhere: what it brought in may go now.
+    // The first load has ended everywhere, so its files may be evicted now.
     cluster.master.push({ kind: "cancel-load", jobId: first });
     cluster.master.push({ kind: "cancel-load", jobId: second });
     cluster.master.loadReports.length = 0;
@@ -56,7 +59,7 @@ test("a cancelled load releases the space of the blocks that have not arrived", 
     assert.equal(worker.cache.usage().reservedBytes, 144 * testBlockBytes);
     cluster.master.push({ kind: "cancel-load", jobId: first });
     await cluster.until("its turns are over", () => worker.status().loading === 0);
-    // Blocks that were asked for still hold on to their files: there are four at a time.
+    // Requested blocks still pin their files, four at a time.
     await cluster.until("the rest is given back", () => {
       return worker.cache.usage().reservedBytes <= testLimits.loads.filesMax * 12 * testBlockBytes;
     });

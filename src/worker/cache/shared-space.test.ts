@@ -146,7 +146,7 @@ test("a file system that reports freed space late does not empty the cache", asy
   const files = [];
   for (let n = 0; n < 8; n++) files.push(await machine.fill(cache, MiB));
   await machine.write("/others", 1.5 * MiB);
-  // What is removed stays written for a while under another name.
+  // A removed file keeps its space for a while under another name.
   const unlink = machine.disk.unlink.bind(machine.disk);
   const late: string[] = [];
   machine.disk.unlink = async (path) => {

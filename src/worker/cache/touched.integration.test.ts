@@ -11,7 +11,7 @@ import { workerLimits } from "../limits.ts";
 /** More than stays in memory. */
 const sizeBytes = 80 * testBlockBytes + 777;
 const nobody = 65_534;
-/** The background check looks at once at what is due. */
+/** The background check runs as soon as a file is due. */
 const scrub = { ...workerLimits.scrub, firstAfterMs: 0, checkMs: 10, bytesPerSecond: 2 ** 40 };
 
 async function overwrite(path: string, position: number, text: string): Promise<void> {

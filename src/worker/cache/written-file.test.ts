@@ -48,7 +48,7 @@ function contentOf({ mountId, key, etag, digest }: FileDescriptor) {
   return { mountId, key, etag, sha256: digest?.value ?? "" };
 }
 
-/** Reads at a pace of its own. */
+/** Reads at its own speed. */
 async function follow(file: WrittenFile, random: Random): Promise<Buffer> {
   const following = file.follow();
   const read = Buffer.alloc(sizeBytes);
@@ -120,7 +120,7 @@ test("a copy counts only the blocks that its source also has", async () => {
     const found = await file.readBlock(block, Buffer.alloc(blockBytes));
     assert.ok(Buffer.from(found).equals(bytes.subarray(block * blockBytes, (block + 1) * blockBytes)));
   }
-  // What comes late is nobody's any more.
+  // Late bytes are discarded.
   await copy.add(bytes.subarray(damaged.length));
   assert.equal(file.has(20 as BlockIndex), false);
   await Promise.all([cache.close(), source.close()]);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type AttemptVerdict, attemptLimits, judgeAttempt } from "./attempt.ts";
 
-/** When an attempt of which no byte comes ends, and how. */
+/** When and how an attempt ends that receives no byte. */
 function endOf(isClaimant: boolean): { readonly verdict: AttemptVerdict; readonly atMs: number } {
   for (let atMs = attemptLimits.checkMs; ; atMs += attemptLimits.checkMs) {
     const verdict = judgeAttempt(atMs, { isBest: true, isClaimant, isApart: false, areApart: false });

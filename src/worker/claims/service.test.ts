@@ -49,7 +49,7 @@ test("an update wakes all long polls, except that of the worker whose report cau
       return reply;
     }),
   );
-  // It has brought in its first block: somebody gets another one.
+  // It has fetched its first block, so some worker gets another claim.
   const [mine] = known.claims.find(([, , index]) => known.workers[index] === a) ?? assert.fail();
   const have = Buffer.alloc(5);
   have[mine >> 3] = 1 << (mine & 7);

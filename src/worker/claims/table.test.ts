@@ -319,7 +319,7 @@ test("a view that receives all updates knows every claimant, however the updates
       if ((claimant === worker || (claimant !== undefined && held.get(claimant)?.has(block))) && random.chance(0.3))
         mine.add(block);
     }
-    // Towards the end they live on: who has just died holds nothing yet.
+    // No worker dies towards the end, because one that has just died has no blocks yet.
     if (nowMs < 30_000 && random.chance(0.02)) {
       claims.drop(worker);
       mine.clear();
@@ -388,7 +388,7 @@ test("an out-of-order report removes nothing", () => {
 test("a report that the network delayed makes no worker slow, but one that was made late does", () => {
   for (const isHeldUp of [true, false]) {
     const claims = table();
-    // Five blocks a second; between 1 and 2 s nothing is heard of b.
+    // Five blocks a second; between 1 and 2 s no report of b arrives.
     const reportAt = (worker: WorkerId, gotMs: number, madeMs: number, nowMs: number): void => {
       const have = Array.from({ length: Math.floor(gotMs / 200) }, (_, i) => i);
       claims.report(report(worker, have, { madeMs }), nowMs);

@@ -140,7 +140,7 @@ test("a killed process loses nothing of its count, and adds little", async (t) =
         reports.set(report.sequence, bytesIn(report));
         meter.acknowledge(report);
       }
-      // What is in the page cache stays.
+      // Data in the page cache survives.
       await mortal.kill();
     }
     const { meter } = await Life.begin(disk);

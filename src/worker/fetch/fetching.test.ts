@@ -270,7 +270,7 @@ test("an owner that waits for a slow origin is awaited, so that the origin gets 
   await withCluster(async (cluster) => {
     const workers = await cluster.addWorkers(3);
     const { file, bytes } = cluster.addFile(6 * testBlockBytes);
-    // Longer than the silence after which a sign of life is asked for.
+    // Longer than the silence that triggers a liveness probe.
     slowOrigin(cluster, 1300);
     const bodies = await Promise.all(workers.map((worker) => cluster.getBytes(worker, file.id)));
     for (const body of bodies) assert.ok(body.equals(bytes));

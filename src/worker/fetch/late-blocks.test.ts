@@ -15,7 +15,7 @@ for (const before of [0, testBlockBytes / 2]) {
       const asked: number[] = [];
       cluster.origin.read = async (key, options) => {
         asked.push(options.position);
-        // The last but one: whoever waits for the end of the file waits for it.
+        // The second last block, which every reader of the end of the file waits for.
         if (options.position !== 38 * testBlockBytes || asked.filter((at) => at === options.position).length > 1)
           return read(key, options);
         if (before > 0) await read(key, { ...options, length: before });

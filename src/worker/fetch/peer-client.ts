@@ -360,7 +360,7 @@ export class PeerClient {
     const { quietMs } = this.#limits;
     let ended = false;
     let receivedMs = clock.monotonicMs();
-    // Be more patient if the alternative source is another region, which costs money.
+    // A peer in another region gets more probes, because fetching from elsewhere instead costs money.
     const probesMissedFirst = request.waiting === undefined ? probesMissedMax : 1;
     let probesMissed = probesMissedFirst;
     // Chunks arrive thousands of times a second, so the timer checks the last arrival instead of being reset.

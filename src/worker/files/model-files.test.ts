@@ -327,7 +327,7 @@ test("a replaced commit stays for readers that have begun, unless its space is n
     await cluster.until("it is there", () => existsSync(name));
     catalogue.models.pop();
     await cluster.clock.sleep(100);
-    // As masters have it freed when its content is replaced.
+    // The masters free a file in this way when its content is replaced.
     assert.equal(await worker.cache.free([...old.files.values()].map(({ id }) => id)), 0);
     assert.deepEqual(contentOf(name), rightContent(cluster, old));
     await load(cluster, worker, addModel(cluster, "/models/org/name", commits[1]));

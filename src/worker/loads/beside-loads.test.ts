@@ -16,7 +16,8 @@ test("blocks that a load fetches on some workers are not read again for readers 
     assert.ok((await cluster.getBytes(reader, file.id)).equals(bytes));
     await cluster.until("it is loaded", () => a.cache.get(file.id)?.isComplete === true);
     const originBytes = cluster.origin.originBytes();
-    // On a machine with much to do a coordinator may answer too late for a block or two; without its answers it was a third of the file.
+    // On a busy machine a coordinator may respond too late for a block or two. Without its responses it was a third of
+    // the file.
     assert.ok(
       originBytes <= file.sizeBytes + 5 * testBlockBytes,
       `${originBytes} bytes of ${file.sizeBytes} were read`,
@@ -53,7 +54,7 @@ test("when the worker that loads a file stops, readers elsewhere get the rest fr
 
 test("a block requested from its owner for a reader, then claimed for the load, causes no deadlock", async () => {
   await withCluster(async (cluster) => {
-    // Only by a complaint would the claim go to somebody else.
+    // Only a complaint would move the claim to another worker.
     const { service } = testLimits.claims;
     const table = { ...service.table, unreachableClaimantMs: 600_000 };
     const limits = { claims: { ...testLimits.claims, service: { ...service, table } } };

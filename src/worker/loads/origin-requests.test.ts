@@ -1,4 +1,4 @@
-/** How many requests a load makes of its under store: one for blocks that follow each other, as far as one worker reads them. */
+/** The number of under store requests in a load: one per run of consecutive blocks that one worker reads. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** A worker and several masters: who is linked to, and whose orders count. */
+/** A worker with several masters: which ones it links to, and whose orders it follows. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -20,7 +20,7 @@ class FakeMaster {
   isUp = true;
   closed = false;
   readonly reported: FileVersionId[] = [];
-  /** Of the last report. */
+  /** The last report. */
   last: { readonly sequence: number; readonly full: boolean; readonly last: boolean } | undefined;
   beats = 0;
   nextMs = 1000;
@@ -133,7 +133,7 @@ class TestWorker implements AsyncDisposable {
     return master;
   }
 
-  /** `from` tells that `leader` leads, and who the masters are. */
+  /** `from` announces that `leader` leads, and lists the masters. */
   announce(from: string, leader: string | undefined, term: number, members: readonly string[]): void {
     const masters = members.map((id) => ({ id: id as MasterId, rpc: `${id}:7070`, voter: true }));
     const leads = leader === undefined ? {} : { leader: leader as MasterId };

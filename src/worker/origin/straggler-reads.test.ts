@@ -9,7 +9,7 @@ function usually(): StragglerReads {
   return reads;
 }
 
-/** When a read that began at 1,000 is found to be late, looked at every 500 ms. */
+/** When a read that began at 1,000 is found to be late, checked every 500 ms. */
 function lateAtMs(reads: StragglerReads, share = 0, others = 0): number | undefined {
   const read = reads.begin(1000);
   for (let i = 0; i < others; i++) reads.begin(1000);

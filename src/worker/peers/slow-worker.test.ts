@@ -5,7 +5,7 @@ import { testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
 import type { Worker } from "../worker.ts";
 import { Holders } from "./holders.ts";
 
-/** `throughput-monitor.test.ts` tells how a worker finds out that it is slow; here it is told. */
+/** `throughput-monitor.test.ts` covers how a worker detects that it is slow. Here the test sets that. */
 function makeSlow(worker: Worker): void {
   mock.getter(worker.throughput, "isSlow", () => true);
 }

@@ -8,7 +8,7 @@ import { ThroughputMonitor } from "./throughput-monitor.ts";
 const MB = 1e6;
 const file = "2-1" as FileVersionId;
 
-/** A worker among others whose paces are given, by address; undefined: it does not answer. */
+/** A worker among peers with the given throughputs, by address. Undefined means that the peer does not respond. */
 function setUp(
   others: (number | undefined)[],
   theirs = file,

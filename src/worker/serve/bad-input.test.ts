@@ -1,4 +1,4 @@
-/** What others may throw at a worker: clear answers, right bytes, and afterwards everything as before. */
+/** Bad input to a worker gets clear errors or the right bytes, and leaves the worker healthy. */
 
 import assert from "node:assert/strict";
 import net from "node:net";
@@ -48,7 +48,7 @@ test("hostile ranges get the named bytes, the whole file or a refusal, and the w
       [`bytes=${Number.MAX_SAFE_INTEGER}-`, 416, 0, 0],
       ["bytes=-0", 416, 0, 0],
       ["bytes=0-99999999999999999999", 206, 0, size],
-      // What makes no sense, or asks for several pieces, is not there.
+      // An invalid range, or a request for several ranges, is ignored.
       ["bytes=5-2", 200, 0, size],
       ["bytes=a-b", 200, 0, size],
       ["bytes=--1", 200, 0, size],
@@ -72,7 +72,7 @@ test("slow readers beyond the limit get a retry response, and are served when ot
   await withCluster(async (cluster) => {
     const readerStreamsMax = 40;
     const worker = await cluster.addWorker("w1", { limits: { readerStreamsMax } });
-    // More than the buffers of the network take: who does not read holds his stream.
+    // More than the network buffers hold, so a client that does not read keeps its stream open.
     const { file, bytes } = cluster.addFile(256 * testBlockBytes);
     await cluster.getBytes(worker, file.id);
     const { host, port } = worker.dataAddress;
@@ -80,7 +80,7 @@ test("slow readers beyond the limit get a retry response, and are served when ot
     const slow = Array.from({ length: 400 }, (_, index) => {
       const socket = net.connect({ host, port });
       socket.on("error", () => {});
-      // The head is looked at, and then nothing more is read.
+      // Read the head, and then nothing more.
       socket.once("data", (chunk: Buffer) => {
         answers[index] = chunk.toString("latin1").slice(9, 12);
         socket.pause();
@@ -119,7 +119,7 @@ test("a file that is freed while it is loaded is loaded: the load wins, and noth
     assert.ok(cluster.master.loadReports.every(({ files }) => files.every(({ ok }) => ok)));
     assert.equal(cluster.origin.originBytes(), file.sizeBytes + waiting.sizeBytes, "nothing came twice");
     assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
-    // When the job is over, who wants the room gets it.
+    // When the job has ended, its space is available to others.
     cluster.master.push({ kind: "cancel-load", jobId: 1 as JobId });
     cluster.master.push({ kind: "free", versions: [file.id, waiting.id] });
     await cluster.until("it is gone", () => worker.cache.get(file.id) === undefined);

@@ -1,4 +1,4 @@
-/** Blocks that follow each other, in one answer: what a worker gives to others. */
+/** Runs of consecutive blocks that a worker sends to peers in one response. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-/** What leaves by descriptor, past the worker's own thread: the same bytes, the same care. */
+/** Sending by file descriptor, off the worker's main thread, delivers the same bytes with the same checks. */
 
 import assert from "node:assert/strict";
 import fs from "node:fs";
@@ -21,7 +21,7 @@ const limits = {
   reader: { ...testLimits.reader, sendFileBytesMin: 1, sendFileBytesMax: 5 * testBlockBytes },
 };
 
-/** Counts what goes that way. */
+/** Counts the bytes that are sent that way. */
 async function countingSender(
   context: TestContext,
 ): Promise<{ sender: FileSender; threads: IoThreads; sentBytes: () => number }> {

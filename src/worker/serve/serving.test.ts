@@ -228,7 +228,7 @@ test("blocks that rot on disk between two runs are refetched, counted and named,
   });
 });
 
-/** So that memory says what is held, not what nobody has collected yet. */
+/** Makes memory figures show live data instead of uncollected garbage. */
 function collectGarbage(): void {
   setFlagsFromString("--expose-gc");
   (runInNewContext("gc") as () => void)();

@@ -1,4 +1,4 @@
-/** The checksum behind a block's bytes: what a worker gives to peers, and what it takes from those that are wrong about it. */
+/** The checksum after a block's bytes: how a worker sends it, and how it treats peers whose checksum is wrong. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

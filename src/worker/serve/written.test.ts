@@ -28,7 +28,7 @@ async function put(cluster: TestCluster, worker: Worker, bytes: Uint8Array, file
   return JSON.parse(text) as Written;
 }
 
-/** What the writer does when it has heard of the worker. */
+/** Completes the write, as the writer does after the worker's response. */
 function complete(cluster: TestCluster, written: Written, version: FileVersionId = id): FileDescriptor {
   const [inodeId, contentVersion] = version.split("-").map(Number);
   const file: FileDescriptor = {
@@ -62,7 +62,7 @@ test("a file written through a worker stays cached there, and is never read from
     const written = await put(cluster, writer, bytes);
     assert.ok(isHeld(cluster, writer), "the masters know it before the writer does");
     complete(cluster, written);
-    // At once, and a load of another one: each of them finds what there is.
+    // Read at once, and load on another worker. Each finds the cached copy.
     await Promise.all(others.map(async (worker) => assert.ok((await cluster.getBytes(worker, id)).equals(bytes))));
     const next = "901-1" as FileVersionId;
     const file = complete(cluster, await put(cluster, writer, bytes, next), next);
@@ -142,7 +142,7 @@ test("with two writers of one file, each worker keeps only the content that the 
     const [first, second] = await cluster.addWorkers(2);
     assert.ok(first !== undefined && second !== undefined);
     const [lost, won] = [new Random(3).bytes(sizeBytes), new Random(4).bytes(sizeBytes)];
-    // The same version, e.g. by a writer that began anew elsewhere: one of them is completed.
+    // The same version, e.g. by a writer that restarted elsewhere: one of them is completed.
     await put(cluster, first, lost);
     complete(cluster, await put(cluster, second, won));
     await cluster.until("the right one is held", () => second.cache.get(id)?.isComplete === true);

@@ -50,7 +50,7 @@ async function commit(file: CachedFile, block: BlockIndex): Promise<void> {
   await file.commit(block, buffer, xxh64(buffer));
 }
 
-/** A cache that was filled by an earlier life, with one byte of file 2 turned over since. */
+/** A cache filled by an earlier run, in which one byte of file 2 has been flipped since. */
 async function damagedCache(): Promise<BlockCache> {
   const disk = new MemoryDisk();
   await disk.makeDirectory("/c");

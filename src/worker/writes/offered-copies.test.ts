@@ -18,7 +18,7 @@ const sizeBytes = 40 * testBlockBytes + 5;
 const id = "900-3" as FileVersionId;
 const key = "new.safetensors";
 
-/** A body that goes out as far as the test lets it. */
+/** A body that is sent only as far as the test allows. */
 class Upload {
   readonly answer: Promise<Partial<FileDescriptor>>;
   readonly #bytes: Uint8Array;
@@ -99,7 +99,7 @@ class OldWorker {
   }
 }
 
-/** What the writer does when it has heard of the worker. */
+/** Completes the write, as the writer does after the worker's response. */
 function complete(cluster: TestCluster, written: Partial<FileDescriptor>): FileDescriptor {
   const file = {
     ...written,

@@ -47,7 +47,7 @@ async function* pieces(bytes: Uint8Array): AsyncGenerator<Uint8Array> {
   for (let at = 0; at < bytes.length; at += 100_000) yield bytes.subarray(at, at + 100_000);
 }
 
-/** The masters say that the version is complete, as its writer told them. */
+/** The masters confirm that the version is complete, as its writer reported. */
 function complete(cluster: TestCluster, bytes: Uint8Array, version = id): FileDescriptor {
   const sha256 = digestHex("sha256", bytes);
   const file: FileDescriptor = {
@@ -78,7 +78,7 @@ function keep(cluster: TestCluster, workers: readonly string[], needed: number, 
   cluster.master.keepers = () => ({ workers: workers as WorkerId[], needed, wanted });
 }
 
-/** A server that all take for one more worker. */
+/** A server that all workers treat as one more worker. */
 async function withOther(cluster: TestCluster, name: string, server: Server, use: () => Promise<void>): Promise<void> {
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   try {
@@ -219,7 +219,7 @@ test("a write ends when one of several replicas fails, or its worker hangs", asy
     const bytes = new Random(7).bytes(sizeBytes);
     keep(cluster, ["w2", "gone", "away"], 2);
     assert.match((await put(cluster, writer, bytes)).message ?? "", /3 copies are wanted, and 2 could be made/);
-    // It lives, and says nothing more.
+    // It stays alive, and sends nothing more.
     const hanging = createServer((request, response) => {
       if (request.method === "HEAD") response.writeHead(204).end();
       else request.resume();
