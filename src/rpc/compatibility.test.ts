@@ -26,7 +26,7 @@ type Released =
 
 const services: readonly Service[] = [masterService, workerService];
 
-for (const release of ["4815cb3", "354ec92", "942d1c7"]) {
+for (const release of ["4815cb3", "354ec92", "942d1c7", "0eda3f8"]) {
   test(`messages of ${release} are understood, and it understands ours`, () => {
     const file = new URL(`testdata/messages-${release}.json.gz`, import.meta.url);
     const released = JSON.parse(gunzipSync(readFileSync(file)).toString()) as Record<string, Record<string, Released>>;

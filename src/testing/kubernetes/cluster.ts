@@ -25,6 +25,7 @@ export const gpuNodes: readonly number[] = [2, 3, 4];
 /** The address at which pods reach the control plane, and the servers of a test. */
 const controlAddress = "10.200.0.1";
 const pollMs = 300;
+const pollMsMax = 2000;
 const waitMsDefault = 180_000;
 
 export type StartOptions = {
@@ -58,10 +59,13 @@ export async function eventually<T>(
   timeoutMs = waitMsDefault,
 ): Promise<T> {
   const endMs = performance.now() + timeoutMs;
-  for (let cause: unknown; ; await sleep(pollMs)) {
+  for (let cause: unknown; ; ) {
+    const startMs = performance.now();
     const found = await check().catch((error: unknown) => void (cause = error));
     if (found !== undefined && found !== false) return found;
     if (performance.now() > endMs) throw new Error(`timed out waiting until ${what}`, { cause });
+    // A check often starts a program in a pod, which takes CPU time from the work that it waits for.
+    await sleep(Math.min(Math.max(pollMs, performance.now() - startMs), pollMsMax));
   }
 }
 
