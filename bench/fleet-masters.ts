@@ -126,8 +126,8 @@ export class Fleet {
   }
 
   /**
-   * Resolves when one of `masters` leads and counts all workers, and each of them has its list of all. `before`: what masters had spent
-   * then; nothing if they have just begun.
+   * Resolves when one of `masters` leads and counts all workers, and each worker has its full list. `before`: the
+   * masters' CPU time at the start, absent if they have just been started.
    */
   async there(
     masters: readonly MasterNode[],

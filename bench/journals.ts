@@ -86,7 +86,8 @@ async function measureKind(context: BenchmarkContext, kind: JournalKind, directo
   const rounds = bySize(size, { full: 5, quick: 1, smoke: 1 });
   const cuts = bySize(size, { full: 3, quick: 1, smoke: 0 });
   const awayMs = bySize(size, { full: 3000, quick: 2000, smoke: 1000 });
-  // The smallest size proves that all of this still runs, by one journal; the others' starts take most of its time. A quick run compares creates.
+  // A smoke run only proves that the code still works, with one journal, because starting the others would take most of
+  // its time. A quick run compares creates.
   const isWhole = size === "full" || (size === "smoke" && kind === "zookeeper-directory");
   const isWanted = (metric: string): boolean =>
     only === undefined ? isWhole || metric === "creates_per_s" : only.startsWith(metric);

@@ -134,7 +134,7 @@ async function takeBlock(
   if (hasChecksum && sum !== claimed) throw new Error(`${url}: the block has the sum ${sum}, not ${claimed}`);
 }
 
-/** While readers take a little at a time, for a while, and then all at once. */
+/** Measures peak memory while readers read slowly for a while, and then at full speed. */
 async function peakMemory(data: string, path: string, resident: () => number): Promise<number> {
   const [host = "", port = ""] = data.split(":");
   let peak = resident();

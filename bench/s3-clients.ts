@@ -113,7 +113,7 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       servers.set("versitygw", { endpoint: versitygw.endpoint, keys: versitygw });
       await upload(environments, join(directory, key), { endpoint: versitygw.endpoint, keys: versitygw });
     }
-    // A server runs for days: the engine has compiled what a request needs after some thousands.
+    // Real servers run for days, and the JIT has compiled the request path after some thousand requests.
     const head = signedHead(port, `/${bucket}/${key}`);
     await readRanges(port, 8, rangeRequests(head, size === "smoke" ? 8 : warmUpRequests, warmUpBytes, tensorBytes));
     for (const { metric, what, environment, way } of chosen) {
@@ -125,7 +125,7 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
       const rates = new Map([...servers.keys()].map((name) => [name, [] as number[]]));
       const reader = startReader(python.bin, way, own);
       try {
-        // The first turns load what the client needs, and let the worker's engine compile for its requests.
+        // The first turns load what the client needs, and warm up the worker's JIT.
         for (let turn = 0; turn < warmUpTurns + turns; turn++) {
           if (turn % 10 === 0) note(`${what}: turn ${turn + 1} of ${warmUpTurns + turns}`);
           for (const [name, server] of inTurn(servers, turn)) {
@@ -171,7 +171,7 @@ function startReader(
   return { read, stop: () => running.stop() };
 }
 
-/** Both S3 servers get the object as their users bring it, and know its checksum. */
+/** Uploads the object to an S3 server as its users would, so that the server knows its checksum. */
 async function upload({ tools }: S3Clients, file: string, { endpoint, keys }: Server): Promise<void> {
   if ("missing" in tools) throw new Error(`there is no S3 client: ${tools.missing}`);
   const args = ["cp", file, `s3://${bucket}/${key}`];

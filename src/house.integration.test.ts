@@ -191,7 +191,7 @@ test("every gate can be named, an unknown one cannot", () => {
   const unknown = run("--only", "nonsense");
   assert.equal(unknown.status, 2);
   assert.match(unknown.stderr, /unknown gate nonsense/);
-  // Nothing that ran is not everything that held.
+  // A run without any test does not count as a pass.
   const nothing = run("--only", "unit", "src/no-such-directory");
   assert.equal(nothing.status, 1);
   assert.match(nothing.stdout, /none yet/);

@@ -40,7 +40,7 @@ const javaOptions = [
 
 export type AlluxioJournal = "raft" | "zookeeper";
 
-/** Undefined where it cannot be had; `note` then says why. */
+/** Undefined if Alluxio is unavailable; `note` then says why. */
 export async function startAlluxio(
   directory: string,
   note: (text: string) => void,
@@ -285,7 +285,7 @@ async function startOwnZooKeeper(home: string): Promise<{ readonly port: number;
   return { port: port as number, process: java("zookeeper of alluxio", ["-Xmx512m"], main, [join(data, "zoo.cfg")]) };
 }
 
-/** Fetches the jars and compiles the driver unless that was done before. Why it cannot be done, if so. */
+/** Fetches the jars and compiles the driver, once. Returns the reason if that is impossible. */
 async function prepareLibrary(note: (text: string) => void): Promise<string | undefined> {
   if (await exists(join(library, "classes", "Driver.class"))) return undefined;
   const jars = join(library, "jars");
@@ -298,7 +298,7 @@ async function prepareLibrary(note: (text: string) => void): Promise<string | un
       ...[`-DoutputDirectory=${incoming}`, "-DincludeScope=runtime"],
     ]);
     if (failure !== undefined) return failure;
-    // Two bindings of the logging interface arrive; Alluxio is configured by way of the other one.
+    // Maven delivers two bindings of the logging interface, and Alluxio is configured through the other one.
     for (const name of await readdir(incoming)) {
       if (/^slf4j-(reload4j|log4j12)-/.test(name)) await rm(join(incoming, name));
     }

@@ -64,7 +64,7 @@ async function measure(directory: string, count: number): Promise<number> {
   };
   await apply([encodeCommand({ kind: "open-session", timeMs, timeoutMs: 60_000, client: "bench" })]);
   for (let i = 0; i < directoryCount; i++) await apply([encode("mkdir", `/d${i}`)]);
-  // All are encoded beforehand, into one buffer: so they are no objects that the collector would have to carry along.
+  // Encode all commands beforehand into one buffer, so that the garbage collector has no objects to trace.
   const creates = Buffer.alloc(count * 96);
   const ends = new Int32Array(count + 1);
   for (let i = 0; i < count; i++) {

@@ -25,7 +25,7 @@ const filesEach = 500;
 const reportMs = 100;
 /** Maximum workers that register concurrently while the fleet starts. */
 const startingMax = 50;
-/** Versions of lists in one term (`master/workers/worker-registry.ts`). */
+/** Number of worker list versions per term (`master/workers/worker-registry.ts`). */
 const listsPerTerm = 2 ** 22;
 
 const [firstText, countText, totalText, masters = "", filesPath = ""] = process.argv.slice(2);

@@ -1,6 +1,7 @@
 /**
- * Four ranks save their shards as safetensors does, into one directory and into four. Like an object store, the S3 server
- * takes little on each connection, so the ranks gain only by uploading at the same time. Usage: `fuse-shards.ts PART_JSON`
+ * Four ranks save their shards as safetensors does, into one directory and into four. Like an object store, the S3
+ * server has a low throughput per connection, so the ranks gain only by uploading at the same time. Usage:
+ * `fuse-shards.ts PART_JSON`
  */
 
 import { once } from "node:events";

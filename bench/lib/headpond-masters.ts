@@ -19,7 +19,7 @@ import { StaleReadProbe, type StaleReads } from "./stale-reads.ts";
 const directories = isSmoke ? 100 : 1000;
 /** Each master fills two segments with zeros before it begins. */
 const smokeSegmentBytes = 16 * MiB;
-/** A follower that far behind is not waited for any longer before the next blow. */
+/** Maximum wait for a lagging follower before the next fault. */
 const levelTimeoutMs = 60_000;
 /** How long a successor runs before its predecessor returns, and how long the predecessor is then watched. */
 const usefulMs = 500;
@@ -103,7 +103,7 @@ export class HeadpondMasters {
     return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
   }
 
-  /** Linearizable, of all masters in turn: the standbys ask the leader how far they have to be. */
+  /** Linearizable reads from all masters in rotation. Standbys ask the leader for a read index. */
   readsOfAll(outstanding: number, seconds: number): Promise<LoadResult> {
     const task = (): Promise<unknown> => this.client.stat(this.#somePath(), { from: "any" });
     return measureLoad({ outstanding, seconds, task, servers: this.#processes() });
@@ -227,7 +227,7 @@ export class HeadpondMasters {
     return result;
   }
 
-  /** The usual load, one blow, and the time until a write that began after it was acknowledged. */
+  /** Applies the usual load and one fault, and measures the time until a write that began after it is acknowledged. */
   struck(strike: () => unknown, prepare: () => Promise<void>): Promise<FailoverResult> {
     return measureFailover({ write: () => this.create(), ...usualFailoverLoad }, strike, prepare);
   }

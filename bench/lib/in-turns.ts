@@ -21,7 +21,7 @@ function ratioOfTurns(own: readonly number[], peer: readonly number[]): Pick<Res
   const logs = own.map((value, i) => Math.log(value / (peer[i] as number)));
   const count = logs.length;
   const mean = logs.reduce((sum, log) => sum + log, 0) / count;
-  // A turn can be too short for the clock of the processor's time.
+  // A turn can be shorter than the resolution of the CPU-time clock.
   if (!Number.isFinite(mean)) return {};
   const ratio = ratioOf(mean);
   if (count < 3) return { ratio };

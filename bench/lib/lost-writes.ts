@@ -50,7 +50,7 @@ export class LostWriteProbe {
     return probe;
   }
 
-  /** Ends when every write was answered, and every acknowledged one was looked for. */
+  /** Resolves when every write has been answered, and every acknowledged one has been looked up. */
   async stop(): Promise<LostWrites> {
     this.#stopped = true;
     await Promise.all(this.#lanes);

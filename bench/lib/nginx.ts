@@ -12,7 +12,7 @@ export type Nginx = {
   close(): Promise<void>;
 };
 
-/** Undefined where there is no nginx. `more`: of the server's configuration. */
+/** Undefined if nginx is not installed. `more` is added to the server's configuration. */
 export async function startNginx(directory: string, root: string, more = ""): Promise<Nginx | undefined> {
   const port = await freePort();
   const home = join(directory, "nginx");

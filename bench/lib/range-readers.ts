@@ -24,8 +24,8 @@ export function plainHead(first: number, last: number): string {
 }
 
 /**
- * `count` requests for ranges from all over the file, made beforehand: to sign one costs the client a tenth of what it needs to read 8 MiB, and it is the
- * servers that are compared.
+ * Prepares `count` requests for ranges across the file. Signing one costs the client a tenth of reading 8 MiB, and only
+ * the servers are to be compared.
  */
 export function rangeRequests(head: MakeHead, count: number, bytes: number, fileBytes: number): RangeRequest[] {
   return Array.from({ length: count }, (_, i) => {

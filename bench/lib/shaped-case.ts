@@ -25,12 +25,12 @@ export type ShapedCase = {
   /** The origin's throughput limit per connection. */
   readonly connection?: ConnectionPace;
   readonly fileBytes: number;
-  /** The last node's link, if it is another one. */
+  /** The rate of the last node's link, if it differs from the others. */
   readonly slowBytesPerSecond?: number;
   /** The number of regions. The origin is in the first. */
   readonly regions?: number;
   readonly regionLinkBytesPerSecond?: number;
-  /** The origin is in none of them, and costs as much as a region does: they take blocks from each other. */
+  /** The origin is outside all regions and costs as much as a region, so regions fetch blocks from each other. */
   readonly together?: boolean;
   /** How long the last region is partitioned, once the origin has sent half of the bytes. */
   readonly cutSeconds?: number;

@@ -52,7 +52,7 @@ export async function runChain(given: ShapedCase, directory: string): Promise<Sh
     const wrong: string[] = [];
     for (const name of names) if ((await digestOf(join(directory, name))) !== file.sha256) wrong.push(name);
     return {
-      // Each gets the last byte as soon as the one behind it.
+      // All relays get the last byte at about the same time.
       seconds: names.map(() => seconds),
       originBytes: (await origin.count()).payloadBytes - sentBefore,
       ...links,

@@ -26,7 +26,7 @@ async function read(isHashed: boolean): Promise<number> {
   return seconds;
 }
 
-// To hash 64 streams would be most of the machine's work: two of them stand for all.
+// Hashing 64 streams would dominate the machine's work, so only two are verified.
 const seconds = await Promise.all(
   Array.from({ length: count }, (_, index) => read(index % Math.max(1, count >> 1) === 0)),
 );

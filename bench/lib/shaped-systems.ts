@@ -132,7 +132,7 @@ async function publishOne(
   return { seconds, noticedSeconds, originBytes, ...links, cpuSeconds: [], wrong };
 }
 
-/** Readers on each worker's own host, all at once: what a fleet does that starts a model without a load. */
+/** Concurrent readers on each worker's own host, as in a fleet that starts a model without a load. */
 async function readAtOnce(cluster: ShapedCluster, given: ShapedCase, readers: number): Promise<ShapedResult> {
   const [descriptor, warm] = await cluster.descriptors();
   const [file, warmFile] = await cluster.files();

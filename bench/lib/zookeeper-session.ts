@@ -55,7 +55,7 @@ export class ZooKeeperSession {
     return this.#ended;
   }
 
-  /** Durable on a majority when it resolves; a node that is there already will do. */
+  /** Durable on a majority when it resolves. An existing node counts as success. */
   create(path: string, data: Buffer): Promise<void> {
     const acl = [int(1), int(31), text("world"), text("anyone")];
     return this.#ask(operations.create, [text(path), bytes(data), ...acl, int(0)]);
@@ -97,7 +97,7 @@ export class ZooKeeperSession {
     this.#gathered.push(int(frame.length), frame);
   }
 
-  /** `errorOf`: the error that a frame carries, 0 if none; undefined if it answers nothing. */
+  /** `errorOf` returns a frame's error code, 0 for success, or undefined if the frame is not a response. */
   #receive(chunk: Buffer, errorOf: (frame: Buffer) => number | undefined): void {
     let rest = this.#held.length === 0 ? chunk : Buffer.concat([this.#held, chunk]);
     while (rest.length >= 4) {

@@ -2,7 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AdaptiveConcurrency } from "./adaptive-concurrency.ts";
 
-/** Things that take `eachMs` however many there are, while the line lets through `mostPerMs`. Returns the most at once, and the last. */
+/**
+ * Simulates items that each take `eachMs`, on a link that passes `mostPerMs`. Returns the highest and the last
+ * concurrency.
+ */
 function run(
   climb: AdaptiveConcurrency,
   total: number,
@@ -47,7 +50,7 @@ test("changed bounds apply immediately", () => {
 test("a slow start does not count against the initial concurrency", () => {
   const climb = new AdaptiveConcurrency(8, 1000);
   let tried = 0;
-  // Eight fill the line, but the first ones take two seconds; sixteen bring a fifth less.
+  // Eight saturate the link, but the first ones take two seconds. Sixteen deliver a fifth less.
   for (let ms = 0, got = 0; got < 80; ms += 50) {
     climb.sample(got, 1000, ms);
     if (climb.atOnce > 8) tried++;

@@ -8,7 +8,7 @@ import { type ConnectOptions, connect, type HeadpondClient } from "./connect.ts"
 
 type World = { readonly cluster: MemoryCluster; readonly client: HeadpondClient };
 
-/** For tests that leave it as it was: two workers. */
+/** A shared cluster of two workers, for tests that leave it unchanged. */
 let cluster: MemoryCluster;
 let client: HeadpondClient;
 
@@ -100,7 +100,7 @@ test("a whole read of a file with a digest survives cuts before its last block",
   const file = await client.open("/models/vouched");
   for (const { wire } of cluster.workers) wire.cut = { afterBytes: 8 * MiB, times: 100 };
   assert.deepEqual(await collect(file.stream()), bytes);
-  // Without the end of the file nothing is held back, and a part is repaired as ever.
+  // A read that stops before the end of the file withholds nothing, and resumes as usual.
   for (const { wire } of cluster.workers) wire.cut = { afterBytes: MiB, times: 1 };
   const part = await collect(file.stream({ position: 1, length: 9 * MiB }));
   assert.deepEqual(part, bytes.subarray(1, 9 * MiB + 1));

@@ -13,7 +13,7 @@ before(async () => {
 });
 after(() => cluster.close());
 
-/** The first worker's own, as its gateways have it. */
+/** The first worker's in-process client, as its gateways have it. */
 function ownReader(): LocalReader {
   return cluster.workers[0]?.worker.reader ?? assert.fail("there is no worker");
 }

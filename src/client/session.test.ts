@@ -54,7 +54,7 @@ async function settled(): Promise<void> {
   for (let turn = 0; turn < 20; turn++) await Promise.resolve();
 }
 
-/** Masters of which the test decides every answer. */
+/** Masters whose every response the test controls. */
 class ScriptedMasters implements MasterCalls {
   readonly lifeMs = 9000;
   readonly sessions = new Set<number>();

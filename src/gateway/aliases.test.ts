@@ -117,7 +117,7 @@ test("an alias stays on the commit of a model that is overwritten in place", asy
   assert.deepEqual(await everywhere("acme/one"), ["second"]);
   await client.aliases.set(`${one}@prod`, one, { commit: target.commit?.slice(0, 8) ?? "" });
   assert.deepEqual(await everywhere("acme/one"), ["first"]);
-  // Nobody has ever read the bytes of this one.
+  // The bytes of this version have never been read.
   cluster.put(`${one}/model.safetensors`, "third weights");
   const third = (await client.revision(one)).commit;
   cluster.put(`${one}/model.safetensors`, "fourth weights");

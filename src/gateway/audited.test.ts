@@ -35,7 +35,7 @@ test("a gateway audits caller, action and outcome without the query, including a
       ["alice", "DELETE", "/a", "not-found", false],
       ["anonymous", "GET", "/a", "unauthenticated", false],
       ["anonymous", "GET", "/a", "denied", false],
-      // Programs look for many a file that is not there, again and again.
+      // Programs repeatedly look up many missing files.
       ["alice", "HEAD", "/a", "not-found", true],
     ],
   );

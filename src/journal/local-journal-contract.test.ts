@@ -64,7 +64,7 @@ async function harnessOn(
       const killed = kill();
       crash();
       await killed;
-      // The dead journal meets EIO and ends; what it does to its promises no longer counts.
+      // The dead journal gets EIO and ends. The outcome of its pending promises no longer counts.
       await opened?.close().catch(() => {});
     },
     dispose,

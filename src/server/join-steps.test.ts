@@ -5,7 +5,7 @@ import type { Membership } from "../client/membership.ts";
 import { RunningClock } from "../testing/memory/running-clock.ts";
 import { waitUntilLevel } from "./join-steps.ts";
 
-/** A cluster in which 20 entries are committed each millisecond; a learner is always so many milliseconds behind. */
+/** A cluster in which 20 entries are committed each millisecond; a learner is always this many milliseconds behind. */
 function busyCluster(clock: RunningClock, behindMs: number): Membership {
   const members = async (): Promise<unknown> => {
     const commitIndex = 1_000_000 + Math.floor(20 * clock.monotonicMs());

@@ -1,6 +1,6 @@
 /**
- * Workers under load for a long time: their memory stays level, and no descriptor is left. A minute and a half; `SOAK_SECONDS=3600` lets it run for
- * an hour.
+ * Workers under load for a long time: their memory stays flat, and no descriptor leaks. A minute and a half;
+ * `SOAK_SECONDS=3600` lets it run for an hour.
  */
 
 import assert from "node:assert/strict";

@@ -12,7 +12,7 @@ import { Session, sessionLimits, type ThreadInfo } from "./session.ts";
 
 const { exitMs, checkMs } = sessionLimits;
 
-/** Returns a function that closes a file whose publish never ends, and gives the reply after so much time, if any. */
+/** Returns a function that closes a file whose publish never ends, and gives the reply after the given time, if any. */
 function closer(thread: Partial<ThreadInfo>): (waitMs: number) => Promise<KernelReply | undefined> {
   const [clock, kernel] = [new ManualClock(), new SimKernel()];
   new Session({

@@ -221,7 +221,7 @@ print(name(lambda: hf_hub_download("acme/falls", "nope.json")))
         const again = (): Promise<RunResult> =>
           run(path.join(bin, "hf"), ["download", "acme/busy", "model.safetensors"], { env });
         const first = await again();
-        // The oldest line knows no waiting, and succeeds when it is run again.
+        // The oldest release line does not wait, and succeeds when it is run again.
         if (version.startsWith("0.")) succeeded(await again());
         else succeeded(first);
         assert.ok(busy.hubRequests.filter((request) => request.startsWith("GET /acme/busy")).length >= 2);

@@ -1,4 +1,4 @@
-/** The client against our server, and against raw servers that lie, stall, leave and babble. */
+/** The client against Headpond's server, and against raw servers that lie, stall, disconnect and send garbage. */
 
 import assert from "node:assert/strict";
 import net from "node:net";

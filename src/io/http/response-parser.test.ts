@@ -27,7 +27,7 @@ function parse(text: string, { method = "GET", random, close = false }: Options 
         head = value;
       },
       onBody: (bytes) => {
-        // A taker that takes only some, at random.
+        // A consumer that takes a random part of the bytes.
         const taken = random === undefined ? bytes.length : random.between(0, bytes.length);
         body += Buffer.from(bytes.subarray(0, taken)).toString("latin1");
         return taken;

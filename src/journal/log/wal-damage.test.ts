@@ -114,7 +114,7 @@ test("an undamaged log has no findings, and returns the appended entries", async
 test("a flip of any byte of any segment is found and named, unless it is in dead space", async () => {
   const { disk, names, count } = await makeWal({ witness: true });
   const sound = await inspectLog(disk);
-  // In dead space: behind the seal, and from the mark at the very end on.
+  // Dead space is everything after the seal, and after the mark at the very end.
   const deadFrom = names.map(
     (_, at) => sound.state.segments[at + 1]?.header.previousEnd ?? sound.state.tail.offset - 32,
   );

@@ -140,7 +140,7 @@ test("a truncation that reaches back behind a later cut is no damage", async () 
     wal,
     range(1, 20).map((index) => entry(index, 1)),
   );
-  // The second segment begins at about 17; it makes 15 void, and the cut behind 18 leaves it as the first.
+  // The second segment starts at about entry 17 and voids entry 15. Compacting up to 18 leaves it as the first.
   await appendAll(wal, [truncate(15, 1), ...range(15, 24).map((index) => entry(index, 2))]);
   await wal.cut(18);
   const { firstIndex } = wal;

@@ -1,4 +1,4 @@
-/** A move from one journal to another by a master that dies at each of its steps, with the power (docs/internals/migration.md). */
+/** A move between journals by a master that loses power at each of its steps (docs/internals/migration.md). */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -137,7 +137,7 @@ async function formatted(): Promise<MemoryDisk> {
   return memory;
 }
 
-/** Commands before, during and behind a move; `acknowledged` takes down those that were answered. */
+/** Proposes commands before, during and after a move. `acknowledged` collects those that were answered. */
 async function work(life: Life, acknowledged: string[]): Promise<void> {
   const propose = async (text: string): Promise<void> => {
     await life.propose(text);

@@ -366,7 +366,7 @@ describe(`checkpoints between masters (SEED=${seed})`, () => {
       const second = await start("m2", network.at("m2"), receiving);
       second.meet([m1, second]);
       const sentBefore = m1.sent.length;
-      // A part that the crash spoilt costs one transfer.
+      // A partial file that the crash has damaged costs one transfer.
       for (let attempt = 1; m1.sent.length === sentBefore; attempt++) {
         assert.ok(attempt <= 2, `step ${step}: ${m1.failed.map(({ reason }) => reason).join(", ")}`);
         m1.peers.sendSnapshot(order(file), file);

@@ -81,7 +81,7 @@ test("verify finds each flipped byte of each object that matters, and names it",
     const random = new Random(seed);
     for (const [name, object] of group.store.objects) {
       if (name === "cluster") continue;
-      // Each byte of the fixed part, and some behind it.
+      // Each byte of the fixed part, and some after it.
       for (let n = 0; n < 20; n++) {
         const at = n < 16 && !name.startsWith("states/") ? n : random.between(0, object.length - 1);
         const original = object[at] ?? 0;

@@ -6,7 +6,7 @@ import { Proposals } from "./proposals.ts";
 
 const everything = Number.POSITIVE_INFINITY;
 
-/** Proposes each text, and keeps the fate of each: `text@index`, or the code of its error. */
+/** Proposes each text, and records each outcome: `text@index`, or the code of its error. */
 function propose(proposals: Proposals<string>, fates: Map<string, string>, ...texts: readonly string[]): void {
   for (const text of texts) {
     proposals.add(Buffer.from(text)).then(
@@ -16,7 +16,7 @@ function propose(proposals: Proposals<string>, fates: Map<string, string>, ...te
   }
 }
 
-/** Appends at most so many of those that wait, and returns them as the log has them. */
+/** Appends up to this many waiting proposals, and returns their log entries. */
 function append(
   proposals: Proposals<string>,
   firstIndex: number,

@@ -15,7 +15,7 @@ import type { SharedStore } from "./shared-store.ts";
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));
 const bytes = new TextEncoder().encode("content");
 
-/** Each opened store is a machine of its own, with caches that are believed for an hour. */
+/** Each opened store is a machine of its own, with caches that are trusted for an hour. */
 async function nfsHarness(lookupCache: LookupCache): Promise<SharedStoreHarness> {
   const clock = new ManualClock();
   const server = new MemoryDisk({ wallMs: () => clock.wallMs() });

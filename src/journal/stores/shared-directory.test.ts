@@ -147,7 +147,7 @@ claim(
     const heal = faulty.inject({ operation: "syncDirectory", path: "log/1", effect: { kind: "error", code: "EIO" } });
     const error = await failure(store.create("log/1/2", bytes));
     assert.deepEqual([error.code, error.outcome], ["unavailable", "unknown"]);
-    // The name can be seen, but a loss of power could take it away: it must not be taken for written.
+    // The name is visible, but a power failure could lose it, so it must not count as written.
     assert.equal((await failure(store.read("log/1/2"))).code, "unavailable");
     heal();
     assert.deepEqual(await store.read("log/1/2"), bytes);
@@ -162,7 +162,7 @@ claim(
 claim("what was read of others is durable before what is created behind it", async ({ disk, faulty, open }) => {
   for (let n = 0; n < 20; n++) {
     const [dying, next] = [await open(), await open()];
-    // The name is there, its maker dies before it has flushed the directory.
+    // The name exists, but its creator dies before it has flushed the directory.
     faulty.inject({ operation: "syncDirectory", path: `log/${n}`, times: 1, effect: { kind: "error", code: "EIO" } });
     await failure(dying.create(`log/${n}/1`, bytes));
     assert.deepEqual(await next.read(`log/${n}/1`), bytes);

@@ -45,7 +45,7 @@ async function opened(disk: MemoryDisk, directory: string, clusterId: ClusterId)
   return { journal, machine };
 }
 
-/** A journal with a checkpoint after 40 entries and 60 more behind it, closed. */
+/** A journal with a checkpoint after 40 entries and 60 more after it, closed. */
 async function recorded(): Promise<{ readonly disk: MemoryDisk; readonly texts: readonly string[] }> {
   const disk = new MemoryDisk();
   await formatJournal({ disk, clock, directory: from, clusterId: oldCluster, segmentBytes });

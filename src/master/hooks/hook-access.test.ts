@@ -1,4 +1,4 @@
-/** Webhooks where callers are known, at masters that do not lead, and what becomes of their secrets. */
+/** Webhooks with access control and at standbys, and the handling of their secrets. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

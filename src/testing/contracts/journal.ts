@@ -12,7 +12,10 @@ import { type Applied, type ListMachine, resultOf } from "./list-machine.ts";
 
 /** One leader over one durable place. Its segments are so small that a few hundred entries fill several. */
 export type JournalHarness = {
-  /** A journal over what is durable now, with an empty machine; started, and leading. `onRole` is set before the start. */
+  /**
+   * Opens and starts a leading journal on the durable data, with an empty state machine. `onRole` is set before the
+   * start.
+   */
   open(onRole?: (role: Role) => void): Promise<{ readonly journal: Journal<string>; readonly machine: ListMachine }>;
   /** Cuts the power: data that was not durable is lost or torn, and pending proposals are never answered. */
   crash(): Promise<void>;

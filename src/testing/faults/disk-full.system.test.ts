@@ -34,7 +34,8 @@ test("a master whose disk is full returns no-space, still serves reads, and acce
   timeout: 120_000,
   skip,
 }, async () => {
-  // Room for three segments of the log, of 64 MiB, and for the state of all that they hold; the ballast takes that of the third, and the state's.
+  // Space for three log segments of 64 MiB and for the state that they produce. The ballast takes the third segment's
+  // and the state's share.
   await withSmallDisk(512, async (disk) => {
     await withCluster(
       0,
@@ -143,7 +144,7 @@ test("a worker reserves no more than its disk has, evicts when others fill it, a
           assert.equal(sha256((await cluster.run("fs", "cat", `/m/${name}`)).bytes), sha256(bytes));
         }
       },
-      // With threads that receive, as on machines with many processors.
+      // With I/O threads, as on machines with many CPUs.
       { worker: () => ({ threads: 2, dirs: [{ path: join(disk, "cache"), capacity: "1GiB" }] }) },
     );
   });

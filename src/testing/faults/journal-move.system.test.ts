@@ -1,6 +1,6 @@
 /**
- * Moves of a running cluster from one journal to another (docs/internals/migration.md), on real processes, with clients at work all the time: nothing that
- * was acknowledged is lost, their history is linearizable, and whoever is killed finds the way.
+ * Moves of a running cluster from one journal to another (docs/internals/migration.md), on real processes, under
+ * continuous client load: no acknowledged change is lost, the history is linearizable, and a killed master recovers.
  */
 
 import assert from "node:assert/strict";
@@ -41,7 +41,7 @@ test("one master goes from the local journal to Raft, back and again while clien
       await clients.untilAcknowledged(performance.now(), 30_000);
       pauses.push(pausesText(moved, clients.longestGapMs(sinceMs)));
     }
-    // The configuration is still that of before the last move: the directory knows better.
+    // The configuration still predates the last move, and the directory takes precedence.
     await role.process.stop("SIGKILL");
     role = await start("local");
     assert.match(role.process.log, /the configuration is older than the last move/);

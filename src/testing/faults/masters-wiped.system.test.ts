@@ -7,7 +7,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { connect } from "../../client/connect.ts";
 import { withMasters } from "../processes/cluster.ts";
 
-/** Longer than any election or founding takes. */
+/** Longer than any election or bootstrap takes. */
 const watchMs = 6000;
 
 test("two of three masters whose disks were wiped elect no leader, and what was acknowledged is still there when a disk is back", {
@@ -34,7 +34,7 @@ test("two of three masters whose disks were wiped elect no leader, and what was 
       return error.retryable && error.outcome === "none";
     });
 
-    // The disk of one of them is found again: with it there is a majority that remembers.
+    // The disk of one of them is restored, which gives a majority that has the data.
     await two.kill();
     await masters.restore(two);
     await masters.start(two);

@@ -116,7 +116,7 @@ test("garbage, oversized frames, half-open and greedy connections harm no other 
 
     await t.test("a frame that is too large, and headers without end, are refused before they are read", async () => {
       const hello = await honestHello();
-      // A frame begins with its length; the greatest there can be follows an honest hello.
+      // A frame starts with its length. Send the largest possible one after a valid hello.
       const greedy = Buffer.concat([hello, Buffer.alloc(4, 0xff), Buffer.alloc(1000)]);
       for (const port of [ports.rpc, ports.data]) await provoke(port, greedy);
       const headers = Buffer.concat([Buffer.from("GET / HTTP/1.1\r\nx: "), Buffer.alloc(200_000, 0x61)]);

@@ -181,7 +181,7 @@ async function main(name: string, directory: string): Promise<void> {
   }
 }
 
-/** Comes when all others have the file: not one byte leaves the origin for it. */
+/** A worker that joins when all others have the file causes no origin traffic. */
 async function lateJoiner(stage: Stage, path: string): Promise<void> {
   const { cluster } = stage;
   const sentBefore = await stage.sent();

@@ -16,7 +16,7 @@ const first = Number(process.env["SEED"] ?? 1000);
 const allowed: Readonly<Record<RegionTrouble, { into: number; origin: number; mean: number; stillMs: number }>> = {
   none: { into: 0.01, origin: 0.01, mean: 0.01, stillMs: 5000 },
   killed: { into: 4, origin: 4, mean: 1, stillMs: 20_000 },
-  // A region that was to pass blocks on is away: others read them from the origin, too.
+  // A region that was to forward blocks is down, so others read them from the origin too.
   cut: { into: 2, origin: 25, mean: 4, stillMs: 20_000 },
   slow: { into: 1, origin: 25, mean: 4, stillMs: 20_000 },
   "other prices": { into: 1, origin: 25, mean: 4, stillMs: 30_000 },

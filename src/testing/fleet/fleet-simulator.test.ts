@@ -68,7 +68,7 @@ test("an object store with low throughput per connection is read over enough con
     roundTripMs: 2,
   };
   const outcome = await new FleetSimulator(store).run();
-  // Nine claims bring in 82 MB/s: 0.2 of the bound. Finding out takes the first third of the time.
+  // Nine claims fetch 82 MB/s, an efficiency of 0.2. Finding the right window takes the first third of the time.
   assert.ok(efficiency(store, outcome) >= 0.5, `${efficiency(store, outcome)}`);
   assert.ok(outcome.originBytes <= 1.01 * store.fileBytes, `${outcome.originBytes / store.fileBytes}`);
 });

@@ -72,7 +72,7 @@ export type FleetCase = {
   readonly otherPrices?: { readonly workers: readonly number[]; readonly untilMs: number; readonly prices: Prices };
   /** Region links that are partitioned. */
   readonly cut?: readonly { readonly region: number; readonly atMs: number; readonly forMs: number }[];
-  /** All bytes that move, each over one link, if the processors of one machine move them all. */
+  /** Total throughput of all links, if one machine's CPUs move all bytes. */
   readonly machineBytesPerSecond?: number;
   /** This worker has the whole file, e.g. because it was written there, and loads nothing. */
   readonly writer?: number;
@@ -113,9 +113,9 @@ export type FleetOutcome = {
   readonly fileDoneMs: readonly number[];
   readonly meanRunBlocks: number;
   readonly originBytes: number;
-  /** Into other regions than the first, and out of them. */
+  /** Bytes into and out of all regions but the first. */
   readonly crossRegionBytes: number;
-  /** Into each region, from the origin and from the others. */
+  /** Bytes into each region, from the origin and from other regions. */
   readonly intoRegionBytes: readonly number[];
   readonly steps: number;
   /** The longest time without progress while some worker was incomplete. */

@@ -83,7 +83,7 @@ function isBefore(a: Entry, b: Entry): boolean {
   return a.atMs < b.atMs || (a.atMs === b.atMs && a.sequence < b.sequence);
 }
 
-/** The clock of one process: its timers fire late while it gets no turn, and never again once it is dead. */
+/** The clock of one process: its timers fire late while it is paused, and never again once it is dead. */
 export class ProcessClock implements Clock {
   readonly #time: FleetTime;
   #isDead = false;

@@ -64,7 +64,7 @@ export type FleetNetwork = {
   ): Promise<T>;
   /** Bytes flow until the fill has all of the block. `source` undefined: the origin. */
   flow(to: FleetWorker, fill: FleetFill, source: WorkerId | undefined, signal: AbortSignal): Promise<void>;
-  /** Whether the system of a worker's host takes a connection for it. */
+  /** Whether the kernel of a worker's host accepts a connection for it. */
   connect(from: FleetWorker, to: WorkerId): Promise<Exclude<ProbeResult, "answers">>;
   /** In the requester's region, or in the others. */
   holders(requester: FleetWorker, file: number, isElsewhere?: boolean): Promise<ReadonlyMap<WorkerId, BlockBitmap>>;

@@ -189,7 +189,7 @@ export class FakeHub {
     return this.requests.filter((request) => fits(request, filter));
   }
 
-  /** All signed URLs that were given out are worthless now. */
+  /** Invalidates all signed URLs that were issued. */
   expireSignedUrls(): void {
     this.#site.expireSignedUrls();
   }

@@ -103,7 +103,7 @@ export class FakeSite {
     return [...this.repositories].find(([key]) => key.toLowerCase() === same)?.[1].name;
   }
 
-  /** The repository, if the caller may know that it exists; else they have been answered. */
+  /** The repository, if the caller may know that it exists. Otherwise the response has been sent. */
   #enter(answer: Answer, kind: RepositoryKind, name: string): FakeRepository | undefined {
     const { authorization } = answer.request.headers;
     if (authorization !== undefined && !this.#isKnown(answer.request)) {

@@ -9,11 +9,11 @@ export type BodyFault =
   | { readonly kind: "cut"; readonly afterBytes: number }
   /** The response stalls after this many body bytes. */
   | { readonly kind: "stall"; readonly afterBytes: number }
-  /** The first byte is another one. */
+  /** The first byte is altered. */
   | { readonly kind: "corrupt" }
   /** The whole file, with 200. */
   | { readonly kind: "ignore-range" }
-  /** A byte later than asked for, and honest about it. */
+  /** Starts one byte later than requested, and declares that. */
   | { readonly kind: "wrong-range" };
 
 export type Sending = {

@@ -10,7 +10,10 @@ export type GeneratorOptions = {
   readonly operations: number;
   readonly clients: number;
   readonly keys: number;
-  /** Probability that a client does not learn what became of an operation: it did not happen, did, or will later. */
+  /**
+   * Probability that a client does not learn an operation's outcome, which may have happened, not happened, or happen
+   * later.
+   */
   readonly unknown: number;
   readonly refused: number;
   /** Whether keys are joined by renames. */

@@ -55,7 +55,7 @@ for (const { name, right, operations } of await scripted()) {
     assert.ok(operations.length > 0);
     const verdict = checkLinearizable(pathModel, operations);
     assert.equal(verdict.kind, right ? "linearizable" : "violation", describe(verdict));
-    // The order in which a history is written down says nothing.
+    // The order in which a history is recorded does not matter.
     assert.equal(checkLinearizable(pathModel, operations.toReversed()).kind, verdict.kind);
   });
 }

@@ -56,7 +56,7 @@ export function checkLinearizable<State, Input, Output>(
 
 type Part<Input, Output> = { readonly keys: string[]; readonly operations: Operation<Input, Output>[] };
 
-/** Keys that an operation joins belong together; what was refused belongs nowhere. */
+/** Keys that one operation touches belong to one partition. Refused operations belong to none. */
 function partition<Input, Output>(
   model: Pick<Model<unknown, Input, Output>, "keysOf">,
   history: readonly Operation<Input, Output>[],

@@ -56,7 +56,7 @@ export class HistorySearch<State, Input, Output> {
   /** By the time of their call. */
   readonly #known: readonly Known<Input, Output>[];
   readonly #unknown: readonly Operation<Input, Output>[];
-  /** For each unknown one the next before it with the same input, or -1. */
+  /** For each unknown operation, the nearest earlier one with the same input, or -1. */
   readonly #twins: readonly number[];
   readonly #unknownOf = new Map<string, number[]>();
   readonly #stepsMax: number;
@@ -225,7 +225,9 @@ export class HistorySearch<State, Input, Output> {
     return result;
   }
 
-  /** When the first of those that are not placed returned: what is placed next was called by then. */
+  /**
+   * The earliest return time among the unplaced operations. The next one to be placed must have been called by then.
+   */
   #endAt(): number {
     return Math.min(...this.#inTime().map((at) => this.#known[at]?.returnedAt ?? 0));
   }

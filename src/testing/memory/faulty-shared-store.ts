@@ -11,7 +11,10 @@ import type { SharedObject, SharedStore } from "../../journal/stores/shared-stor
 export type StoreOperation = "create" | "read" | "list" | "remove" | "upload" | "download";
 
 export type StoreEffect =
-  /** Not done: `unavailable` by default, of outcome "none". `no-space` is a full store, `denied` lost rights. */
+  /**
+   * No effect: `unavailable` by default, with the outcome "none". `no-space` is a full store, and `denied` is lost
+   * permission.
+   */
   | { readonly kind: "fail"; readonly code?: "unavailable" | "no-space" | "denied" }
   /** The call takes effect, but fails with `unavailable` and the outcome "unknown". */
   | { readonly kind: "lost-answer" }
@@ -22,7 +25,7 @@ export type StoreEffect =
   | { readonly kind: "slow"; readonly delayMs: number }
   /** Begins when `until` is fulfilled, or never: the caller's signal ends it. */
   | { readonly kind: "hang"; readonly until: Promise<void> }
-  /** A listing as the first one of this prefix was. */
+  /** Returns the first listing of this prefix again. */
   | { readonly kind: "stale" };
 
 export type StoreFault = {

@@ -104,7 +104,7 @@ export class MemoryPeerNetwork {
     if (this.#running.get(id) === peers) this.#running.delete(id);
   }
 
-  /** Connects those that want to be. */
+  /** Connects the masters that want a link. */
   relink(): void {
     const all = [...this.#running.values()];
     for (const [at, a] of all.entries()) for (const b of all.slice(at + 1)) link(a, b);
@@ -270,7 +270,7 @@ export class MemoryPeers implements Peers {
     });
   }
 
-  /** After all that was sent there before. */
+  /** Runs after all earlier messages to that master. */
   #after(to: MemoryPeers, run: () => void): void {
     const nowMs = this.#network.clock.monotonicMs();
     const dueMs = Math.max(nowMs + this.#network.delayMs(this.id, to.id), this.#arrivalMs.get(to) ?? 0);

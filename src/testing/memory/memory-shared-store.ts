@@ -19,7 +19,7 @@ export type CallFate =
   | "answer-lost"
   /** `create`: an error now; it happens at some time later, if the name is free then. */
   | "lands-later"
-  /** `create`: it happens, and "exists" is said. */
+  /** For `create`: it takes effect, but reports "exists". */
   | "exists-after-success"
   | "no-space";
 

@@ -144,7 +144,7 @@ export class NfsClientDisk implements Disk {
     if (!exists) this.#stats.delete(path);
   }
 
-  /** An own change: the client knows it, and the server has made it durable. */
+  /** A change by this client, which it knows and the server has made durable. */
   async #changed(path: string, exists: boolean): Promise<void> {
     this.#note(path, exists);
     this.#stats.delete(path);
@@ -215,7 +215,7 @@ class NfsFile implements DiskFile {
     await this.#file.close();
   }
 
-  /** In any order, as the server may get them; our callers never write one place twice. */
+  /** Flushes in any order, as the server may receive the writes. Callers never write one range twice. */
   async #flush(): Promise<void> {
     const writes = this.#random.shuffle(this.#pending);
     this.#pending = [];

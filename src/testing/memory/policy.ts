@@ -12,7 +12,7 @@ import type { Path } from "../../base/path.ts";
 
 export class MemoryPolicy {
   isOn = true;
-  /** Questions that masters were asked. */
+  /** Number of requests to the masters. */
   asked = 0;
   /** The error that the masters return instead of an answer. */
   trouble: HeadpondError | undefined;

@@ -28,7 +28,7 @@ export type Flushed = { readonly token: number | undefined; readonly installed: 
 export class RaftDisk implements LogStorage {
   #hardState: HardState = { term: 0, vote: undefined };
   #entries: Entry[] = [];
-  /** The log begins behind it. */
+  /** The log starts after this entry. */
   #base: { readonly index: number; readonly term: number } = { index: 0, term: 0 };
   #checkpoint: Checkpoint;
   #queue: Write[] = [];
@@ -73,7 +73,7 @@ export class RaftDisk implements LogStorage {
     return this.#entries.slice(from, from + count);
   }
 
-  /** Whether entry `term`/`index` is durable here, or behind a checkpoint. */
+  /** Whether entry `term`/`index` is durable here, or covered by a checkpoint. */
   holds(index: number, term: number): boolean {
     return index <= this.#base.index || this.term(index) === term;
   }

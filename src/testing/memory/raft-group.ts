@@ -98,7 +98,7 @@ export class RaftGroup {
     return present(this.#masters.get(id), `${id} runs`);
   }
 
-  /** On a new, empty disk. `joins`: to a cluster that exists, instead of founding one. */
+  /** Formats a new, empty disk. With `joins` the master joins an existing cluster instead of bootstrapping one. */
   async format(
     id: string,
     options: { readonly joins?: boolean; readonly founders?: readonly string[] } = {},
@@ -183,7 +183,7 @@ export class RaftGroup {
     await master?.journal.close();
   }
 
-  /** Whatever there is, as the end of a test that may have failed. */
+  /** Kills all masters, at the end of a test that may have failed. */
   async killAll(): Promise<void> {
     await Promise.all([...this.#masters.keys()].map((id) => this.kill(id)));
   }
@@ -225,7 +225,7 @@ export class RaftGroup {
     }
   }
 
-  /** All that run have applied the same, up to the highest index that any of them knows as committed. */
+  /** Waits until all running masters have applied the same entries, up to the highest commit index that any knows. */
   async settled(timeoutMs = 10_000): Promise<void> {
     await this.until("all masters at the same index", timeoutMs, () => {
       const commit = Math.max(...this.masters.map(({ journal }) => journal.status().commitIndex));

@@ -53,7 +53,7 @@ test("an upload is assembled once, even if the caller's permissions are refreshe
       key: "k",
     };
     const copy = (): Promise<CopySource> => Promise.reject(new Error("it is no copy"));
-    // Each set of rights has uploads of its own.
+    // Each set of permissions has its own uploads.
     await new MultipartUploads(parts).serve(each, "u", "/b/k" as Path, copy);
     return answer;
   };
