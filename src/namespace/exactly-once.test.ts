@@ -25,7 +25,7 @@ function openSession(harness: NamespaceHarness, timeoutMs = 60_000): SessionId {
   return ok(harness.run("open-session", { timeoutMs, client: "test" })).sessionId;
 }
 
-claim("a sequence that comes again gets the first result, success or refusal", (shell, harness) => {
+claim("a repeated sequence number gets the first result, success or refusal", (shell, harness) => {
   const sessionId = openSession(harness);
   const first = shell.create("/f", { origin: { sessionId, sequence: 1, acknowledged: 0 } });
   const refused = shell.create("/f", { origin: { sessionId, sequence: 2, acknowledged: 0 } });
@@ -46,7 +46,7 @@ claim("the same sequence with other arguments is invalid, as is one that was ack
   assert.equal(code(shell.create("/i", { origin: { sessionId, sequence: 3, acknowledged: 3 } })), "invalid");
 });
 
-claim("a request on a session that is no more has an unknown outcome and is never applied", (shell, harness) => {
+claim("a request on an ended session has an unknown outcome and is never applied", (shell, harness) => {
   const sessionId = openSession(harness);
   ok(harness.run("close-session", { sessionId }));
   const result = shell.create("/f", { origin: { sessionId, sequence: 1, acknowledged: 0 } });

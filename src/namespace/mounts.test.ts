@@ -49,7 +49,7 @@ function mounted(shell: Shell, harness: NamespaceHarness) {
   };
 }
 
-claim("a mount needs an empty directory, hides its secrets and goes without a trace", (shell, harness) => {
+claim("a mount needs an empty directory, hides its secrets and is removed without a trace", (shell, harness) => {
   const { namespace } = harness;
   ok(shell.create("/full/f", { recursive: true }));
   ok(shell.mkdir("/empty"));
@@ -73,7 +73,7 @@ claim("a mount needs an empty directory, hides its secrets and goes without a tr
   assert.equal(namespace.find(at("/new/deep")), undefined, "the mount made its directory");
 });
 
-claim("listings become inodes, and a second listing changes only what changed", (shell, harness) => {
+claim("listings become inodes, and a second listing changes only the changed ones", (shell, harness) => {
   const { namespace } = harness;
   const m = mounted(shell, harness);
   assert.deepEqual(ok(m.sync([file("a", "1"), file("b", "1"), directory("d")])), {
@@ -109,7 +109,7 @@ claim("listings become inodes, and a second listing changes only what changed", 
   assert.equal(ok(m.sync([file("..", "1"), file("", "1"), file("x/y", "1"), file("n".repeat(256), "1")])).dropped, 4);
 });
 
-claim("a slow listing never undoes what changed while it ran", (shell, harness) => {
+claim("a slow listing never undoes changes made while it ran", (shell, harness) => {
   const { namespace } = harness;
   const m = mounted(shell, harness);
   ok(m.sync([file("old", "1"), file("removed", "1"), file("renamed", "1")]));
@@ -126,7 +126,7 @@ claim("a slow listing never undoes what changed while it ran", (shell, harness) 
   assert.deepEqual(shell.names("/m"), ["created", "old", "target"]);
 });
 
-claim("written content is seen by nobody before complete, and replaces the old one at once", (shell, harness) => {
+claim("written content is invisible before complete, and replaces the old one atomically", (shell, harness) => {
   const { namespace } = harness;
   const m = mounted(shell, harness);
   const first = ok(shell.create("/m/d/f", { recursive: true, exclusive: true }));
@@ -151,7 +151,7 @@ claim("written content is seen by nobody before complete, and replaces the old o
   assert.equal(ok(shell.create("/m/d/f", { exclusive: false })).created, false);
 });
 
-claim("content that is given up leaves the old one, and its number is never used again", (shell, harness) => {
+claim("an abandoned write leaves the old content, and its version is never used again", (shell, harness) => {
   const { namespace } = harness;
   const m = mounted(shell, harness);
   const first = m.write("/m/f");
@@ -235,7 +235,7 @@ claim("read-only mounts refuse changes, and nothing moves across mounts", (shell
   }
 });
 
-claim("unmounting takes the synced tree away, waits for changes under way, or gives them up", (shell, harness) => {
+claim("unmounting removes the synced tree, and waits for pending changes or abandons them", (shell, harness) => {
   const { namespace } = harness;
   ok(shell.mkdir("/m"));
   const m = mounted(shell, harness);
@@ -285,21 +285,24 @@ claim("mounts and open intents survive a crash", async (shell, harness) => {
   assert.deepEqual(shell.names("/m"), ["h"]);
 });
 
-claim("a mount without a store is not taken away with files, and may be given other options", (shell, harness) => {
-  const { namespace } = harness;
-  const mount = (copies: string, uri = "workers://") => shell.mount("/runs", { uri, options: { copies } });
-  const { mountId } = ok(mount("2"));
-  const { inodeId, contentVersion } = ok(shell.create("/runs/a", { forWriting: true }));
-  ok(harness.run("complete", { inodeId, contentVersion, sizeBytes: 3, etag: "w", modifiedMs: 9 }));
-  assert.equal(code(harness.run("unmount", { path: at("/runs"), force: false })), "not-empty");
-  assert.equal(code(mount("2")), "already-exists");
-  assert.equal(code(mount("3", "s3://bucket")), "already-exists");
-  assert.equal(ok(mount("3")).mountId, mountId);
-  assert.deepEqual(namespace.mounts()[0]?.options, { copies: "3" });
-  assert.equal(namespace.stat(at("/runs/a")).etag, "w");
-  ok(harness.run("unmount", { path: at("/runs"), force: true }));
-  assert.equal(namespace.find(at("/runs/a")), undefined);
-});
+claim(
+  "a mount without a store cannot be removed while it has files, and its options can be changed",
+  (shell, harness) => {
+    const { namespace } = harness;
+    const mount = (copies: string, uri = "workers://") => shell.mount("/runs", { uri, options: { copies } });
+    const { mountId } = ok(mount("2"));
+    const { inodeId, contentVersion } = ok(shell.create("/runs/a", { forWriting: true }));
+    ok(harness.run("complete", { inodeId, contentVersion, sizeBytes: 3, etag: "w", modifiedMs: 9 }));
+    assert.equal(code(harness.run("unmount", { path: at("/runs"), force: false })), "not-empty");
+    assert.equal(code(mount("2")), "already-exists");
+    assert.equal(code(mount("3", "s3://bucket")), "already-exists");
+    assert.equal(ok(mount("3")).mountId, mountId);
+    assert.deepEqual(namespace.mounts()[0]?.options, { copies: "3" });
+    assert.equal(namespace.stat(at("/runs/a")).etag, "w");
+    ok(harness.run("unmount", { path: at("/runs"), force: true }));
+    assert.equal(namespace.find(at("/runs/a")), undefined);
+  },
+);
 
 claim("a link appears only when its object exists, and a retry gets the final result", (shell, harness) => {
   const { finish } = mounted(shell, harness);

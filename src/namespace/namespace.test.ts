@@ -122,7 +122,7 @@ claim("two thousand nested directories can be made, read, moved and removed", (s
   assert.deepEqual([harness.namespace.counters.files, harness.namespace.counters.directories], [0, 1]);
 });
 
-claim("every change raises the version, a directory's also when a child comes or goes", (shell, harness) => {
+claim("every change raises the version, a directory's also when a child is added or removed", (shell, harness) => {
   const version = (path: string): number => harness.namespace.stat(at(path)).version;
   ok(shell.mkdir("/d"));
   const seen = [version("/d")];
@@ -176,7 +176,7 @@ claim("attributes hold 4 KiB a value and 64 KiB an inode, and names like __proto
   assert.equal(Object.entries(namespace.stat(at("/f")).attributes).find(([key]) => key === "__proto__")?.[1], "x");
 });
 
-claim("remove refuses what it should and takes a tree at once", (shell, harness) => {
+claim("remove refuses invalid targets, and removes a tree at once", (shell, harness) => {
   ok(shell.create("/d/e/f", { recursive: true }));
   assert.equal(code(shell.remove("/")), "invalid");
   assert.equal(code(shell.remove("/none")), "not-found");
@@ -274,7 +274,7 @@ claim("walk sees everything once, parents first", (shell, { namespace }) => {
   }
 });
 
-claim("a pinned directory pins what is and what comes below it", (shell, harness) => {
+claim("a pinned directory pins its current and future descendants", (shell, harness) => {
   const pinned = (path: string): boolean => harness.namespace.stat(at(path)).pinned;
   ok(shell.create("/m/a/f", { recursive: true }));
   ok(harness.run("pin", { path: at("/m"), pinned: true }));
@@ -288,7 +288,7 @@ claim("a pinned directory pins what is and what comes below it", (shell, harness
   assert.equal(pinned("/m"), false);
 });
 
-claim("replicas are handed down, and the nearest target counts", (shell, harness) => {
+claim("replica targets are inherited, and the nearest one applies", (shell, harness) => {
   const replicas = (path: string): unknown => harness.namespace.stat(at(path)).replicas;
   ok(shell.create("/m/a/f", { recursive: true }));
   ok(harness.run("replicas", { path: at("/m"), min: 1, max: 3 }));
@@ -321,7 +321,7 @@ claim("replica targets are known by where they were set, also after a restart", 
   assert.deepEqual(await roots(), ["/"]);
 });
 
-claim("a TTL acts only when its time has come, in slices, on what is still there", (shell, harness) => {
+claim("a TTL acts only when it is due, in slices, on inodes that still exist", (shell, harness) => {
   for (let i = 0; i < 10; i++) ok(shell.create(`/t/f${i}`, { recursive: true }));
   for (let i = 0; i < 10; i++)
     ok(harness.run("ttl", { path: at(`/t/f${i}`), ttlMs: 1000, action: i < 5 ? "free" : "delete" }));

@@ -162,7 +162,7 @@ for (const version of hfVersions) {
       assert.deepEqual(digestsBelow(target), digests(dataset));
     });
 
-    claim("a repository, a revision and a file that do not exist are told apart", async (home) => {
+    claim("a missing repository, revision and file get distinct errors", async (home) => {
       const script = `
 from huggingface_hub import hf_hub_download, snapshot_download
 from huggingface_hub import errors
@@ -187,27 +187,30 @@ print(name(lambda: hf_hub_download("acme/falls", "nope.json")))
       ]);
     });
 
-    claim("a download that was cut because its bytes are wrong begins anew, and ends with right ones", async (home) => {
-      const key = "acme/falls/model.safetensors";
-      await commitOf("models", "acme/falls");
-      await world.client.free("/models/acme/falls");
-      const store = world.cluster.store("/models");
-      store.inject({ operation: "read", key, position: 0, times: 1, fault: { kind: "flip", atByte: 9 } });
-      // The first bytes have arrived before the whole can be compared.
-      const last = { kind: "wait", until: beginOfDownload(home) } as const;
-      store.inject({ operation: "read", key, position: lastBlock, times: 1, fault: last });
-      const first = await download(home, "acme/falls", "model.safetensors");
-      if (version.startsWith("0.")) {
-        // This release line fails at a cut, and resumes when it is run again.
-        assert.notEqual(first.exitCode, 0);
-        succeeded(await download(home, "acme/falls", "model.safetensors"));
-      } else succeeded(first);
-      const gets = world.hubRequests.filter((request) => request.startsWith("GET /acme/falls/resolve/"));
-      assert.equal(gets.length, 2, gets.join("\n"));
-      assert.match(gets[1] as string, / bytes=[0-9]+-$/);
-      const target = snapshot(home, "models--acme--falls", await commitOf("models", "acme/falls"));
-      assert.equal(digestsBelow(target)["model.safetensors"], digests(model)["model.safetensors"]);
-    });
+    claim(
+      "a download that was cut because its bytes are wrong restarts, and ends with the right ones",
+      async (home) => {
+        const key = "acme/falls/model.safetensors";
+        await commitOf("models", "acme/falls");
+        await world.client.free("/models/acme/falls");
+        const store = world.cluster.store("/models");
+        store.inject({ operation: "read", key, position: 0, times: 1, fault: { kind: "flip", atByte: 9 } });
+        // The first bytes have arrived before the whole can be compared.
+        const last = { kind: "wait", until: beginOfDownload(home) } as const;
+        store.inject({ operation: "read", key, position: lastBlock, times: 1, fault: last });
+        const first = await download(home, "acme/falls", "model.safetensors");
+        if (version.startsWith("0.")) {
+          // This release line fails at a cut, and resumes when it is run again.
+          assert.notEqual(first.exitCode, 0);
+          succeeded(await download(home, "acme/falls", "model.safetensors"));
+        } else succeeded(first);
+        const gets = world.hubRequests.filter((request) => request.startsWith("GET /acme/falls/resolve/"));
+        assert.equal(gets.length, 2, gets.join("\n"));
+        assert.match(gets[1] as string, / bytes=[0-9]+-$/);
+        const target = snapshot(home, "models--acme--falls", await commitOf("models", "acme/falls"));
+        assert.equal(digestsBelow(target)["model.safetensors"], digests(model)["model.safetensors"]);
+      },
+    );
 
     claim("a busy mirror is waited for", async (home) => {
       const busy = await startMemoryGateways({ hubLimits: { firstBytesMs: 1500 } });
@@ -230,7 +233,7 @@ print(name(lambda: hf_hub_download("acme/falls", "nope.json")))
       }
     });
 
-    claim("the API's calls answer what a program wants to know", async (home) => {
+    claim("the API's calls return the expected metadata", async (home) => {
       const script = `
 import json
 from huggingface_hub import HfApi, HfFileSystem, hf_hub_url, get_hf_file_metadata

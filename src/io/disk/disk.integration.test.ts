@@ -68,7 +68,7 @@ for (const [name, make] of Object.entries(subjects)) {
       await file.close();
     });
 
-    holds("what is written is read back, at any position, by either form of call", async (disk, root) => {
+    holds("written bytes are read back, at any position, by either form of call", async (disk, root) => {
       const file = await disk.open(`${root}/f`, "create");
       await file.write(text("hello"), 0);
       file.writeSync(text("world"), 10);
@@ -118,17 +118,20 @@ for (const [name, make] of Object.entries(subjects)) {
       await file.close();
     });
 
-    holds("stat tells files from directories, and an inode is the file's, not the name's", async (disk, root) => {
-      await writeAll(disk, `${root}/f`, "abc");
-      await disk.link(`${root}/f`, `${root}/g`);
-      const stat = await disk.stat(`${root}/f`);
-      assert.equal(stat.kind, "file");
-      assert.equal(stat.sizeBytes, 3);
-      assert.equal(stat.inode, (await disk.stat(`${root}/g`)).inode);
-      assert.equal((await disk.stat(root)).kind, "directory");
-      await assert.rejects(disk.stat(`${root}/absent`), { code: "ENOENT" });
-      assert.equal(await disk.realPath(`${root}/f`), `${await disk.realPath(root)}/f`);
-    });
+    holds(
+      "stat distinguishes files from directories, and an inode belongs to the file, not to its name",
+      async (disk, root) => {
+        await writeAll(disk, `${root}/f`, "abc");
+        await disk.link(`${root}/f`, `${root}/g`);
+        const stat = await disk.stat(`${root}/f`);
+        assert.equal(stat.kind, "file");
+        assert.equal(stat.sizeBytes, 3);
+        assert.equal(stat.inode, (await disk.stat(`${root}/g`)).inode);
+        assert.equal((await disk.stat(root)).kind, "directory");
+        await assert.rejects(disk.stat(`${root}/absent`), { code: "ENOENT" });
+        assert.equal(await disk.realPath(`${root}/f`), `${await disk.realPath(root)}/f`);
+      },
+    );
 
     holds("directories are made with parents, listed by name, removed when empty", async (disk, root) => {
       await disk.makeDirectory(`${root}/a/b`);

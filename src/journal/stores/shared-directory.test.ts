@@ -122,7 +122,7 @@ claim("a write or flush that fails before the name is given has the outcome none
 });
 
 claim(
-  "a create that was done, but said that the name exists, is told as it was said and reads back",
+  "a create that succeeded but reported an existing name returns that report, and reads back",
   async ({ faulty, open }) => {
     const store = await open();
     faulty.inject({ operation: "link", path: "log/1/1", times: 1, effect: { kind: "error-after", code: "EEXIST" } });
@@ -159,22 +159,25 @@ claim(
   },
 );
 
-claim("what was read of others is durable before what is created behind it", async ({ disk, faulty, open }) => {
-  for (let n = 0; n < 20; n++) {
-    const [dying, next] = [await open(), await open()];
-    // The name exists, but its creator dies before it has flushed the directory.
-    faulty.inject({ operation: "syncDirectory", path: `log/${n}`, times: 1, effect: { kind: "error", code: "EIO" } });
-    await failure(dying.create(`log/${n}/1`, bytes));
-    assert.deepEqual(await next.read(`log/${n}/1`), bytes);
-    assert.equal(await next.create(`epochs/${n}`, bytes), "created");
-    disk.crash({ random: new Random(seed + n) });
-    const after = await open();
-    assert.deepEqual(await after.read(`epochs/${n}`), bytes);
-    assert.deepEqual(await after.read(`log/${n}/1`), bytes, `seed ${seed + n}`);
-  }
-});
+claim(
+  "objects read from other masters are durable before any object that is created after them",
+  async ({ disk, faulty, open }) => {
+    for (let n = 0; n < 20; n++) {
+      const [dying, next] = [await open(), await open()];
+      // The name exists, but its creator dies before it has flushed the directory.
+      faulty.inject({ operation: "syncDirectory", path: `log/${n}`, times: 1, effect: { kind: "error", code: "EIO" } });
+      await failure(dying.create(`log/${n}/1`, bytes));
+      assert.deepEqual(await next.read(`log/${n}/1`), bytes);
+      assert.equal(await next.create(`epochs/${n}`, bytes), "created");
+      disk.crash({ random: new Random(seed + n) });
+      const after = await open();
+      assert.deepEqual(await after.read(`epochs/${n}`), bytes);
+      assert.deepEqual(await after.read(`log/${n}/1`), bytes, `seed ${seed + n}`);
+    }
+  },
+);
 
-claim("a name that exists is durable before anybody is told", async ({ disk, faulty, open }) => {
+claim("an existing name is durable before it is reported", async ({ disk, faulty, open }) => {
   for (let n = 0; n < 20; n++) {
     const [dying, next] = [await open(), await open()];
     await dying.create(`log/${n}/0`, bytes);
@@ -186,7 +189,7 @@ claim("a name that exists is durable before anybody is told", async ({ disk, fau
   }
 });
 
-claim("creates under way at once share the flushes of their directory", async ({ disk, clock }) => {
+claim("concurrent creates share the flushes of their directory", async ({ disk, clock }) => {
   let flushes = 0;
   let release = (): void => {};
   let until = Promise.resolve();
@@ -230,7 +233,7 @@ claim(
 );
 
 claim(
-  "a create that hangs before its name is given is never done, one that hangs later may be",
+  "a create that hangs before its link never takes effect, and one that hangs later may",
   async ({ faulty, clock, open }) => {
     const store = await open({ callTimeoutMs: 1000 });
     for (const [operation, directory, outcome] of [
@@ -256,7 +259,7 @@ claim(
   },
 );
 
-claim("an absence is not believed when the directory is another one by now", async ({ disk, open }) => {
+claim("an absence is not trusted if the directory has been replaced", async ({ disk, open }) => {
   const store = await open();
   await store.create("epochs/1", bytes);
   await disk.rename("/mnt/store", "/mnt/unmounted");
@@ -270,7 +273,7 @@ claim("an absence is not believed when the directory is another one by now", asy
 });
 
 claim(
-  "the file that is opened ahead outlives a day without writes, and goes with the store",
+  "the pre-opened file survives a day without writes, and is removed with the store",
   async ({ disk, clock, open }) => {
     const [store, other] = [await open(), await open()];
     await store.create("epochs/1", bytes);
@@ -282,25 +285,22 @@ claim(
   },
 );
 
-claim(
-  "what processes that died have left is collected a day later, and nothing younger",
-  async ({ disk, clock, open }) => {
-    const store = await open();
-    await disk.open("/mnt/store/.headpond/old-1", "create");
-    await clock.advance(20 * 3600_000);
-    await disk.open("/mnt/store/.headpond/young-1", "create");
-    await clock.advance(5 * 3600_000);
-    for (let n = 0; n < 100; n++) await Promise.resolve();
-    const left = (await disk.list("/mnt/store/.headpond")).filter((name) => /old|young/.test(name));
-    assert.deepEqual(left, ["young-1"]);
-    // Its own marker has been kept fresh for other collectors.
-    const other = await open();
-    for (let n = 0; n < 100; n++) await Promise.resolve();
-    assert.equal(await store.read("epochs/1"), undefined);
-    await Promise.all([store.close(), other.close()]);
-    assert.deepEqual(await disk.list("/mnt/store/.headpond"), ["young-1"]);
-  },
-);
+claim("leftovers of dead processes are collected after a day, and nothing younger", async ({ disk, clock, open }) => {
+  const store = await open();
+  await disk.open("/mnt/store/.headpond/old-1", "create");
+  await clock.advance(20 * 3600_000);
+  await disk.open("/mnt/store/.headpond/young-1", "create");
+  await clock.advance(5 * 3600_000);
+  for (let n = 0; n < 100; n++) await Promise.resolve();
+  const left = (await disk.list("/mnt/store/.headpond")).filter((name) => /old|young/.test(name));
+  assert.deepEqual(left, ["young-1"]);
+  // Its own marker has been kept fresh for other collectors.
+  const other = await open();
+  for (let n = 0; n < 100; n++) await Promise.resolve();
+  assert.equal(await store.read("epochs/1"), undefined);
+  await Promise.all([store.close(), other.close()]);
+  assert.deepEqual(await disk.list("/mnt/store/.headpond"), ["young-1"]);
+});
 
 claim("a directory that does not exist, or is a file, is refused", async ({ disk }) => {
   const opening = (root: string): Promise<unknown> =>
@@ -322,7 +322,7 @@ claim("a file system whose links are not exclusive is refused", async ({ disk })
 });
 
 claim(
-  "a long directory is read once for all pages of a listing, and anew for the next one",
+  "a long directory is read once for all pages of a listing, and again for the next one",
   async ({ disk, clock }) => {
     const read: string[] = [];
     const counting = overriding(disk, "list", (at) => {

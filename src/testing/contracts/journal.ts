@@ -61,7 +61,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "what is acknowledged is in the state, and a read barrier after it sees it",
+    claim: "an acknowledged command is in the state, and a later read barrier sees it",
     async run(harness) {
       const { journal, machine } = await harness.open();
       for (const n of range(20)) {
@@ -76,7 +76,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "a clean restart keeps every entry with its index and term, and appends behind them",
+    claim: "a clean restart keeps every entry with its index and term, and appends after them",
     async run(harness) {
       let before: readonly Applied[] = [];
       let term = 0;
@@ -202,7 +202,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "proposals go on while a checkpoint is made",
+    claim: "proposals continue while a checkpoint is made",
     async run(harness) {
       const { journal, machine } = await harness.open();
       await Promise.all(range(100).map((n) => journal.propose(encode(`before ${n}`))));
@@ -215,7 +215,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "close finishes what was proposed and refuses what comes after, without a trace",
+    claim: "close finishes pending proposals, and refuses later ones without a trace",
     async run(harness) {
       const { journal, machine } = await harness.open();
       const proposed = range(40).map((n) => journal.propose(encode(`early ${n}`)));
@@ -255,7 +255,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "the role is leader between start and close, each change is told, and the status fits",
+    claim: "the role is leader between start and close, each change is reported, and the status matches",
     async run(harness) {
       const roles: Role[] = [];
       const { journal, machine } = await harness.open((role) => roles.push(role));

@@ -112,7 +112,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "many creates of different names under way at once all succeed",
+    claim: "many concurrent creates of different names all succeed",
     async run(harness, random) {
       const [a, b] = (await openMany(harness, 2)) as [SharedStore, SharedStore];
       const objects = range(100).map((n) => ({ name: `log/1/${n}`, bytes: random.bytes(random.between(0, 5000)) }));
@@ -124,7 +124,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "a listing shows the objects directly below its prefix in order, behind a name, and no more than asked for",
+    claim: "a listing shows the objects directly below its prefix, in order, after a name, and within the limit",
     async run(harness) {
       const store = await harness.open();
       same(await store.list("log/1", "", 10), [], "a listing of what does not exist");
@@ -180,7 +180,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "removing the last object of a directory does not disturb who creates there at the same time",
+    claim: "removing the last object of a directory does not disturb a concurrent create there",
     async run(harness) {
       const [a, b] = (await openMany(harness, 2)) as [SharedStore, SharedStore];
       for (const round of range(30)) {
@@ -214,7 +214,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "what is not a name, or too large, is refused and nothing is written",
+    claim: "an invalid name or an oversized object is refused, and nothing is written",
     async run(harness) {
       const store = await harness.open();
       for (const name of ["", "/a", "a/", "a//b", "..", "a/../b", "a/.b", "A", "a b", "ü", "a\0", "x".repeat(201)]) {
@@ -248,7 +248,7 @@ const claims: readonly Claim[] = [
     },
   },
   {
-    claim: "what was created survives a loss of power, and what was not yet answered is whole or absent",
+    claim: "created objects survive a power failure, and an unanswered create is complete or absent",
     needsCrash: true,
     async run(harness, random, hint) {
       assert(harness.crash !== undefined, "the harness can crash its storage");

@@ -132,7 +132,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     }
   });
 
-  holds("a range behind the end is refused", async ({ store, seed: put }) => {
+  holds("a range past the end is refused", async ({ store, seed: put }) => {
     await put("short.bin", bytesOf("0123456789"));
     const { etag } = await fileAt(store, "short.bin");
     await rejectsWith("invalid", readBytes(store, "short.bin", { position: 10, length: 1, etag }));
@@ -158,7 +158,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     assert.equal(String(await readBytes(store, "model.bin", { ...range, etag: second.etag })), "secon");
   });
 
-  holds("chunks come one after the other, each when the one before was taken", async ({ store, seed: put }) => {
+  holds("chunks are delivered in order, each after the previous one was consumed", async ({ store, seed: put }) => {
     const bytes = new Random(seed).bytes(3_000_000);
     await put("big.bin", bytes);
     const { etag } = await fileAt(store, "big.bin");
@@ -178,24 +178,27 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     assert.equal(Buffer.compare(Buffer.concat(parts), Buffer.from(bytes)), 0);
   });
 
-  holds("a reader that fails ends the read with its own error, and the store goes on", async ({ store, seed: put }) => {
-    await put("big.bin", new Uint8Array(2_000_000));
-    const { etag } = await fileAt(store, "big.bin");
-    const failure = new Error("the disk of the reader is full");
-    const range = { position: 0, length: 2_000_000, etag };
-    const sync = store.read("big.bin", {
-      ...range,
-      onChunk: () => {
-        throw failure;
-      },
-    });
-    await assert.rejects(sync, (error) => error === failure);
-    await assert.rejects(
-      store.read("big.bin", { ...range, onChunk: () => Promise.reject(failure) }),
-      (error) => error === failure,
-    );
-    assert.equal((await readBytes(store, "big.bin", range)).length, 2_000_000);
-  });
+  holds(
+    "a reader that fails ends the read with its own error, and the store stays usable",
+    async ({ store, seed: put }) => {
+      await put("big.bin", new Uint8Array(2_000_000));
+      const { etag } = await fileAt(store, "big.bin");
+      const failure = new Error("the disk of the reader is full");
+      const range = { position: 0, length: 2_000_000, etag };
+      const sync = store.read("big.bin", {
+        ...range,
+        onChunk: () => {
+          throw failure;
+        },
+      });
+      await assert.rejects(sync, (error) => error === failure);
+      await assert.rejects(
+        store.read("big.bin", { ...range, onChunk: () => Promise.reject(failure) }),
+        (error) => error === failure,
+      );
+      assert.equal((await readBytes(store, "big.bin", range)).length, 2_000_000);
+    },
+  );
 
   holds("an aborted call ends with cancelled, before or in the middle", async ({ store, seed: put }) => {
     await put("big.bin", new Uint8Array(4_000_000));
@@ -218,7 +221,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     assert.ok(taken > 0 && taken < 4_000_000, `${taken} bytes were handed out`);
   });
 
-  holds("names that break programs are names like all others", async ({ store, seed: put }) => {
+  holds("names with special characters work like all others", async ({ store, seed: put }) => {
     const names = oddNames.filter((name) => !harness.impossibleNames?.includes(name));
     for (const name of names) await put(`odd/${name}`, bytesOf(name));
     const listed = (await listAll(store, "odd", 3)).map(entryOrderKey);
@@ -257,7 +260,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     return;
   }
 
-  holds("what is written is read back, at every size", async ({ store }) => {
+  holds("written bytes are read back, at every size", async ({ store }) => {
     const random = new Random(seed);
     for (const size of [0, 1, 70_000, ...(harness.writeSizes ?? [])]) {
       const bytes = random.bytes(size);
@@ -333,7 +336,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     assert.equal(await store.head("a/b"), undefined);
   });
 
-  holds("removing what is gone is no error", async ({ store }) => {
+  holds("removing a missing object is no error", async ({ store }) => {
     await store.remove("gone");
     await store.remove("gone/deeper");
     await store.removeDirectory("gone");
@@ -367,7 +370,7 @@ export function holdsUnderStoreContract(harness: StoreHarness): void {
     assert.deepEqual([await store.head("file"), await store.head("moved")], [undefined, undefined]);
   });
 
-  holds("a directory is renamed with all that is in it", async ({ store }) => {
+  holds("a directory is renamed with all its contents", async ({ store }) => {
     for (const key of ["old/1", "old/sub/2", "old/sub/deep/3"]) await store.write(key, { body: bodyOf(key) });
     await store.makeDirectory("old/empty");
     await store.rename("old", "new/place");

@@ -277,7 +277,7 @@ export const countCorruptions: readonly Corruption<CountOperation>[] = [
       }),
   },
   {
-    name: "the brain is split: two sides count on by themselves",
+    name: "a split brain: two sides count independently",
     apply: (history, random) =>
       some(history, random, (one) => {
         const { counter } = one.input;

@@ -85,7 +85,7 @@ export const mutations: readonly Mutation[] = [
     ],
   },
   {
-    name: "the lease counts from the answer, not from the question",
+    name: "the lease counts from the response, not from the request",
     edits: [
       edit("raft", "onHeartbeatOk(message)", "onHeartbeatOk({ ...message, sentAtMs: this.#nowMs })"),
       edit("raft", "onAppendOk(message)", "onAppendOk({ ...message, sentAtMs: this.#nowMs })"),
@@ -105,7 +105,7 @@ export const mutations: readonly Mutation[] = [
     profile: deafMember,
   },
   {
-    name: "the lease goes on after leadership was offered to another",
+    name: "the lease continues after leadership was offered to another",
     edits: [edit("leadership", "    this.#leaseEnded = true;\n", "")],
   },
   {

@@ -43,7 +43,7 @@ export const sharedMutations: readonly SharedMutation[] = [
     profile: readers,
   },
   {
-    name: "believes what it read without looking at the checkpoints again",
+    name: "trusts what it read without checking the checkpoints again",
     edits: [
       edit("journal/shared/reader", 'if (records.mayBeGone(from)) return "gone";', ""),
       edit("journal/shared/reader", "await records.refresh(signal);", ""),
@@ -51,7 +51,7 @@ export const sharedMutations: readonly SharedMutation[] = [
     profile: collected,
   },
   {
-    name: "believes its seal without looking at the checkpoints again",
+    name: "trusts its seal without checking the checkpoints again",
     edits: [
       edit(
         "journal/shared/follower",
@@ -109,7 +109,7 @@ export const sharedMutations: readonly SharedMutation[] = [
     profile: deposed,
   },
   {
-    name: "what may have happened is answered as refused",
+    name: "a command that may have happened is reported as refused",
     edits: [
       edit(
         "journal/state/refusals",

@@ -173,21 +173,24 @@ claim("temporary files are invisible, and gone after a failed write", async ({ s
   assert.deepEqual(fs.readdirSync(root), [".headpond-left-behind.tmp"]);
 });
 
-claim("a page follows the last name of the page before, whatever came and went meanwhile", async ({ store, root }) => {
-  for (let i = 10; i < 30; i++) fs.writeFileSync(path.join(root, `f${i}`), "x");
-  const first = await store.list("", { limit: 5 });
-  for (let i = 10; i < 20; i++) fs.rmSync(path.join(root, `f${i}`));
-  const second = await store.list("", { limit: 10, continuation: first.next ?? "" });
-  assert.deepEqual(
-    second.entries.map(entryOrderKey),
-    ["f20", "f21", "f22", "f23", "f24"],
-    "gone names leave a short page",
-  );
-  await store.close();
-  const again = await store.list("", { limit: 5, continuation: "f24" });
-  assert.deepEqual(again.entries.map(entryOrderKey), ["f25", "f26", "f27", "f28", "f29"]);
-  assert.equal(again.next, undefined);
-});
+claim(
+  "a page follows the last name of the page before, whatever was added or removed meanwhile",
+  async ({ store, root }) => {
+    for (let i = 10; i < 30; i++) fs.writeFileSync(path.join(root, `f${i}`), "x");
+    const first = await store.list("", { limit: 5 });
+    for (let i = 10; i < 20; i++) fs.rmSync(path.join(root, `f${i}`));
+    const second = await store.list("", { limit: 10, continuation: first.next ?? "" });
+    assert.deepEqual(
+      second.entries.map(entryOrderKey),
+      ["f20", "f21", "f22", "f23", "f24"],
+      "gone names leave a short page",
+    );
+    await store.close();
+    const again = await store.list("", { limit: 5, continuation: "f24" });
+    assert.deepEqual(again.entries.map(entryOrderKey), ["f25", "f26", "f27", "f28", "f29"]);
+    assert.equal(again.next, undefined);
+  },
+);
 
 claim("20,000 names come in pages, each once", async ({ store, root }) => {
   for (let i = 0; i < 20_000; i++) fs.writeFileSync(path.join(root, `n${i}`), "");
