@@ -48,6 +48,8 @@ const environment = {
   ...projectEnvironment(),
   // Test files share compiled code. Each run starts empty, because planted bugs leave entries that are never used again.
   NODE_COMPILE_CACHE: join(builtDirectory, "compiled"),
+  // Python packages are installed uncompiled. Images often set this variable, and each start then compiles its imports.
+  PYTHONDONTWRITEBYTECODE: undefined,
   // For what the files of one run share, such as the installed package.
   HEADPOND_TEST_DIRECTORY: builtDirectory,
 };
