@@ -8,13 +8,17 @@ import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { originBudgetLimits } from "../../master/origin/rate-limit.ts";
 import { claimLimits } from "../../worker/claims/table.ts";
 import { sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
 import { freePorts } from "../processes/role-process.ts";
 import { ShapedOrigin } from "../processes/shaped-origin.ts";
+import { polling } from "../until.ts";
 
+const until = polling({ timeoutMs: 60_000, intervalMs: 100 });
 const blockBytes = 4 * MiB;
+const timerErrorMs = 100;
 /** A machine that runs much else stops processes for longer than an owner is waited for: so many blocks may get another one. */
 const startledBlocksMax = 2;
 
@@ -58,22 +62,25 @@ test("a store with low throughput per connection is read over more connections",
 });
 
 async function keepsToBudget(cluster: TestCluster, client: HeadpondClient, origin: FaultOrigin): Promise<void> {
-  const weights = randomBytes(64 * MiB);
+  const weights = randomBytes(48 * MiB);
   origin.put("org/model.safetensors", weights);
+  origin.put("first.bin", randomBytes(blockBytes));
   const bytesPerSecond = 8 * MiB;
   const requests = 4;
   await client.mount("/models/budgeted", origin.uri, {
     options: { originRate: "8MiB/s", originRequests: String(requests) },
   });
+  // A leader grants next to nothing at first, which would hide a rate that is too high.
+  await (await client.load("/models/budgeted/first.bin", { to: "1" })).done();
+  origin.sentBytes = 0;
+  const plan = await client.planLoad("/models/budgeted/org", { to: "1" });
+  assert.equal(plan.rates.originBytesPerSecond, bytesPerSecond, "the plan knows the rate limit");
   const sinceMs = performance.now();
-  const load = await client.load("/models/budgeted", { to: "1" });
-  assert.equal(load.plan.rates.originBytesPerSecond, bytesPerSecond, "the bound knows the budget");
-  const job = await load.done();
+  const job = await (await client.load("/models/budgeted/org", { to: "1" })).done();
   const seconds = (performance.now() - sinceMs) / 1000;
   assert.equal(job.state, "succeeded", JSON.stringify(job.failed));
-  // Buffers of the network swallow what a request asks for at once; so much may come before its time, and what is saved up.
-  const aheadBytes = requests * blockBytes + 0.5 * bytesPerSecond;
-  const leastSeconds = (weights.length - aheadBytes) / bytesPerSecond;
+  // A slow machine only adds time. Workers save up 0.2 s of their rate, and each read may take one piece on credit.
+  const leastSeconds = weights.length / bytesPerSecond - 0.4;
   assert.ok(seconds >= leastSeconds, `${weights.length} bytes in ${seconds} s, at ${bytesPerSecond} bytes a second`);
   assert.ok(origin.activeMax <= requests, `${origin.activeMax} requests at once, ${requests} may be`);
   leavesOnce(origin, weights);
@@ -85,35 +92,36 @@ async function keepsToBudget(cluster: TestCluster, client: HeadpondClient, origi
   );
 }
 
+/**
+ * Workers learn of a pause when they renew their leases, which fleet/origin-fleet.test.ts times in virtual time. Here
+ * the bound is one that holds on any machine: with too few request slots for fallback quotas, no request starts without a lease,
+ * and every lease that is granted after the complaint carries the pause.
+ */
 async function pauses(cluster: TestCluster, client: HeadpondClient, origin: FaultOrigin): Promise<void> {
   const weights = randomBytes(48 * MiB);
   origin.put("org/model.safetensors", weights);
   origin.bytesPerSecond = 4 * MiB;
-  origin.retryAfterSeconds = 10;
-  /** When everybody must have heard of it: every worker with reads under way asks at least so often. */
-  const heardMs = 7000;
-  let complainedMs: number | undefined;
-  let served = 0;
-  const tooSoonMs: number[] = [];
-  origin.decide = () => {
-    const nowMs = performance.now();
-    if (complainedMs === undefined && served++ === 6) {
-      complainedMs = nowMs;
-      return "throttles";
-    }
-    const sinceMs = nowMs - (complainedMs ?? nowMs);
-    if (sinceMs > heardMs && sinceMs < origin.retryAfterSeconds * 1000 - 100) tooSoonMs.push(sinceMs);
-    return undefined;
-  };
-  await client.mount("/models/complaining", origin.uri);
+  origin.retryAfterSeconds = 6;
+  const requestsAtMs: number[] = [];
+  const complaint = 4;
+  origin.decide = () => (requestsAtMs.push(performance.now()) === complaint ? "throttles" : undefined);
+  await client.mount("/models/complaining", origin.uri, { options: { originRequests: "4" } });
   const load = await client.load("/models/complaining", { to: "1" });
+  const episodes = async (): Promise<string | undefined> => {
+    const metrics = await (await fetch(`${cluster.master.ready.endpoints["http"]}/metrics`)).text();
+    return /^headpond_master_origin_throttles_total\{mount="\/models\/complaining"\} (\d+)/m.exec(metrics)?.[1];
+  };
+  await until("the master knows of the complaint", async () => (await episodes()) === "1");
+  const leasesEndMs = performance.now() + originBudgetLimits.renewMinMs * originBudgetLimits.renewalsPerLease;
+  const pauseEndMs = (requestsAtMs[complaint - 1] ?? assert.fail()) + origin.retryAfterSeconds * 1000;
+  await until("the reads go on", () => requestsAtMs.some((atMs) => atMs > pauseEndMs));
+  origin.bytesPerSecond = Number.POSITIVE_INFINITY;
   const job = await load.done();
   assert.equal(job.state, "succeeded", JSON.stringify(job.failed));
-  assert.ok(complainedMs !== undefined, "the store complained");
-  assert.deepEqual(tooSoonMs, [], "nobody asks during the pause");
+  const tooSoon = requestsAtMs.filter((atMs) => atMs > leasesEndMs && atMs < pauseEndMs - timerErrorMs);
+  assert.deepEqual(tooSoon, [], "no worker sends a request during the pause");
   leavesOnce(origin, weights);
-  const metrics = await (await fetch(`${cluster.master.ready.endpoints["http"]}/metrics`)).text();
-  assert.match(metrics, /headpond_master_origin_throttles_total\{mount="\/models\/complaining"\} 1/);
+  assert.equal(await episodes(), "1");
 }
 
 function leavesOnce(origin: FaultOrigin, weights: Uint8Array): void {

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { originBudgetLimits } from "../../master/origin/rate-limit.ts";
 import { chunkBytes, OriginFleet } from "./origin-fleet.ts";
 
 const seed = Number(process.env["SEED"] ?? 41);
@@ -147,6 +148,27 @@ test("workers that reach no leader continue on their fallback quotas", async () 
   await fleet.run(10_000);
   for (const { id, bytes } of fleet.workers) assert.ok(bytes > 0, `${id} reads nothing without a leader`);
   assert.ok(fleet.bytes <= 10 * rate * 0.1 + burstBytes(4), `${fleet.bytes} bytes in 10 s without a leader`);
+  await fleet.close();
+});
+
+test("a pause that a store demands of one worker reaches all of them with their next renewal", async () => {
+  const fleet = new OriginFleet({
+    random: new Random(seed),
+    workers: 5,
+    budget: {},
+    readBytes: MiB,
+    readRate: 10 * MB,
+  });
+  for (const worker of fleet.workers) worker.wanted = 2;
+  await fleet.run(1000);
+  const [sinceMs, pauseMs] = [fleet.clock.monotonicMs(), 3000];
+  for (const share of fleet.workers[0]?.shares.all() ?? []) share.throttled(pauseMs);
+  // The complaint may wait for a renewal in flight. A message takes up to 31 ms.
+  await fleet.run(originBudgetLimits.renewMinMs + 5 * 31);
+  fleet.resetCounts();
+  await fleet.run(pauseMs);
+  const afterMs = (fleet.requestsAtMs[0] ?? assert.fail("the reads never went on")) - sinceMs;
+  assert.ok(afterMs >= pauseMs, `a request after ${afterMs} ms`);
   await fleet.close();
 });
 
