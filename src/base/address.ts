@@ -28,6 +28,16 @@ export function isLoopback({ host }: Address): boolean {
   return host === "localhost" || host === "::1" || /^127(\.[0-9]{1,3}){3}$/.test(host);
 }
 
+/** Whether the host stands for all interfaces of a listener. */
+export function isWildcardHost(host: string): boolean {
+  return host === "0.0.0.0" || host === "::";
+}
+
+/** Whether the address names one host and port, so that a client can connect to it. */
+export function isDialable({ host, port }: Address): boolean {
+  return port > 0 && !isWildcardHost(host);
+}
+
 export const masterPortDefault = 7070;
 
 /** Parses a master address typed by a user; the port is optional. Throws `invalid`. */

@@ -108,14 +108,24 @@ export function errorFromDocument(document: unknown): HeadpondError {
   });
 }
 
+/** Whether the error may mean that no master is reachable. */
+export function isOutage(error: unknown): error is HeadpondError {
+  return isHeadpondError(error, "unavailable", "not-leader", "timeout");
+}
+
 /** Converts any thrown value to a `HeadpondError`. */
 export function toHeadpondError(error: unknown): HeadpondError {
   if (error instanceof HeadpondError) return error;
-  const message = error instanceof Error ? error.message : String(error);
+  const message = messageOf(error);
   const name = error instanceof Error ? error.name : "";
   if (name === "AbortError") return new HeadpondError("cancelled", message, { cause: error });
   if (name === "TimeoutError") return new HeadpondError("timeout", message, { cause: error });
   return new HeadpondError("internal", message, { cause: error });
+}
+
+/** The message of any thrown value. */
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
 }
 
 /** The system error code, e.g. `ENOENT`. */

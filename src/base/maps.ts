@@ -18,3 +18,16 @@ export function appendTo<Key, Value>(lists: Map<Key, Value[]>, key: Key, value: 
   if (list === undefined) lists.set(key, [value]);
   else list.push(value);
 }
+
+/** `getOrCreate` for a cache of requests: callers share the result, and a failure is not cached. */
+export function getOrRequest<Key, Value>(
+  cache: MapLike<Key, Promise<Value>> & { delete(key: Key): unknown },
+  key: Key,
+  request: () => Promise<NoInfer<Value>>,
+): Promise<Value> {
+  return getOrCreate(cache, key, () => {
+    const result = request();
+    result.catch(() => cache.delete(key));
+    return result;
+  });
+}

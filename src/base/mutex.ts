@@ -1,5 +1,7 @@
 /** An asynchronous mutex: tasks run one at a time, in the order of submission. A failed task does not block later ones. */
 
+import { getOrCreate } from "./maps.ts";
+
 export class Mutex {
   /** Settles when the last submitted task has; never rejects. */
   #last: Promise<unknown> = Promise.resolve();
@@ -23,5 +25,20 @@ export class Mutex {
   /** Resolves when no task is running or waiting. */
   async drained(): Promise<void> {
     while (this.#count > 0) await this.#last;
+  }
+}
+
+/** A mutex per key, which exists only while it has tasks. */
+export class KeyedMutex<Key> {
+  readonly #mutexes = new Map<Key, Mutex>();
+
+  run<T>(key: Key, task: () => T | Promise<T>): Promise<T> {
+    const mutex = getOrCreate(this.#mutexes, key, () => new Mutex());
+    const release = (): void => {
+      if (mutex.isIdle && this.#mutexes.get(key) === mutex) this.#mutexes.delete(key);
+    };
+    const result = mutex.run(task);
+    result.then(release, release);
+    return result;
   }
 }

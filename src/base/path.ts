@@ -95,7 +95,7 @@ export function joinPath(parent: Path, name: string): Path {
 }
 
 /** Whether `path` is `ancestor` or lies below it. */
-export function isWithin(path: Path, ancestor: Path): boolean {
+export function isWithin(path: string, ancestor: string): boolean {
   return ancestor === "/" || path === ancestor || path.startsWith(`${ancestor}/`);
 }
 

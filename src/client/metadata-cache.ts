@@ -4,7 +4,7 @@
  */
 
 import { BoundedMap } from "../base/bounded-map.ts";
-import { type HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { type HeadpondError, isHeadpondError, isOutage } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
 
 export type MetadataCacheLimits = {
@@ -28,11 +28,6 @@ export type AnswerOptions<T> = {
 };
 
 type Entry = { readonly value: unknown; readonly weight: number; readonly mayRepeat: boolean };
-
-/** Whether the error may mean that no master is reachable. */
-export function isOutage(error: unknown): error is HeadpondError {
-  return isHeadpondError(error, "unavailable", "not-leader", "timeout");
-}
 
 export class MetadataCache {
   readonly #clock: Clock;

@@ -4,9 +4,9 @@
  * version never changes.
  */
 
-import { HeadpondError } from "../base/errors.ts";
+import { HeadpondError, isOutage } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
-import { isOutage, MetadataCache } from "./metadata-cache.ts";
+import { MetadataCache } from "./metadata-cache.ts";
 
 /** `immutable`: only what cannot change. `stale`: every last reply, for a program that has asked for that. */
 export type OutageMode = "immutable" | "stale";

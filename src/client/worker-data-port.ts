@@ -5,7 +5,14 @@
 
 import { parseAddress } from "../base/address.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
-import { cancellation, errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import {
+  cancellation,
+  errorFromDocument,
+  HeadpondError,
+  isHeadpondError,
+  messageOf,
+  toHeadpondError,
+} from "../base/errors.ts";
 import type { FileVersionId } from "../base/ids.ts";
 import type { Clock } from "../io/clock.ts";
 import type { HttpClient } from "../io/http/client.ts";
@@ -269,7 +276,7 @@ async function translated<T>(promise: Promise<T>, signal: AbortSignal | undefine
 function asFailure(error: unknown, signal: AbortSignal | undefined): HeadpondError {
   if (signal?.aborted === true) return cancellation(signal);
   if (error instanceof HeadpondError) return error;
-  const message = error instanceof Error ? error.message : String(error);
+  const message = messageOf(error);
   return new HeadpondError("unavailable", message, { cause: error });
 }
 

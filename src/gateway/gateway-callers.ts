@@ -16,7 +16,7 @@ import {
 } from "../base/auth/access.ts";
 import type { CallerRates } from "../base/auth/caller-rates.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError, isOutage, toHeadpondError } from "../base/errors.ts";
 import type { MountId } from "../base/ids.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { type Path, rootPath } from "../base/path.ts";
@@ -155,7 +155,7 @@ export class GatewayCallers {
       // The masters predate access control. Check the method, because the error code has other causes too.
       if (error.details?.["missingMethod"] === "identify" && !this.#access.isOn) return this.#allowAll(atMs);
       // The masters last reported that access control is off, which applies to all callers.
-      const isUnreachable = !isJwt && isHeadpondError(error, "unavailable", "not-leader", "timeout");
+      const isUnreachable = !isJwt && isOutage(error);
       if (isUnreachable && this.#sharedEntry !== undefined) return this.#allowAll(atMs);
       if (isHeadpondError(error, "unauthenticated")) this.#known.set(key, { error, atMs });
       throw error;

@@ -34,7 +34,9 @@ import type { LeaseService } from "./services/leases.ts";
 import type { MemberService } from "./services/members.ts";
 import type { ModelSummaries } from "./services/model-summaries.ts";
 import type { MountService } from "./services/mounts.ts";
-import type { NamespaceService } from "./services/namespace.ts";
+import type { NamespaceChanges } from "./services/namespace-changes.ts";
+import type { NamespaceReads } from "./services/namespace-reads.ts";
+import { syncNamespace } from "./services/namespace-sync.ts";
 import type { PriceService } from "./services/prices.ts";
 import type { SecretService } from "./services/secrets.ts";
 import type { SessionService } from "./services/sessions.ts";
@@ -50,7 +52,8 @@ import type { MasterLists } from "./workers/master-lists.ts";
 export type Services = {
   readonly access: AccessService;
   readonly leadership: Leadership;
-  readonly namespace: NamespaceService;
+  readonly changes: NamespaceChanges;
+  readonly reads: NamespaceReads;
   readonly writes: StagedWriteService;
   readonly data: DataService;
   readonly mounts: MountService;
@@ -95,7 +98,7 @@ const modelsListedDefault = 1000;
 const watchIntervalMsDefault = 500;
 
 export function masterHandlers(services: Services): Handlers<MasterMethods> {
-  const { leadership, namespace, data, mounts, sessions, jobs, replication, models, events, orders, workers } =
+  const { leadership, changes, reads, data, mounts, sessions, jobs, replication, models, events, orders, workers } =
     services;
   const { status, backups, members, lists, access, secrets, hooks, quotas } = services;
   /** Leader only. Other masters throw `not-leader`, or `overloaded` while they are taking over. */
@@ -133,31 +136,31 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
     keepSession: leader((request) => sessions.keepSession(request)),
     closeSession: leader((request) => sessions.closeSession(request)),
 
-    create: leader((request, context) => namespace.create(request, context)),
-    complete: leader((request) => namespace.complete(request)),
-    abandon: leader((request) => namespace.abandon(request)),
+    create: leader((request, context) => changes.create(request, context)),
+    complete: leader((request) => changes.complete(request)),
+    abandon: leader((request) => changes.abandon(request)),
     beginWrite: leader((request, context) => services.writes.begin(request, context)),
     renewWrite: leader((request) => services.writes.renew(request)),
     commitWrite: leader((request, context) => services.writes.commit(request, context)),
     abortWrite: leader((request) => services.writes.abort(request)),
-    mkdir: leader((request, context) => namespace.mkdir(request, context)),
-    symlink: leader((request, context) => namespace.symlink(request, context)),
-    remove: leader((request, context) => namespace.remove(request, context)),
-    rename: leader((request, context) => namespace.rename(request, context)),
-    setAttributes: leader((request) => namespace.setAttributes(request)),
-    pin: leader((request, context) => quotas.pin(request, context, () => namespace.pin(request))),
-    ttl: leader((request) => namespace.ttl(request)),
-    replicas: leader((request) => namespace.replicas(request)),
+    mkdir: leader((request, context) => changes.mkdir(request, context)),
+    symlink: leader((request, context) => changes.symlink(request, context)),
+    remove: leader((request, context) => changes.remove(request, context)),
+    rename: leader((request, context) => changes.rename(request, context)),
+    setAttributes: leader((request) => changes.setAttributes(request)),
+    pin: leader((request, context) => quotas.pin(request, context, () => changes.pin(request))),
+    ttl: leader((request) => changes.ttl(request)),
+    replicas: leader((request) => changes.replicas(request)),
     mount: leader((request, context) => mounts.mount(request, context)),
     unmount: leader((request) => mounts.unmount(request)),
     checkChain: leader((request, context) => mounts.checkChain(request, context)),
 
     // Under a mount, only the leader serves reads that need a lookup in the under store.
-    stat: (request) => namespace.stat(request),
-    list: (request, context) => namespace.list(request, context),
-    mounts: (request) => namespace.mounts(request),
+    stat: (request) => reads.stat(request),
+    list: (request, context) => reads.list(request, context),
+    mounts: (request) => reads.mounts(request),
     watch: (request, context) => events.watch(parsePath(request.path), request.fromIndex, context.signal),
-    sync: leader((request, context) => namespace.sync(request, context)),
+    sync: leader((request, context) => syncNamespace(leadership, request, context)),
 
     open: (request) => data.open(request),
     readLeaseRecalls: leader((request, context) => services.readLeases.attach(request.replaces, context.signal)),

@@ -72,7 +72,7 @@ export type NamespaceOptions = {
 /** One committed command, as the journal hands it over. An empty payload is a no-op. */
 type Entry = { readonly index: number; readonly term: number; readonly payload: Uint8Array };
 
-export type ListOptions = { readonly afterName?: string; readonly limit: number };
+export type ListOptions = { readonly afterName?: string | undefined; readonly limit: number };
 
 export type Counters = {
   /** Also those of removed trees that are not reclaimed yet. */
@@ -332,7 +332,7 @@ export class Namespace {
    */
   *children(path: Path, { afterName, limit }: ListOptions): Generator<FileStatus[], void> {
     const id = this.#tree.resolve(path)?.id ?? 0;
-    let page = this.list(path, { limit, ...(afterName === undefined ? {} : { afterName }) });
+    let page = this.list(path, { limit, afterName });
     for (;;) {
       yield page;
       const last = page.at(-1);
@@ -378,7 +378,7 @@ export class Namespace {
         continue;
       }
       const last = at.rows[at.rows.length - 1];
-      const options = { limit, ...(last === undefined ? {} : { afterName: baseName(last.path) }) };
+      const options = { limit, afterName: last && baseName(last.path) };
       const rows = at.ended ? undefined : this.#pageOf(at.id, at.path, options);
       if (rows === undefined) {
         open.pop();

@@ -5,7 +5,7 @@
 
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { formatAddress, isLoopback, parseAddressSetting } from "../base/address.ts";
+import { formatAddress, isLoopback, isWildcardHost, parseAddressSetting } from "../base/address.ts";
 import type { TokenIssuer } from "../base/auth/access.ts";
 import { exposureWarning } from "../base/auth/exposure.ts";
 import { checkIssuers, issuerWarnings } from "../base/auth/issuers.ts";
@@ -305,7 +305,7 @@ function withAdvice(error: unknown, config: Config): unknown {
 function advertised(config: Config): { readonly advertisedHost?: string } {
   const { host } = config["master.rpc"];
   const isAlone = config["journal.type"] === "local" && config["master.advertise"] === undefined;
-  if (isAlone && (host === "0.0.0.0" || host === "::")) return {};
+  if (isAlone && isWildcardHost(host)) return {};
   return { advertisedHost: reachedHost(host, config, "master.rpc") };
 }
 

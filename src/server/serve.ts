@@ -1,6 +1,7 @@
 /** The runtime that all roles share (clock, disks, network, logger), and the description of a running role. */
 
 import { readFileSync } from "node:fs";
+import { isWildcardHost } from "../base/address.ts";
 import { CallerRates } from "../base/auth/caller-rates.ts";
 import type { Config } from "../base/config.ts";
 import { defined } from "../base/defined.ts";
@@ -136,13 +137,13 @@ export function reachedHost(listenHost: string, config: Config, setting: string)
 /** Like `reachedHost`, but returns undefined instead of throwing. */
 export function knownHost(listenHost: string, config: Config): string | undefined {
   const configured = config["master.advertise"] ?? config["journal.raft.members"][config["master.id"]]?.host;
-  return configured ?? (listenHost === "0.0.0.0" || listenHost === "::" ? undefined : listenHost);
+  return configured ?? (isWildcardHost(listenHost) ? undefined : listenHost);
 }
 
 /** Returns the host that others should use for a listener, replacing a wildcard. */
 export function advertisedHost(listenHost: string, advertise: string | undefined): string {
   if (advertise !== undefined) return advertise;
-  return listenHost === "0.0.0.0" || listenHost === "::" ? "127.0.0.1" : listenHost;
+  return isWildcardHost(listenHost) ? "127.0.0.1" : listenHost;
 }
 
 /** Creates the audit log and per-caller rate limits of a role whose files are in `directory`. */

@@ -4,7 +4,7 @@
  * most once, so a late request of a former leader cannot overwrite a newer object.
  */
 
-import { HeadpondError } from "../base/errors.ts";
+import { HeadpondError, messageOf } from "../base/errors.ts";
 
 type CallOptions = { readonly signal?: AbortSignal | undefined };
 
@@ -82,6 +82,6 @@ export function replacedSince(key: string): HeadpondError {
 
 /** For a failure during or after the request that publishes an object. */
 export function maybePublished(key: string, cause: unknown): HeadpondError {
-  const reason = cause instanceof Error ? cause.message : String(cause);
+  const reason = messageOf(cause);
   return new HeadpondError("unknown-outcome", `it is not known whether ${key} was written: ${reason}`, { cause });
 }

@@ -3,6 +3,7 @@
 import { isWeightsName } from "../cluster.ts";
 import { isConfiguration, isModelWeights } from "./model-files.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
+import { indexEntries } from "./weight-formats.ts";
 
 export type UploadedFile = { readonly path: string /** Content id. */; readonly id: string };
 
@@ -71,10 +72,8 @@ export function indexesAmong(paths: readonly string[]): string[] {
 /** Describes a file that the parsed `index` names but that is missing. */
 export function missingFromIndex(name: string, index: unknown, paths: ReadonlySet<string>): string | undefined {
   const folder = folderOf(name);
-  const map = (index as { readonly weight_map?: unknown } | null)?.weight_map;
-  if (typeof map !== "object" || map === null) return undefined;
-  const missing = Object.values(map).find((file) => typeof file === "string" && !paths.has(folder + file));
-  if (typeof missing !== "string") return undefined;
+  const [, missing] = indexEntries(index).find(([, file]) => !paths.has(folder + file)) ?? [];
+  if (missing === undefined) return undefined;
   // A download that selects one format still gets the indexes of the others.
   const beside = [...paths].filter((path) => folderOf(path) === folder && isModelWeights(path));
   const ending = missing.slice(missing.lastIndexOf("."));

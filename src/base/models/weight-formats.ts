@@ -228,3 +228,10 @@ function wholeName(path: string): string {
 function folderOf(path: string): string {
   return path.slice(0, path.lastIndexOf("/") + 1);
 }
+
+/** The entries of a parsed index such as `model.safetensors.index.json`; none if it is malformed. */
+export function indexEntries(index: unknown): [tensor: string, file: string][] {
+  const map = (index as { readonly weight_map?: unknown } | null | undefined)?.weight_map;
+  if (typeof map !== "object" || map === null) return [];
+  return Object.entries(map).filter(([, file]) => typeof file === "string");
+}

@@ -5,7 +5,7 @@
 
 import { randomUUID } from "node:crypto";
 import { join } from "node:path";
-import { formatAddress, parseAddressSetting } from "../../base/address.ts";
+import { formatAddress, isDialable, parseAddressSetting } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parseMasterId } from "../../base/ids.ts";
 import type { Disk, DiskLock } from "../../io/disk/disk.ts";
@@ -77,7 +77,7 @@ export function addMigrate({ signal }: Commands, parent: Commands["program"]): v
 export function reachableAddress(given: unknown): string {
   if (given === undefined) throw new HeadpondError("invalid", "--to raft needs --listen HOST:PORT of its journal");
   const address = parseAddressSetting(given);
-  if (address.host === "0.0.0.0" || address.host === "::" || address.port === 0) {
+  if (!isDialable(address)) {
     throw new HeadpondError("invalid", `--listen ${String(given)}: write the address by which other masters reach it`);
   }
   return formatAddress(address);

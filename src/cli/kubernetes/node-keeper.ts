@@ -8,6 +8,7 @@
 import { mkdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import { createMount } from "../../gateway/fuse/create-mount.ts";
 import type { MountStatus, None } from "../../gateway/fuse/messages.ts";
 import type { MountOptions } from "../../gateway/fuse/options.ts";
@@ -50,7 +51,7 @@ export class NodeKeeper {
   readonly #mountsDirectory: string;
   readonly #kept = new Set<KeptMount>();
   /** Directories whose mounts are being made or taken over. */
-  readonly #busy = new Map<string, Promise<void>>();
+  readonly #busy = new SingleFlight<string, void>();
   /** The devices whose failed takeover is already in the log. */
   #failing = new Set<string>();
   #listener: Listener | undefined;
@@ -180,8 +181,6 @@ export class NodeKeeper {
   async #exclusively(directory: string, work: () => Promise<void>): Promise<void> {
     if (this.#busy.has(directory))
       throw new HeadpondError("unavailable", "the volume's previous mount is still ending");
-    const done = work().finally(() => this.#busy.delete(directory));
-    this.#busy.set(directory, done);
-    await done;
+    await this.#busy.run(directory, work);
   }
 }

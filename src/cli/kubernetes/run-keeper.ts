@@ -13,6 +13,7 @@ import { addKeeperMetrics } from "../../kubernetes/csi/metrics.ts";
 import type { Context } from "../core/context.ts";
 import { Keepers } from "../fuse/keepers.ts";
 import { NodeKeeper } from "./node-keeper.ts";
+import { statusHandler } from "./status-handler.ts";
 
 type KeeperFlags = {
   readonly socket: string;
@@ -32,7 +33,7 @@ export async function runKeeper(context: Context, flags: KeeperFlags): Promise<v
   const keepers = new Keepers(linux, realpathSync(given.directory));
   const logger = createLogger({ level: context.flags.verbose === true ? "debug" : "info" });
   const keeper = new NodeKeeper({ linux, clock, logger, keepers, options, workerSocket: resolve(flags.socket) });
-  const http = new HttpServer({ clock, logger, handler: statusHandler(keeper) });
+  const http = new HttpServer({ clock, logger, handler: keeperStatus(keeper) });
   try {
     const endpoints = { http: `http://${formatAddress(await http.listen(address))}` };
     const running = keeper.run(signal);
@@ -52,13 +53,10 @@ function volumeOptions(text: string): MountOptions {
   throw new HeadpondError("invalid", `-o ${text}: volumes take only the options passthrough, prefetch and timeout`);
 }
 
-function statusHandler(keeper: NodeKeeper): HttpHandler {
+function keeperStatus(keeper: NodeKeeper): HttpHandler {
   const metrics = new Metrics();
   addKeeperMetrics(metrics, () => keeper.states);
-  return async ({ path }, response) => {
-    if (path === "/metrics") return response.text(200, await metrics.text(), { "content-type": metrics.contentType });
-    if (path !== "/readyz") throw new HeadpondError("not-found", `${path.slice(0, 200)}: there is nothing here`);
-    if (keeper.isReady) return response.text(200, "ok\n");
-    return response.text(503, "the keeper has not taken over all mounts yet: see its log\n");
-  };
+  return statusHandler(metrics, "/readyz", () =>
+    keeper.isReady ? undefined : "the keeper has not taken over all mounts yet: see its log",
+  );
 }

@@ -29,6 +29,7 @@ import { version } from "../../server/version.ts";
 import type { CacheIdentity } from "../../worker/cache/cache-directory.ts";
 import type { Context } from "../core/context.ts";
 import { loadCommandRoleConfig } from "../core/role-config.ts";
+import { statusHandler } from "./status-handler.ts";
 
 export type CsiOptions = {
   readonly kubeletDirectory: string;
@@ -69,7 +70,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
   const node = connectAs(runtime.partToken);
   const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, ...options });
   const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
-  const http = new HttpServer({ clock, logger, handler: statusHandler(registry, metrics) });
+  const http = new HttpServer({ clock, logger, handler: driverStatus(registry, metrics) });
   const worker = (): Promise<WorkerId> => workerIdIn(disk, config["worker.dirs"][0]?.path ?? "");
   const mirrors = new PodMirrors({ volumes, node, connectAs, worker, clock, logger, metrics: registry });
   const mirrorServer = new HttpServer({ clock, logger, handler: mirrors.handle });
@@ -141,11 +142,8 @@ function openEvents(nodeName: string, { clock, logger }: Runtime): PodEvents {
   }
 }
 
-function statusHandler(registry: Metrics, metrics: CsiMetrics): HttpHandler {
-  return async ({ path }, response) => {
-    if (path === "/metrics") return response.text(200, await registry.text(), { "content-type": registry.contentType });
-    if (path !== "/healthz") throw new HeadpondError("not-found", `${path.slice(0, 200)}: there is nothing here`);
-    if (metrics.isRegistered) return response.text(200, "ok\n");
-    return response.text(503, "the kubelet has not registered the driver: check --kubelet-dir\n");
-  };
+function driverStatus(registry: Metrics, metrics: CsiMetrics): HttpHandler {
+  return statusHandler(registry, "/healthz", () =>
+    metrics.isRegistered ? undefined : "the kubelet has not registered the driver: check --kubelet-dir",
+  );
 }

@@ -4,7 +4,7 @@
  */
 
 import type { Command } from "commander";
-import { parseAddressSetting } from "../../base/address.ts";
+import { isWildcardHost, parseAddressSetting } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { formatDuration, parseDurationMs } from "../../base/units.ts";
 import { readAuthority } from "../../server/certificate-files.ts";
@@ -106,8 +106,7 @@ async function invite(
 
 /** The host at which a new machine finds an invitation. Other machines often cannot resolve the bare host name. */
 export function inviterHost(listenHost: string, masterAdvertise: string | undefined): string | undefined {
-  const isWildcard = listenHost === "0.0.0.0" || listenHost === "::";
-  return isWildcard ? (masterAdvertise ?? namesOfThisMachine()[0]) : listenHost;
+  return isWildcardHost(listenHost) ? (masterAdvertise ?? namesOfThisMachine()[0]) : listenHost;
 }
 
 /** Returns no masters unless they were configured, because the default (localhost) is wrong for the new machine. */

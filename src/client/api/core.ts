@@ -2,6 +2,7 @@
 
 import type { WorkerAddress } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
+import { isOutage } from "../../base/errors.ts";
 import type { Place } from "../../base/place.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -9,7 +10,6 @@ import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { Method, ReplyOf } from "../../rpc/method.ts";
 import type { DataPort } from "../data-port.ts";
 import type { MasterCallOptions, MasterCalls } from "../master-calls.ts";
-import { isOutage } from "../metadata-cache.ts";
 import { type MetadataRead, OutageCache, type OutageMode } from "../outage-cache.ts";
 import { LeasedCache } from "../read-leases.ts";
 import type { ReadOptions } from "../read-options.ts";

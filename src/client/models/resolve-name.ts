@@ -7,6 +7,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { parseModelPath } from "../../base/models/aliases.ts";
+import { hidesRepository, isHubRefusal } from "../../base/models/hub-errors.ts";
 import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { type HubRepository, isRepositoryNamePart, withoutOrganisation } from "../../base/models/hub-uri.ts";
 import { formatModelName, parseModelName, type RepositoryName } from "../../base/models/name.ts";
@@ -296,16 +297,11 @@ async function requireAccess(path: Path, { client, token, call }: Lookup): Promi
   }
 }
 
-function isHubRefusal(error: unknown): error is HeadpondError {
-  return isHeadpondError(error, "unauthenticated", "denied", "not-found") && error.details?.["hubStatus"] !== undefined;
-}
-
-/** Says where the model was looked for. The Hub reports a missing repository to anonymous callers with status 401. */
+/** Says where the model was looked for. */
 function explained(error: unknown, { name }: HubRepository, local: Path | undefined): unknown {
   if (!(error instanceof HeadpondError)) return error;
-  const { hubStatus, hubError, hubMessage = "" } = error.details ?? {};
-  const isHidden = hubError === undefined && hubStatus === 401 && !/credentials/i.test(String(hubMessage));
-  const isMissing = isHidden || hubError === "RepoNotFound";
+  const hubError = error.details?.["hubError"];
+  const isMissing = hidesRepository(error.details) || hubError === "RepoNotFound";
   if (!isMissing && (local === undefined || hubError !== undefined)) return error;
   const reason = isMissing
     ? `the Hub has no repository ${name}: check the name, or set HF_TOKEN if it is private`

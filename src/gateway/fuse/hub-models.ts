@@ -7,6 +7,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
+import { getOrRequest } from "../../base/maps.ts";
 import { directoryOfRepository, repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isRepositoryNamePart } from "../../base/models/hub-uri.ts";
@@ -14,7 +15,6 @@ import { baseName, joinPath, type Path } from "../../base/path.ts";
 import { HubMount, statIfExists } from "../../client/models/hub-mount.ts";
 import { type FoundRevision, ModelResolver } from "../../client/models/resolve.ts";
 import type { Clock } from "../../io/clock.ts";
-import { cached } from "./cached.ts";
 import type { MountAccess } from "./tree.ts";
 
 /** Repositories of the Hub that a tree lists. */
@@ -36,7 +36,7 @@ export class HubModels {
 
   /** As `org/name`: all, or those of one organisation. Includes names that a directory of the Hub root takes. */
   names(organisation = ""): Promise<readonly string[]> {
-    return cached(this.#names, organisation, () => this.#list(organisation, hubModelsMax));
+    return getOrRequest(this.#names, organisation, () => this.#list(organisation, hubModelsMax));
   }
 
   /** `""` stands for any organisation. */
@@ -126,7 +126,7 @@ export class HubModels {
 
   #hub(): Promise<HubMount> {
     const { client } = this.#access;
-    return cached(this.#mount, "", async () => {
+    return getOrRequest(this.#mount, "", async () => {
       return new HubMount(client, { ...hubSettingsDefault, ...(await client.serverInfo()).hub }, {});
     });
   }

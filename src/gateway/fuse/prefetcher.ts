@@ -11,6 +11,7 @@ import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type WorkerId } from "../../base/ids.ts";
+import { KeyedMutex } from "../../base/mutex.ts";
 import { baseName, joinPath, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -65,7 +66,7 @@ export class Prefetcher {
   readonly #dataSets: BoundedMap<Path, true>;
   readonly #running = new Set<Promise<void>>();
   /** Shards of one model are often read at once, and must find the same `Model`. */
-  readonly #searches = new Map<Path, Promise<unknown>>();
+  readonly #searches = new KeyedMutex<Path>();
   #order = 0;
 
   constructor(parts: PrefetcherParts) {
@@ -117,11 +118,7 @@ export class Prefetcher {
     const directory = parentPath(path) ?? rootPath;
     const search = async (): Promise<Model | undefined> =>
       this.#models.get(file.id) ?? (this.#dataSets.has(directory) ? undefined : this.#findModel(path, file));
-    const found = (this.#searches.get(directory) ?? Promise.resolve()).then(search, search);
-    this.#searches.set(directory, found);
-    const model = await found.finally(
-      () => this.#searches.get(directory) === found && this.#searches.delete(directory),
-    );
+    const model = await this.#searches.run(directory, search);
     if (model === undefined) return;
     const turn = model.shards.indexOf(baseName(path));
     for (const [i, id] of model.ids.entries()) if (i > turn && id !== undefined) this.#parts.holds?.expect(id, i);

@@ -3,6 +3,7 @@
 import { isWeightsName } from "../../base/cluster.ts";
 import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
+import { indexEntries } from "../../base/models/weight-formats.ts";
 
 const shardNumber = /\d+(?=-of-\d+)/;
 const naturalOrder = new Intl.Collator("en", { numeric: true });
@@ -18,8 +19,7 @@ export function indexesFor(name: string, names: readonly string[]): string[] {
 /** The files that an index lists; none if it is malformed. */
 export function filesOfIndex(text: string): string[] {
   try {
-    const { weight_map: map } = JSON.parse(text) as { readonly weight_map: Record<string, unknown> };
-    return [...new Set(Object.values(map))].filter((value) => typeof value === "string");
+    return [...new Set(indexEntries(JSON.parse(text)).map(([, file]) => file))];
   } catch {
     return [];
   }

@@ -7,6 +7,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
+import { getOrRequest } from "../../base/maps.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import {
   directoryOfRepository,
@@ -29,7 +30,6 @@ import {
   rootPath,
 } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
-import { cached } from "./cached.ts";
 import { type Commit, CommitTree } from "./commit-tree.ts";
 import { HubModels } from "./hub-models.ts";
 import type { Table } from "./mount-state.ts";
@@ -208,7 +208,7 @@ export class VersionedTree implements Tree {
   #namesModel(path: Path): Promise<boolean> {
     const { root, hubRoot } = this.#parts;
     if (path === rootPath || repositoryName(below(root, path), hubRoot) === undefined) return Promise.resolve(false);
-    return cached(this.#isModel, path, async () => {
+    return getOrRequest(this.#isModel, path, async () => {
       const { markerEntriesMax } = versionedTreeLimits;
       const entries = await this.#listLive(path, undefined, markerEntriesMax, new AbortController().signal);
       return entries.some(({ name, entry }) => entry.kind === "file" && marksModel(name));
@@ -217,7 +217,7 @@ export class VersionedTree implements Tree {
 
   /** The path below `.versions` of the commit that a name or alias has now. */
   #currentCommit(path: Path): Promise<Path> {
-    return cached(this.#current, path, () => this.#keep(path, "main"));
+    return getOrRequest(this.#current, path, () => this.#keep(path, "main"));
   }
 
   async #keep(model: Path, revision: string): Promise<Path> {

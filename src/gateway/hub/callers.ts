@@ -4,7 +4,7 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { isOutage } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
@@ -63,7 +63,7 @@ export class HubCallers {
     try {
       notes = await this.#client.authorize(directory, options);
     } catch (error) {
-      if (open !== undefined && isHeadpondError(error, "unavailable", "not-leader", "timeout")) return open.notes;
+      if (open !== undefined && isOutage(error)) return open.notes;
       this.#verdicts.delete(directory);
       throw asHubAnswers(error, name);
     }

@@ -6,8 +6,8 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { defined } from "../../base/defined.ts";
-import { isHeadpondError } from "../../base/errors.ts";
-import { getOrCreate } from "../../base/maps.ts";
+import { isHeadpondError, isOutage } from "../../base/errors.ts";
+import { getOrCreate, getOrRequest } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { type HubSettings, hubRootsDefault, hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, type HubRepository, isRepositoryNamePart } from "../../base/models/hub-uri.ts";
@@ -99,23 +99,13 @@ export class EngineRepositories {
     const directories = same.flatMap(({ directory }) => directory ?? []);
     if (directories.length === 0) return undefined;
     const key = keyOf(named, named.commit);
-    return getOrCreate(this.#local, key, () =>
-      localCommit(named.commit, directories).catch((error: unknown) => {
-        this.#local.delete(key);
-        throw error;
-      }),
-    );
+    return getOrRequest(this.#local, key, () => localCommit(named.commit, directories));
   }
 
   /** The files of a named version in the cluster: the selected ones, or else all that the selection does not forbid. */
   inCluster(named: NamedRepository, which: "selected" | "allowed", access: EngineAccess): Promise<ClusterCommit> {
     const key = `${which} ${keyOf(named, named.commit)}`;
-    return getOrCreate(this.#inCluster, key, () =>
-      this.#list(named, which, access).catch((error: unknown) => {
-        this.#inCluster.delete(key);
-        throw error;
-      }),
-    );
+    return getOrRequest(this.#inCluster, key, () => this.#list(named, which, access));
   }
 
   async #list(named: NamedRepository, which: "selected" | "allowed", access: EngineAccess): Promise<ClusterCommit> {
@@ -138,11 +128,7 @@ export class EngineRepositories {
   /** For a file that the engine names although it was not selected. Undefined if the cluster cannot list the commit. */
   unselected(named: NamedRepository, access: EngineAccess): Promise<ClusterCommit | undefined> {
     const key = keyOf(named, named.commit);
-    const known = this.#unselected.get(key);
-    if (known !== undefined) return known;
-    const asked = this.inCluster(named, "allowed", access).catch(() => undefined);
-    this.#unselected.set(key, asked);
-    return asked;
+    return getOrCreate(this.#unselected, key, () => this.inCluster(named, "allowed", access).catch(() => undefined));
   }
 
   /** Resolves a version that was not named. Throws the Hub's errors. */
@@ -239,10 +225,6 @@ export class EngineRepositories {
     this.#settings ??= { ...hubSettingsDefault, ...(await client.serverInfo(call)).hub, ...this.#deps.hub };
     return this.#settings;
   }
-}
-
-function isOutage(error: unknown): boolean {
-  return isHeadpondError(error, "unavailable", "not-leader", "timeout");
 }
 
 /** Those that an engine may ask for by name. The format `safetensors` promises that no pickle is loaded. */

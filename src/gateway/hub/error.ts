@@ -1,6 +1,7 @@
 /** Errors in the Hub's format. Over plain HTTP, clients act on `X-Error-Code` rather than on the status. */
 
 import { errorTable, HeadpondError } from "../../base/errors.ts";
+import { hidesRepository } from "../../base/models/hub-errors.ts";
 import type { HttpHeaders, HttpResponse } from "../../io/http/response.ts";
 
 /** `RepoNotFound`, `RevisionNotFound`, `EntryNotFound`; the Hub has more, e.g. `GatedRepo`. */
@@ -56,8 +57,7 @@ export function asHubAnswers(error: unknown, name: string): unknown {
   if (!(error instanceof HeadpondError) || error.retryable) return error;
   const { hubStatus, hubError, hubMessage = error.message } = error.details ?? {};
   if (typeof hubStatus !== "number") return error;
-  const isInvalidToken = hubStatus === 401 && /credentials/i.test(String(hubMessage));
-  if (hubError === undefined && (hubStatus === 404 || (hubStatus === 401 && !isInvalidToken))) {
+  if ((hubError === undefined && hubStatus === 404) || hidesRepository({ ...error.details, hubMessage })) {
     return repositoryNotFound(name);
   }
   return new HubError(hubStatus, String(hubMessage), hubError === undefined ? undefined : String(hubError));

@@ -5,7 +5,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { isHeadpondError, isOutage } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
@@ -143,7 +143,7 @@ export class HubRepositories {
     return this.#client
       .hubRefs(directory, { token, timeoutMs: this.#limits.metadataTimeoutMs })
       .catch((error: unknown) => {
-        if (isUnreachable(error)) return [];
+        if (isOutage(error)) return [];
         throw asHubAnswers(error, repository.name);
       });
   }
@@ -210,7 +210,7 @@ export class HubRepositories {
       const mounts = await this.#client.mounts(options);
       return mounts.some((mount) => mount.id === mountId && mount.root !== undefined);
     } catch (error) {
-      if (isUnreachable(error)) return true;
+      if (isOutage(error)) return true;
       throw error;
     }
   }
@@ -221,7 +221,7 @@ export class HubRepositories {
     try {
       for await (const _ of this.#client.sync(this.directory(repository), { recursive: true, signal }));
     } catch (error) {
-      if (!signal.aborted && !isUnreachable(error) && !isAbsent(error)) throw error;
+      if (!signal.aborted && !isOutage(error) && !isAbsent(error)) throw error;
     }
   }
 
@@ -243,7 +243,7 @@ export class HubRepositories {
       .list({ path: directory, historyMax: 0, ...options })
       .catch((error: unknown) => {
         // Masters that predate aliases return `unsupported`.
-        if (isUnreachable(error) || isHeadpondError(error, "unsupported")) return [];
+        if (isOutage(error) || isHeadpondError(error, "unsupported")) return [];
         throw error;
       });
     const names = aliases.map(({ path }) => splitAlias(path)).filter(({ series }) => series === directory);
@@ -401,8 +401,4 @@ function isAfter(name: string, other: string): boolean {
   const [otherOrg = "", otherRest = ""] = other.split("/");
   const order = Buffer.compare(Buffer.from(org), Buffer.from(otherOrg));
   return order === 0 ? Buffer.compare(Buffer.from(rest), Buffer.from(otherRest)) > 0 : order > 0;
-}
-
-function isUnreachable(error: unknown): boolean {
-  return isHeadpondError(error, "unavailable", "not-leader", "timeout");
 }

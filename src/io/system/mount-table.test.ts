@@ -17,7 +17,7 @@ test("paths in the mount table are read back whatever characters they have", () 
       );
       assert.deepEqual(
         parseMountInfo(lines.join("")),
-        mounts.map((mount) => ({ ...mount, device: "98:0", type: "ext4" })),
+        mounts.map((mount) => ({ ...mount, device: "98:0", type: "ext4", options: ["ro", "rw"] })),
       );
     }),
     { seed: 36 },

@@ -10,6 +10,8 @@ export type KernelMount = {
   readonly root: string;
   readonly type: string;
   readonly source: string;
+  /** Those of the mount, then those of its file system. */
+  readonly options: readonly string[];
 };
 
 /** The mounts of this mount namespace. Of those on one directory, the last is visible. */
@@ -17,13 +19,14 @@ export function kernelMounts(): KernelMount[] {
   return parseMountInfo(readFileSync("/proc/self/mountinfo", "utf8"));
 }
 
+/** Skips a line that is cut off before its separator. */
 export function parseMountInfo(text: string): KernelMount[] {
-  const lines = text.split("\n").filter((line) => line !== "");
+  const lines = text.split("\n").filter((line) => line.includes(" - "));
   return lines.map((line) => {
     const fields = line.split(" ").map(unescaped);
-    const [, , device = "", root = "", directory = ""] = fields;
-    const [type = "", source = ""] = fields.slice(fields.indexOf("-", 6) + 1);
-    return { directory, device, root, type, source };
+    const [, , device = "", root = "", directory = "", mountOptions = ""] = fields;
+    const [type = "", source = "", superOptions = ""] = fields.slice(fields.indexOf("-", 6) + 1);
+    return { directory, device, root, type, source, options: `${mountOptions},${superOptions}`.split(",") };
   });
 }
 

@@ -3,7 +3,7 @@
  * compaction. The spare is also the reserve for a full disk: once it is used, the journal refuses proposals.
  */
 
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, messageOf } from "../../base/errors.ts";
 import { formatBytes, KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { type Disk, type DiskFile, isFullDisk } from "../../io/disk/disk.ts";
@@ -154,7 +154,7 @@ export async function fillSegment(file: DiskFile, segmentBytes: number): Promise
 
 function refusalOf(error: unknown): HeadpondError {
   if (error instanceof HeadpondError) return error;
-  const message = error instanceof Error ? error.message : String(error);
+  const message = messageOf(error);
   return new HeadpondError(isFullDisk(error) ? "no-space" : "unavailable", `cannot make a WAL segment: ${message}`, {
     cause: error,
   });

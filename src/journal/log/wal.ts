@@ -9,7 +9,7 @@
  */
 
 import { assert, present } from "../../base/assert.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, messageOf } from "../../base/errors.ts";
 import type { ClusterId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -517,7 +517,7 @@ export class Wal {
   #fail(error: unknown): HeadpondError {
     if (error instanceof HeadpondError) return error;
     if (this.#failure === undefined) {
-      const message = error instanceof Error ? error.message : String(error);
+      const message = messageOf(error);
       const place = this.#segments.at(-1)?.path ?? this.#options.directory;
       const fatal = `${place}: the log failed and cannot be trusted until a restart: ${message}`;
       this.#failure = new HeadpondError("unavailable", fatal, { cause: error });

@@ -4,6 +4,7 @@
  * use and whether it was closed cleanly. An unclean state from another boot is rebuilt from checkpoint and log.
  */
 
+import { messageOf } from "../../base/errors.ts";
 import { type Disk, isFullDisk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { checkedJson, readCheckedJson, writeCheckedJson } from "../directory.ts";
@@ -33,7 +34,7 @@ export class StateTrust {
     } catch (error) {
       // Not knowing is no damage to the log: rebuilding is always right.
       this.#logger.warn("the mark of the state is damaged", {
-        error: error instanceof Error ? error.message : String(error),
+        error: messageOf(error),
       });
       return "its mark is damaged";
     }

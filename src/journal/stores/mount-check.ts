@@ -7,7 +7,9 @@
  */
 
 import { HeadpondError } from "../../base/errors.ts";
+import { isWithin } from "../../base/path.ts";
 import type { Disk } from "../../io/disk/disk.ts";
+import { parseMountInfo } from "../../io/system/mount-table.ts";
 import { readText } from "../directory.ts";
 
 export type Mount = {
@@ -26,11 +28,10 @@ const tableBytesMax = 4 * 1024 * 1024;
 export async function mountOf(disk: Disk, path: string): Promise<Mount | undefined> {
   const table = (await readText(disk, tablePath, tableBytesMax)) ?? "";
   let found: Mount | undefined;
-  for (const line of table.split("\n")) {
-    const mount = parseMount(line);
-    if (mount === undefined || !holds(mount.point, path)) continue;
+  for (const { directory: point, type, source, options } of parseMountInfo(table)) {
+    if (!isWithin(path, point)) continue;
     // Of two at one place the later one lies on top.
-    if (found === undefined || mount.point.length >= found.point.length) found = mount;
+    if (found === undefined || point.length >= found.point.length) found = { point, type, source, options };
   }
   return found;
 }
@@ -64,28 +65,4 @@ export function isVolatileMount({ type }: Mount): boolean {
 
 function refusal(why: string, instead: string): HeadpondError {
   return new HeadpondError("unsupported", `a shared journal cannot be kept here: ${why}: ${instead}`);
-}
-
-/** `36 35 98:0 /root /mnt rw,noatime master:1 - ext3 /dev/root rw,errors=continue`; fields before the dash vary in number. */
-function parseMount(line: string): Mount | undefined {
-  const [before, after] = line.split(" - ", 2);
-  if (before === undefined || after === undefined) return undefined;
-  const [, , , , point, pointOptions = ""] = before.split(" ");
-  const [type, source = "", superOptions = ""] = after.split(" ");
-  if (point === undefined || type === undefined) return undefined;
-  return {
-    point: unescape(point),
-    type,
-    source: unescape(source),
-    options: [pointOptions, superOptions].join(",").split(","),
-  };
-}
-
-/** Blanks and the like are written as three octal digits. */
-function unescape(text: string): string {
-  return text.replace(/\\([0-7]{3})/g, (_, digits: string) => String.fromCharCode(Number.parseInt(digits, 8)));
-}
-
-function holds(point: string, path: string): boolean {
-  return point === "/" || path === point || path.startsWith(`${point}/`);
 }

@@ -9,7 +9,7 @@
  * per process. Later processes remove the leftovers of dead ones.
  */
 
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, messageOf } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk, DiskFile } from "../../io/disk/disk.ts";
@@ -409,7 +409,7 @@ function translate(error: unknown, store: string, what: string, mayHaveHappened:
     return error.outcome === outcome ? error : new HeadpondError(error.code, error.message, { cause: error, outcome });
   }
   const errno = errnoOf(error) ?? "";
-  const text = `${store}: ${what}: ${error instanceof Error ? error.message : String(error)}`;
+  const text = `${store}: ${what}: ${messageOf(error)}`;
   if (errno === "ENOSPC" || errno === "EDQUOT") {
     return new HeadpondError("no-space", `${text}: free some space there`, { cause: error, outcome });
   }

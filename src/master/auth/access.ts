@@ -255,6 +255,11 @@ export class Access {
     }
   }
 
+  /** The caller's name for records and messages. Without access control it is the name that the client gives itself. */
+  nameOf(context: RequestContext): string {
+    return this.policy.isOn ? this.requesterOf(context).caller.name : context.peer.name;
+  }
+
   /** The team whose quota applies to a request. Without access control there is none. */
   teamOf(context: RequestContext): string | undefined {
     if (!this.policy.isOn) return undefined;

@@ -5,6 +5,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { HomeBucket, HomeEntry } from "../../base/models/home-state.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import type { SiteReports } from "../../base/status/site-reports.ts";
 import type { Clock } from "../../io/clock.ts";
 import { randomId } from "../../io/crypto/random-secret.ts";
@@ -191,7 +192,7 @@ export class HomeFollower {
 
   async #apply(signal: AbortSignal): Promise<void> {
     const { mirror, clock, limits } = this.#deps;
-    const running = new Map<string, Promise<void>>();
+    const running = new SingleFlight<string, void>();
     let served: string | undefined;
     while (!signal.aborted) {
       // Also at the start, because the previous leader may have journaled a change without applying it.
@@ -201,10 +202,7 @@ export class HomeFollower {
       for (const [key, pending] of this.#pending) {
         if (running.size >= appliesAtOnce) break;
         if (running.has(key) || pending.dueMs > clock.monotonicMs()) continue;
-        running.set(
-          key,
-          this.#applyOne(key, pending, signal).finally(() => running.delete(key)),
-        );
+        void running.run(key, () => this.#applyOne(key, pending, signal));
       }
       await Promise.race([...running.values(), this.#sleep(limits.tickMs, signal)]);
     }

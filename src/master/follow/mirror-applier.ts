@@ -8,6 +8,7 @@
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type Alias, isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
+import { isHubRefusal } from "../../base/models/hub-errors.ts";
 import { directoryOfRepository, refPath, repositoryOfDirectory, snapshotOf } from "../../base/models/hub-layout.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import { mainAttribute } from "../../base/models/version-names.ts";
@@ -17,7 +18,6 @@ import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers } from "../../rpc/server.ts";
 import type { StoreRefresh } from "../hooks/store-refresh.ts";
-import { isHubVerdict } from "../hub/remote-access.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { homeCommitsAttribute, withHomeCommits } from "../models/commits.ts";
 import type { Revisions } from "../models/revisions.ts";
@@ -139,7 +139,7 @@ export class MirrorApplier {
     try {
       await this.#deps.handlers().authorize({ path, to: "names" }, ownContext(this.#deps.clock, signal));
     } catch (error) {
-      if (!isHubVerdict(error)) throw error;
+      if (!isHubRefusal(error)) throw error;
     }
   }
 

@@ -7,6 +7,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { getOrRequest } from "../../base/maps.ts";
 import { SigningCertificate } from "../../io/crypto/signing-certificate.ts";
 import { type Fields, text } from "./fields.ts";
 import type { Outside } from "./outbound-client.ts";
@@ -54,13 +55,7 @@ export class SnsMessages {
   }
 
   #certificate(url: string): Promise<SigningCertificate> {
-    let certificate = this.#certificates.get(url);
-    if (certificate === undefined) {
-      certificate = this.#get(url).then((pem) => new SigningCertificate(pem));
-      this.#certificates.set(url, certificate);
-      certificate.catch(() => this.#certificates.delete(url));
-    }
-    return certificate;
+    return getOrRequest(this.#certificates, url, () => this.#get(url).then((pem) => new SigningCertificate(pem)));
   }
 
   async #get(url: string): Promise<string> {

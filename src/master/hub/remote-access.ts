@@ -4,7 +4,7 @@
  * home does not read from the Hub. Pods of cached models therefore start while the link is down.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { isHubRefusal } from "../../base/models/hub-errors.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { baseName, isWithin, type Path, parentPath } from "../../base/path.ts";
 import type { MountRow } from "../../namespace/registry.ts";
@@ -42,7 +42,7 @@ export class RemoteAccess {
     try {
       return await Promise.race([asked, late.promise]);
     } catch (error) {
-      if (isHubVerdict(error)) throw error;
+      if (isHubRefusal(error)) throw error;
       return known;
     } finally {
       timer.clear();
@@ -51,7 +51,7 @@ export class RemoteAccess {
 
   async #recorded(repository: MountedRepository, asked: Promise<AccessNotes>): Promise<AccessNotes> {
     const notes = await asked.catch(async (error: unknown) => {
-      if (isHubVerdict(error)) await this.#records.change(repository, () => undefined);
+      if (isHubRefusal(error)) await this.#records.change(repository, () => undefined);
       throw error;
     });
     const isPublic = notes["gated"] === undefined && notes["private"] === undefined;
@@ -69,8 +69,4 @@ export class RemoteAccess {
     }
     return undefined;
   }
-}
-
-export function isHubVerdict(error: unknown): boolean {
-  return isHeadpondError(error, "unauthenticated", "denied", "not-found") && error.details?.["hubStatus"] !== undefined;
 }

@@ -6,6 +6,7 @@
 import { baseFilesMax } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import { indexEntries } from "../../base/models/weight-formats.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { isSafetensors } from "./compression-ratio.ts";
 
@@ -65,11 +66,9 @@ function sharedTensors(model: ModelFiles, base: ModelFiles): Map<FileDescriptor,
 function* indexedTensors({ path, files, indexes }: ModelFiles): Generator<[string, FileDescriptor]> {
   const byName = new Map(files.map((file) => [relativePath(file.path, path), file]));
   for (const [name, index] of indexes) {
-    const map = (index as { readonly weight_map?: unknown } | null | undefined)?.weight_map;
-    if (typeof map !== "object" || map === null) continue;
     const folder = name.slice(0, name.lastIndexOf("/") + 1);
-    for (const [tensor, shard] of Object.entries(map)) {
-      const file = typeof shard === "string" ? byName.get(folder + shard) : undefined;
+    for (const [tensor, shard] of indexEntries(index)) {
+      const file = byName.get(folder + shard);
       if (file !== undefined) yield [`${name}\n${tensor}`, file];
     }
   }

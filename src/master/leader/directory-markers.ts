@@ -6,6 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { InodeId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -38,13 +39,10 @@ export class DirectoryMarkers {
     const mount = namespace.mountWithSecrets(mountId);
     const directory = mount === undefined ? undefined : namespace.configuredAbove(path, mount.path);
     if (mount === undefined || directory === undefined) return;
-    let created = this.#created.get(directory.inodeId);
-    if (created === undefined) {
-      created = store.makeDirectory(keyOf(mount, directory.path), { signal }).catch((error: unknown) => {
+    await getOrCreate(this.#created, directory.inodeId, () =>
+      store.makeDirectory(keyOf(mount, directory.path), { signal }).catch((error: unknown) => {
         logger.warn("failed to create a directory marker in the under store", { path: directory.path, error });
-      });
-      this.#created.set(directory.inodeId, created);
-    }
-    await created;
+      }),
+    );
   }
 }

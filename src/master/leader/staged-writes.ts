@@ -8,7 +8,7 @@
 import type { WriteCondition } from "../../base/content-metadata.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
-import { Mutex } from "../../base/mutex.ts";
+import { KeyedMutex } from "../../base/mutex.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
@@ -68,7 +68,7 @@ export class StagedWriteService {
   /** Monotonic times: for an open write, the end of its lease; for an aborted one, of the next discard. */
   readonly #dueMs = new Map<FileVersionId, number>();
   /** Commits of one path queue here, so that they do not fail on each other's intent. */
-  readonly #commits = new Map<Path, Mutex>();
+  readonly #commits = new KeyedMutex<Path>();
   readonly #discarding = new Set<FileVersionId>();
   readonly #discardSlots: Slots;
   readonly #discardedOnce = new Set<FileVersionId>();
@@ -138,14 +138,11 @@ export class StagedWriteService {
       ...conditionOf(request),
       ...stampOf(request, 0),
     } as const;
-    const queue = this.#commits.get(path) ?? new Mutex();
     const isPublished = this.#find(id, path)?.handle !== undefined;
-    if (isPublished) this.#commits.set(path, queue);
     try {
       const commit = (): Promise<CommittedFile> => this.#commit(command, context);
-      return await (isPublished ? queue.run(commit) : commit());
+      return await (isPublished ? this.#commits.run(path, commit) : commit());
     } finally {
-      if (queue.isIdle && this.#commits.get(path) === queue) this.#commits.delete(path);
       this.#freeIfAborted(id);
     }
   }

@@ -26,7 +26,7 @@ export type AliasServiceDependencies = {
   readonly revisions: Pick<Revisions, "find" | "isReadable">;
   /** Resolves when workers have reported their caches. */
   readonly settled: () => Promise<void>;
-  readonly access: Pick<Access, "policy" | "requesterOf">;
+  readonly access: Pick<Access, "policy" | "requesterOf" | "nameOf">;
   /** The version that a policy would choose now. After a manual switch, the policy waits for a newer one. */
   readonly newestFor: (alias: Path, signal: AbortSignal) => Promise<ModelVersion | undefined>;
   /** Why the alias's policy would refuse a version. */
@@ -65,7 +65,7 @@ export class AliasService {
     const to = await this.#version(series, request, context.signal);
     this.#requirePermission(to, context);
     if (request.check === true) await this.#requireSound(path, to, context.signal);
-    const by = this.#nameOf(context);
+    const by = this.#deps.access.nameOf(context);
     const now = aliases.get(path);
     const version = request.ifVersion === undefined ? {} : { ifVersion: request.ifVersion };
     if (request.whenReady === true && now !== undefined && !isSameVersion(now.target, to, series)) {
@@ -162,10 +162,5 @@ export class AliasService {
     const requester = access.requesterOf(context);
     if (requester.may("read", path)) return;
     throw new HeadpondError("denied", `${requester.caller.name} may not read ${path}, where the alias would lead`);
-  }
-
-  #nameOf(context: RequestContext): string {
-    const { access } = this.#deps;
-    return access.policy.isOn ? access.requesterOf(context).caller.name : context.peer.name;
   }
 }

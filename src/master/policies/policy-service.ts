@@ -52,7 +52,7 @@ export type PolicyServiceDependencies = {
   readonly jobs: Pick<Jobs, "plan">;
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs">;
   readonly leadership: Leadership;
-  readonly access: Pick<Access, "policy" | "requesterOf" | "teamOf">;
+  readonly access: Pick<Access, "policy" | "requesterOf" | "teamOf" | "nameOf">;
 };
 
 export class PolicyService {
@@ -87,7 +87,7 @@ export class PolicyService {
     if (policy.owner === homeOwner) {
       throw new HeadpondError("invalid", `the owner ${homeOwner} is reserved for policies from home: choose another`);
     }
-    return policies.set(name, this.#withTeam(policy, context), this.#nameOf(context), ifVersion);
+    return policies.set(name, this.#withTeam(policy, context), this.#deps.access.nameOf(context), ifVersion);
   }
 
   async remove({ name }: Request<"removePolicy">, context: RequestContext): Promise<Reply<"removePolicy">> {
@@ -112,7 +112,10 @@ export class PolicyService {
     if (given !== undefined) {
       const { name, ...policy } = given;
       requireOwn(policies.get(name));
-      rules = [...rules, policies.ruleOf(policies.draft(name, this.#withTeam(policy, context), this.#nameOf(context)))];
+      rules = [
+        ...rules,
+        policies.ruleOf(policies.draft(name, this.#withTeam(policy, context), this.#deps.access.nameOf(context))),
+      ];
     }
     // Include versions that were published but not yet listed.
     for (const base of automation.rootsOf(rules)) {
@@ -301,7 +304,7 @@ export class PolicyService {
   #requirePermission(policy: StoredPolicy | undefined, context: RequestContext): void {
     const closed = policy === undefined ? undefined : this.#deniedPath(policy, context);
     if (closed === undefined) return;
-    const message = `${this.#nameOf(context)} may not admin ${closed}, which policy ${policy?.name} covers`;
+    const message = `${this.#deps.access.nameOf(context)} may not admin ${closed}, which policy ${policy?.name} covers`;
     throw new HeadpondError("denied", message);
   }
 
@@ -317,11 +320,6 @@ export class PolicyService {
   #withTeam({ team: _given, ...policy }: Policy & PolicyTeam, context: RequestContext): Policy & PolicyTeam {
     const team = this.#deps.access.teamOf(context);
     return team === undefined ? policy : { ...policy, team };
-  }
-
-  #nameOf(context: RequestContext): string {
-    const { access } = this.#deps;
-    return access.policy.isOn ? access.requesterOf(context).caller.name : context.peer.name;
   }
 }
 

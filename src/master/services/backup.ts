@@ -3,7 +3,7 @@
  * makes no temporary copy.
  */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isOutage } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
@@ -83,7 +83,7 @@ export class BackupService {
       await this.#deps.leadership.journal.readBarrier();
     } catch (error) {
       // Without a leader the local log may be incomplete, so it is served only on request.
-      if (!local || !isHeadpondError(error, "not-leader", "unavailable", "timeout")) throw error;
+      if (!local || !isOutage(error)) throw error;
     }
   }
 

@@ -64,7 +64,8 @@ import { MemberService } from "./members.ts";
 import { ModelSummaries } from "./model-summaries.ts";
 import { mountHealth } from "./mount-health.ts";
 import { MountService } from "./mounts.ts";
-import { NamespaceService } from "./namespace.ts";
+import { NamespaceChanges } from "./namespace-changes.ts";
+import { NamespaceReads } from "./namespace-reads.ts";
 import { PriceService } from "./prices.ts";
 import { withReadLeases } from "./read-lease-middleware.ts";
 import { SecretService } from "./secrets.ts";
@@ -186,10 +187,8 @@ export function makeServices(context: MasterContext, parts: Components) {
     workerStorageProblem: () => (leadership.leads ? kept.problem : undefined),
   });
   const upgrade = new UpgradeService({ id, leadership, registry, known, logger });
-  const namespaceService = new NamespaceService({
+  const namespaceChanges = new NamespaceChanges({
     leadership,
-    blockMap,
-    blockSizeBytes: blockSizeBytesDefault,
     unpinSelected: (path) => selections.unpinWithin(path, files),
     onPinned: (path, pinned) => {
       replication.pinsChanged();
@@ -299,7 +298,8 @@ export function makeServices(context: MasterContext, parts: Components) {
     hooks: hooks.service,
     access: accessService,
     leadership,
-    namespace: namespaceService,
+    changes: namespaceChanges,
+    reads: new NamespaceReads({ leadership, blockMap, blockSizeBytes: blockSizeBytesDefault }),
     writes,
     data,
     mounts,

@@ -3,7 +3,7 @@
  * are idempotent: a change that is already in effect returns `changed: false`.
  */
 
-import { formatAddress, parseAddressSetting } from "../../base/address.ts";
+import { formatAddress, isDialable, parseAddressSetting } from "../../base/address.ts";
 import type { MasterStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -184,7 +184,7 @@ function refuseWithoutMajority(members: readonly JournalMember[], removed: Journ
 /** Rejects wildcard listen addresses, which other masters cannot dial. */
 function reachable(text: string): string {
   const address = parseAddressSetting(text);
-  if (address.host === "0.0.0.0" || address.host === "::" || address.port === 0) {
+  if (!isDialable(address)) {
     throw new HeadpondError("invalid", `${text}: write the address by which other masters reach it`);
   }
   return formatAddress(address);

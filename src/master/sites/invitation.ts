@@ -1,6 +1,6 @@
 /** The text form of an invitation (docs/formats/sites.md). It has no character that a shell or `helm --set` interprets. */
 
-import { formatAddress, parseAddress } from "../../base/address.ts";
+import { formatAddress, isDialable, parseAddress } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { siteNamePattern } from "../../base/status/site-membership.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -44,7 +44,7 @@ export function idOf({ secret }: Pick<Invitation, "secret">): string {
 /** The normal form of home's address. Throws `invalid`. */
 export function parseHomeAddress(text: string): string {
   const address = /^[\w.:[\]-]+:\d+$/.test(text) ? parseAddress(text) : undefined;
-  if (address !== undefined && address.port > 0 && !["0.0.0.0", "::"].includes(address.host)) {
+  if (address !== undefined && isDialable(address)) {
     return formatAddress(address);
   }
   throw new HeadpondError("invalid", `${JSON.stringify(text)} is not one HOST:PORT that a site can connect to`);

@@ -38,11 +38,7 @@ export function baseFields(base: BaseModel | undefined): { readonly base?: strin
   return base === undefined ? {} : { base: base.path, ...defined({ baseCommit: base.commit }) };
 }
 
-/**
- * A load request, journaled before its plan under the request's origin. It must be identical for every retry of the
- * request.
- */
-export const JobSeed = Type.Object({
+const requestFields = {
   format: Type.Literal(1),
   kind: Type.Literal("load"),
   path: PathSchema,
@@ -56,21 +52,17 @@ export const JobSeed = Type.Object({
   base: Type.Optional(BaseModel),
   /** The team whose quota applies. A policy's loads have none, because the policy counts. */
   team: Type.Optional(Type.String()),
-  state: Type.Literal("planning"),
-});
+};
+
+/**
+ * A load request, journaled before its plan under the request's origin. It must be identical for every retry of the
+ * request.
+ */
+export const JobSeed = Type.Object({ ...requestFields, state: Type.Literal("planning") });
 export type JobSeed = Static<typeof JobSeed>;
 
 export const JobDocument = Type.Object({
-  format: Type.Literal(1),
-  kind: Type.Literal("load"),
-  path: PathSchema,
-  to: Type.String(),
-  priority: Type.Integer(),
-  pin: Type.Boolean(),
-  wish: Type.Optional(Type.String()),
-  selection: Type.Optional(FileSelection),
-  base: Type.Optional(BaseModel),
-  team: Type.Optional(Type.String()),
+  ...requestFields,
   /** Until the job ends: the ids of each file's base files, best first. */
   baseFiles: Type.Optional(Type.Record(Type.String(), Type.Array(FileVersionIdSchema))),
   /** Once the job has ended: its traffic between regions. */

@@ -8,7 +8,7 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ListedRow } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
-import type { Path } from "../../base/path.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import type { RecentStoreRequests } from "../../base/status/store-requests.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { syncRowsMax } from "../../namespace/command.ts";
@@ -68,7 +68,7 @@ export class DirectorySync {
   leftOutBelow(path: Path): number {
     let sum = 0;
     for (const [directory, count] of this.#leftOut) {
-      if (directory === path || path === "/" || directory.startsWith(`${path}/`)) sum += count;
+      if (isWithin(directory, path)) sum += count;
     }
     return sum;
   }

@@ -1,6 +1,5 @@
 /** The read-only view of the namespace that metadata sync uses, and its implementation. */
 
-import { defined } from "../../base/defined.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { InodeId, MountId } from "../../base/ids.ts";
 import { joinPath, type Path } from "../../base/path.ts";
@@ -75,7 +74,7 @@ export class NamespaceSyncView implements SyncView {
   }
 
   children(directory: Path, afterName: string | undefined, limit: number): readonly KnownChild[] {
-    return this.#namespace.list(directory, { limit, ...defined({ afterName }) }).map(knownChild);
+    return this.#namespace.list(directory, { limit, afterName }).map(knownChild);
   }
 }
 

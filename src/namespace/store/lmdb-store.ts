@@ -6,7 +6,7 @@
  */
 
 import { open as openLmdb, type RootDatabaseOptionsWithPath } from "lmdb";
-import { errnoOf, HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isHeadpondError, messageOf } from "../../base/errors.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { copyWhole, type StoreCopier, type StoreDisk, type StoreFile, syncFile } from "./lmdb-copy.ts";
 import { eraser, type Meta, metaBytes, PageSet, readFreePages, readMeta } from "./lmdb-pages.ts";
@@ -454,7 +454,7 @@ function ignore(): void {
 
 function storeError(error: unknown, path: string): HeadpondError {
   if (isHeadpondError(error)) return error;
-  const message = error instanceof Error ? error.message : String(error);
+  const message = messageOf(error);
   if (/ENOSPC|no space|MAP_FULL|disk full/i.test(message)) {
     return new HeadpondError("no-space", `no space for ${path}: ${message}`, { cause: error });
   }

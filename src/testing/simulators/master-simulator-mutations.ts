@@ -241,7 +241,7 @@ export const masterMutations: readonly MasterMutation[] = [
     name: "a change is answered with the version of a later one",
     edits: [
       edit(
-        "master/services/namespace",
+        "master/services/namespace-changes",
         "const own = intentId === undefined ? version : (status?.version ?? version);",
         "const own = status?.version ?? version;",
       ),

@@ -5,6 +5,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { ReadEncoding } from "../under-store.ts";
 
@@ -37,14 +38,10 @@ export class RemoteBases {
 
   #one(key: string, etag: string): Promise<RemoteBase | undefined> {
     const { clock, resolve } = this.#parts;
-    const known = this.#known.get(`${key}\n${etag}`);
-    if (known !== undefined) return known;
-    const late = Promise.withResolvers<undefined>();
-    const timer = clock.timer(resolveTimeoutMs, () => late.resolve(undefined));
-    const resolving = Promise.race([resolve(key, etag).catch(() => undefined), late.promise]).finally(() =>
-      timer.clear(),
-    );
-    this.#known.set(`${key}\n${etag}`, resolving);
-    return resolving;
+    return getOrCreate(this.#known, `${key}\n${etag}`, () => {
+      const late = Promise.withResolvers<undefined>();
+      const timer = clock.timer(resolveTimeoutMs, () => late.resolve(undefined));
+      return Promise.race([resolve(key, etag).catch(() => undefined), late.promise]).finally(() => timer.clear());
+    });
   }
 }

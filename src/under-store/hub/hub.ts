@@ -10,6 +10,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { hidesRepository } from "../../base/models/hub-errors.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { formatHubUri, type HubRepository, type HubUri } from "../../base/models/hub-uri.ts";
 import { commitPattern } from "../../base/models/name.ts";
@@ -425,9 +426,9 @@ function cacheKey(repository: HubRepository, about: string): string {
 
 /** Whether the Hub reported a missing or private repository, as opposed to a missing revision or file. */
 function isAboutRepository(error: unknown): error is HeadpondError {
-  const { hubStatus, hubError, hubMessage } = (isHeadpondError(error) && error.details) || {};
-  // This is how the Hub reports it to anonymous callers.
-  if (hubStatus === 401) return hubError === undefined && !/credentials/i.test(String(hubMessage));
+  if (!isHeadpondError(error)) return false;
+  if (hidesRepository(error.details)) return true;
+  const { hubStatus, hubError } = error.details ?? {};
   return hubStatus === 404 && !/^(Revision|Entry)NotFound$/.test(String(hubError));
 }
 

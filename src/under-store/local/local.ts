@@ -12,6 +12,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { isWithin } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import type { Disk, FileStat } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -35,7 +36,7 @@ import { ignoreAbsence, isAbsence } from "./errors.ts";
 import { isTemporaryName, LocalListings } from "./listings.ts";
 import { LocalReads } from "./reads.ts";
 import type { LocalRootOptions } from "./root.ts";
-import { isInside, LocalRoot } from "./root.ts";
+import { LocalRoot } from "./root.ts";
 import { fill, LocalStaging } from "./staging.ts";
 
 export type LocalUnderStoreDependencies = LocalRootOptions & { readonly logger: Logger };
@@ -250,7 +251,7 @@ export class LocalUnderStore implements UnderStore {
         path = await this.#disk.realPath(path);
         stat = await this.#disk.stat(path);
       }
-      const isLoop = stat.kind === "directory" && isInside(directory, path);
+      const isLoop = stat.kind === "directory" && isWithin(directory, path);
       if (stat.kind === "other" || isLoop || !this.#root.isAllowed(path)) {
         const why = isLoop
           ? "a link to its own ancestor"

@@ -2,6 +2,7 @@
 
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
+import { isWithin } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
 import type { Disk, DiskFile, FileStat } from "../../io/disk/disk.ts";
 import { CallerError, type ObjectInfo, unwrapCaller } from "../under-store.ts";
@@ -112,7 +113,7 @@ export class LocalRoot {
   }
 
   isAllowed(realPath: string): boolean {
-    return this.#links === "all" || isInside(realPath, this.path);
+    return this.#links === "all" || isWithin(realPath, this.path);
   }
 
   async checkPresent(): Promise<void> {
@@ -150,8 +151,4 @@ export class LocalRoot {
     if (error instanceof CallerError) return unwrapCaller(error);
     return translate(error, `${key === "" ? "/" : key} in ${this.uri}`);
   }
-}
-
-export function isInside(path: string, root: string): boolean {
-  return path === root || root === "/" || path.startsWith(`${root}/`);
 }

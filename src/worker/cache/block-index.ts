@@ -8,7 +8,7 @@
 
 import { Compile } from "typebox/schema";
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, messageOf } from "../../base/errors.ts";
 import { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { crc32 } from "../../io/hash/hash.ts";
@@ -234,6 +234,6 @@ function parseHeader(body: Buffer): IndexState | string {
     if (!checkDescriptor.Check(descriptor)) return "its header is not a file descriptor";
     return emptyIndexState(descriptor);
   } catch (error) {
-    return `its header cannot be read: ${error instanceof Error ? error.message : String(error)}`;
+    return `its header cannot be read: ${messageOf(error)}`;
   }
 }

@@ -7,7 +7,7 @@
  * `packs/<number>.pack`.
  */
 
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, messageOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
@@ -438,7 +438,7 @@ export class CacheDirectory implements Tenant {
       };
     } catch (error) {
       // A newer release may have written it. Replacing it would discard the directory's contents.
-      const reason = error instanceof Error ? error.message : String(error);
+      const reason = messageOf(error);
       throw new HeadpondError(
         "corrupt",
         `headpond-cache.json cannot be read: ${reason}; nothing was changed: restore it, or empty the directory`,

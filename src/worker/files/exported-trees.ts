@@ -3,7 +3,7 @@
  * keeps its tables in step with the disk. Callers serialize all changes.
  */
 
-import { errnoOf } from "../../base/errors.ts";
+import { errnoOf, messageOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
 import type { Path } from "../../base/path.ts";
@@ -227,7 +227,7 @@ export class ExportedTrees {
   }
 
   fail(root: Path, error: unknown): void {
-    const reason = error instanceof Error ? error.message : String(error);
+    const reason = messageOf(error);
     if (!this.problems.has(root)) this.#deps.logger.warn("a model cannot be shown as files", { path: root, error });
     this.problems.set(root, `${root}: not shown as files: ${reason}`);
   }

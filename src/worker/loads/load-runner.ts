@@ -87,7 +87,7 @@ type Task = {
   readonly jobId: JobId;
   readonly descriptor: FileDescriptor;
   readonly priority: Priority;
-  order: number;
+  readonly order: number;
   readonly end: TaskEnd;
   /** All blocks have arrived; the task only verifies and flushes them. */
   isFetched: boolean;
@@ -136,8 +136,6 @@ export class LoadRunner {
   /** Waiting tasks whose budget is spent. */
   readonly #held: HeldTasks<Task>;
   #order = 0;
-  /** Counts down, for files that are moved to the front. */
-  #frontOrder = 0;
   #closed = false;
   readonly #closing = new AbortController();
 
@@ -204,20 +202,6 @@ export class LoadRunner {
     void this.#reserving.run(() => this.#reserve(tasks));
   }
 
-  /** Moves these files to the front of their loads, in this order. Files that no load is waiting for are ignored. */
-  prefer(ids: readonly FileVersionId[]): void {
-    this.#frontOrder -= ids.length;
-    const orders = new Map(ids.map((id, at) => [id, this.#frontOrder + at]));
-    for (const task of [...this.#waiting.values(), ...this.#active.values()]) {
-      task.order = orders.get(task.descriptor.id) ?? task.order;
-    }
-    for (const ready of this.#ready.values()) {
-      for (const [priority, tasks] of ready)
-        ready.set(priority, new Map([...tasks].sort(([, a], [, b]) => a.order - b.order)));
-    }
-    this.#startMore();
-  }
-
   /** Cancels the job's tasks. Its cached files stay but become evictable. */
   cancel(jobId: JobId): void {
     for (const [key, task] of this.#waiting) {
@@ -269,7 +253,7 @@ export class LoadRunner {
         continue;
       }
       const before = [...this.#active.values()].filter(
-        (other) => !isSmallFile(other) && !other.isFetched && isSameMount(other) && isAhead(other, task),
+        (other) => !isSmallFile(other) && !other.isFetched && isSameMount(other) && other.priority <= task.priority,
       );
       if (before.length >= filesMax) return;
       this.#take(key, task);
@@ -415,13 +399,7 @@ export class LoadRunner {
     this.#keep(jobId, file);
     if (descriptor.pinned) file.setPinned(true);
     await untilListed();
-    await scheduler.fetch(file, {
-      priority,
-      signal,
-      get order() {
-        return task.order;
-      },
-    });
+    await scheduler.fetch(file, { priority, signal, order: task.order });
     task.isFetched = true;
     this.#startMore();
     await digests.verify(file, signal);
@@ -516,11 +494,6 @@ export class LoadRunner {
 
 function keyOf({ jobId, descriptor }: Pick<Task, "jobId" | "descriptor">): string {
   return `${jobId}/${descriptor.id}`;
-}
-
-/** A file that was moved to the front does not wait for the files that it has passed. */
-function isAhead(other: Task, task: Task): boolean {
-  return other.priority < task.priority || (other.priority === task.priority && (task.order >= 0 || other.order < 0));
 }
 
 function isSmallFile({ descriptor }: Task): boolean {

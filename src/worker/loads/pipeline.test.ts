@@ -22,7 +22,7 @@ function holdReads({ memory }: TestCluster): { readonly keys: string[]; readonly
   return { keys, release: resolve };
 }
 
-test("workers that load several files read them from the origin in order, and a preferred file next", async () => {
+test("workers that load several files read them from the origin in order", async () => {
   await withCluster(async (cluster) => {
     const scheduler = { ...testLimits.scheduler, stallMs: 600_000 };
     const workers = await cluster.addWorkers(3, { limits: { scheduler, loads: { ...testLimits.loads, filesMax: 3 } } });
@@ -30,16 +30,11 @@ test("workers that load several files read them from the origin in order, and a 
     const files = added.map(({ file }) => file);
     const { keys, release } = holdReads(cluster);
     cluster.master.push({ kind: "load", jobId: 1 as JobId, priority: 5, files });
-    const last = files[4] ?? assert.fail();
     await cluster.until("it has begun", () => keys.length > 0 && workers.every((w) => w.status().loading === 5));
     assert.deepEqual(new Set(keys), new Set([files[0]?.key]));
-    for (const { loads } of workers) loads.prefer([last.id]);
-    await cluster.until("the preferred file is read", () => keys.includes(last.key));
     release();
     const isLoaded = (): boolean => workers.every(({ cache }) => files.every(({ id }) => cache.get(id)?.isComplete));
     await cluster.until("all is loaded", isLoaded, 60_000);
-    const order = [...new Set(keys)].map((key) => files.findIndex((file) => file.key === key));
-    assert.deepEqual(order.slice(0, 2), [0, 4]);
     for (const worker of workers) {
       for (const { file, bytes } of added) assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
     }

@@ -4,6 +4,7 @@ import { internet, type PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
+import { getOrRequest } from "../../base/maps.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Logger } from "../../io/logger.ts";
 import { locationOfStore } from "../../under-store/location.ts";
@@ -41,16 +42,7 @@ export class UnderStores {
 
   /** Throws `no-mount`, or `unavailable` until a master has sent the mounts. */
   get(id: MountId): Promise<UnderStore> {
-    const known = this.#stores.get(id);
-    if (known !== undefined) return known;
-    const opening = Promise.resolve()
-      .then(() => this.#open(this.#mount(id)))
-      .catch((error: unknown) => {
-        this.#stores.delete(id);
-        throw error;
-      });
-    this.#stores.set(id, opening);
-    return opening;
+    return getOrRequest(this.#stores, id, () => Promise.resolve().then(() => this.#open(this.#mount(id))));
   }
 
   /** As `get`; also throws `read-only`. */

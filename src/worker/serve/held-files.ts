@@ -7,7 +7,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
-import { getOrCreate } from "../../base/maps.ts";
+import { SingleFlight } from "../../base/single-flight.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -103,7 +103,7 @@ class HeldFile {
   /** The file as its holder opened it. */
   readonly #opened: FileDescriptor;
   /** Blocks that are being read back and verified. */
-  readonly #checking = new Map<BlockIndex, Promise<void>>();
+  readonly #checking = new SingleFlight<BlockIndex, void>();
   #isReleased = false;
 
   constructor(dependencies: HeldFilesDependencies, file: CachedFile, opened: FileDescriptor) {
@@ -213,9 +213,9 @@ class HeldFile {
 
   /** Never rejects: a block that fails stays unverified, or is dropped. */
   #check(block: BlockIndex): Promise<void> {
-    const settle = (): void => void this.#checking.delete(block);
+    const settle = (): void => {};
     const check = () => checkRange(this.#file, block, block + 1, this.#deps.threads).then(settle, settle);
-    return getOrCreate(this.#checking, block, check);
+    return this.#checking.run(block, check);
   }
 
   #blockAt(position: number): BlockIndex {

@@ -8,6 +8,7 @@
 import type { BoundedMap } from "../../../base/bounded-map.ts";
 import { defined } from "../../../base/defined.ts";
 import { isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { getOrRequest } from "../../../base/maps.ts";
 import type { Path } from "../../../base/path.ts";
 import type { XmlNode } from "../../../base/xml.ts";
 import { readCurrent } from "../../../client/read-current.ts";
@@ -178,15 +179,12 @@ export class MultipartUploads {
     const document = readXml(await body.text(documentBytesMax), "CompleteMultipartUpload");
     // The name includes bucket and key, so that only a caller authorized for them gets the result.
     const name = JSON.stringify([uploadId, each.bucket, each.key]);
-    const before = completed.get(name);
-    if (before !== undefined) return before;
-    const about = this.#about(each, uploadId);
-    const parts = chosenParts(document, this.#store.parts(uploadId), about);
-    // Continues if the client disconnects, because it will retry.
-    const completing = this.#assemble(each, uploadId, path, parts);
-    completed.set(name, completing);
-    completing.catch(() => completed.delete(name));
-    return completing;
+    return getOrRequest(completed, name, () => {
+      const about = this.#about(each, uploadId);
+      const parts = chosenParts(document, this.#store.parts(uploadId), about);
+      // Continues if the client disconnects, because it will retry.
+      return this.#assemble(each, uploadId, path, parts);
+    });
   }
 
   async #assemble(

@@ -1,24 +1,22 @@
 /**
- * Namespace RPCs. For a change, the service validates the request, looks the path up in the under store, stamps the
- * leader's time and proposes the command. Under a mount it also executes the intent before it replies. `create` and
- * `stat` outside mounts are hot paths: no await before the proposal, and no needless allocation.
+ * RPCs that change the namespace. Each validates the request, looks the path up in the under store, stamps the leader's
+ * time and proposes the command. Under a mount it also executes the intent before it replies. `create` outside mounts is
+ * a hot path: no await before the proposal, and no needless allocation.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { contentKeyOf, type FileStatus } from "../../base/file.ts";
+import type { FileStatus } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { CommandResults, Create, InodeDone, Origin } from "../../namespace/command.ts";
 import { createdMark } from "../../namespace/explicit-directories.ts";
-import type { ReadOptions } from "../../rpc/master/fields.ts";
 import type { InodeRef } from "../../rpc/master/namespace-changes.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
-import type { ItemOf, ReplyOf, RequestOf } from "../../rpc/method.ts";
+import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";
-import { locationOfMount } from "../state/mount-options.ts";
-import type { BlockMap } from "../workers/block-map.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -26,17 +24,14 @@ type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 /** A `Create` whose optional fields are assigned after construction. */
 type CreateDraft = Omit<Create, "origin" | "requestId"> & { origin?: Origin; requestId?: string };
 
-const listPageRows = 500;
 /** Default modes of new inodes. */
 const fileMode = 0o644;
 const directoryMode = 0o755;
 const noAttributes = Object.freeze({});
 const defaultOwner = "root";
 
-export type NamespaceServiceDependencies = {
+export type NamespaceChangesDependencies = {
   readonly leadership: Leadership;
-  readonly blockMap: BlockMap;
-  readonly blockSizeBytes: number;
   /** Unpins the files that loads with a selection have pinned at or below a path. */
   readonly unpinSelected: (path: Path) => Promise<void>;
   /** Called after a pin change or a removal, to notify the workers. */
@@ -44,18 +39,14 @@ export type NamespaceServiceDependencies = {
   readonly onRemoved: () => void;
 };
 
-export class NamespaceService {
+export class NamespaceChanges {
   readonly #leadership: Leadership;
-  readonly #blockMap: BlockMap;
-  readonly #blockSizeBytes: number;
   readonly #unpinSelected: (path: Path) => Promise<void>;
   readonly #onPinned: (path: Path, pinned: boolean) => void;
   readonly #onRemoved: () => void;
 
-  constructor(dependencies: NamespaceServiceDependencies) {
+  constructor(dependencies: NamespaceChangesDependencies) {
     this.#leadership = dependencies.leadership;
-    this.#blockMap = dependencies.blockMap;
-    this.#blockSizeBytes = dependencies.blockSizeBytes;
     this.#unpinSelected = dependencies.unpinSelected;
     this.#onPinned = dependencies.onPinned;
     this.#onRemoved = dependencies.onRemoved;
@@ -85,7 +76,7 @@ export class NamespaceService {
         sizeBytes,
         etag,
         modifiedMs,
-        ...(digest === undefined ? {} : { digest }),
+        ...defined({ digest }),
         ...stampOf(request, proposer.nowMs()),
       });
       // A concurrent write may have reached the store after this one.
@@ -196,8 +187,7 @@ export class NamespaceService {
       kind: "remove",
       path,
       recursive: request.recursive ?? false,
-      ...(request.expect === undefined ? {} : { expect: request.expect }),
-      ...(ifVersion === undefined ? {} : { ifVersion }),
+      ...defined({ expect: request.expect, ifVersion }),
       ...stampOf(request, leadership.proposer.nowMs()),
     });
     if (done.intentId !== undefined) await leadership.intents.settle(done.intentId, context.remainingMs());
@@ -233,11 +223,7 @@ export class NamespaceService {
       path,
       set: request.set ?? noAttributes,
       remove: request.remove ?? [],
-      ...(mode === undefined ? {} : { mode }),
-      ...(owner === undefined ? {} : { owner }),
-      ...(group === undefined ? {} : { group }),
-      ...(modifiedMs === undefined ? {} : { modifiedMs }),
-      ...(ifVersion === undefined ? {} : { ifVersion }),
+      ...defined({ mode, owner, group, modifiedMs, ifVersion }),
       ...stampOf(request, leadership.proposer.nowMs()),
     });
     return this.#refOf(done);
@@ -290,101 +276,6 @@ export class NamespaceService {
     return this.#refOf(done);
   }
 
-  stat(request: Request<"stat">): Reply<"stat"> | Promise<Reply<"stat">> {
-    const leadership = this.#leadership;
-    const path = parsePath(request.path);
-    const barrier = leadership.barrier(request);
-    if (barrier !== undefined) return barrier.then(() => this.#statNow(path, request));
-    return this.#statNow(path, request);
-  }
-
-  async *list(request: Request<"list">, context: RequestContext): AsyncGenerator<ListPage> {
-    const leadership = this.#leadership;
-    const path = parsePath(request.path);
-    await leadership.barrier(request);
-    let left = request.limit ?? Number.POSITIVE_INFINITY;
-    const relaxed = isRelaxed(request);
-    const status = relaxed ? leadership.namespace.stat(path) : await leadership.statFresh(path);
-    const read = leadership.readInfo(request);
-    if (read !== undefined) yield { entries: [], read };
-    if (status.kind === "file") {
-      yield { entries: [this.#withCached(status)] };
-      return;
-    }
-    // No await between the last mount check and the first page: a root that has just been switched is still empty.
-    for (let roots: string | undefined; !relaxed && roots !== leadership.rootsWithin(path); ) {
-      roots = leadership.rootsWithin(path);
-      if (request.recursive === true) await this.#syncTree(path, context.signal);
-      else await this.#syncDirectory(path, context.signal);
-    }
-    if (request.recursive === true) {
-      yield* this.#listTree(path, left, context.signal);
-      return;
-    }
-    const { afterName } = request;
-    const from = { limit: Math.min(left, listPageRows), ...(afterName === undefined ? {} : { afterName }) };
-    for (const page of left > 0 ? leadership.namespace.children(path, from) : []) {
-      const rows = page.slice(0, left);
-      if (rows.length > 0) yield { entries: rows.map((row) => this.#withCached(row)) };
-      left -= rows.length;
-      if (left <= 0) return;
-    }
-  }
-
-  async mounts(request: Request<"mounts">): Promise<Reply<"mounts">> {
-    await this.#leadership.barrier(request);
-    const read = this.#leadership.readInfo(request);
-    const mounts = this.#leadership.namespace.mounts().map((mount) => ({ ...mount, spot: locationOfMount(mount) }));
-    return { mounts, ...(read === undefined ? {} : { read }) };
-  }
-
-  async *sync(
-    request: Request<"sync">,
-    context: RequestContext,
-  ): AsyncIterable<{
-    directories: number;
-    files: number;
-    added: number;
-    changed: number;
-    removed: number;
-    skipped: number;
-    done: boolean;
-  }> {
-    const leadership = this.#leadership;
-    const path = parsePath(request.path);
-    const recursive = request.recursive ?? false;
-    const mount = leadership.mountOf(path);
-    // A reader asks for a sync when the store has replaced its content. The sync would skip a path with an intent.
-    await leadership.intents.idle(path, context.remainingMs());
-    if (request.isLookup === true) {
-      if (mount !== undefined) await leadership.sync.refreshPath(path, mount);
-      yield { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0, done: true };
-      return;
-    }
-    if (mount !== undefined && !recursive) {
-      yield* leadership.sync.sync(path, mount, false, context.signal);
-      return;
-    }
-    if (mount === undefined) leadership.namespace.stat(path);
-    const mounts = leadership.mountsWithin(path);
-    if (mounts.length === 0) {
-      throw new HeadpondError(
-        "no-mount",
-        `${path} is under no mount, and no mount is below it: there is nothing to sync`,
-      );
-    }
-    const totals = { directories: 0, files: 0, added: 0, changed: 0, removed: 0, skipped: 0 };
-    for (const each of mounts) {
-      let last = { ...totals, done: false };
-      for await (const progress of leadership.sync.sync(each.path, each.mount, recursive, context.signal)) {
-        last = { ...addUp(totals, progress), done: false };
-        yield last;
-      }
-      Object.assign(totals, last);
-    }
-    yield { ...pick(totals), done: true };
-  }
-
   /** Builds the command without a spread, which would allocate about 750 bytes of garbage per create. */
   #createCommand(request: Request<"create">, path: Path): Create {
     const { origin, requestId } = request;
@@ -435,65 +326,6 @@ export class NamespaceService {
     return { ...createdReply(done), version: completed.version };
   }
 
-  #statNow(path: Path, request: Request<"stat">): Reply<"stat"> | Promise<Reply<"stat">> {
-    const leadership = this.#leadership;
-    const status = leadership.namespace.find(path);
-    const relaxed = isRelaxed(request);
-    if (status !== undefined && (status.mount === undefined || relaxed)) return this.#statReply(status, request);
-    if (relaxed) return this.#statReply(leadership.namespace.stat(path), request);
-    const mount = status === undefined ? leadership.mountOf(path) : leadership.mountOfStatus(status);
-    const wait = mount === undefined ? undefined : leadership.beforeRead(path, mount, status);
-    if (mount === undefined || wait === undefined) {
-      return this.#statReply(status ?? leadership.namespace.stat(path), request);
-    }
-    return wait.then(async () => this.#statReply(await leadership.statBelow(path, mount), request));
-  }
-
-  #statReply(status: FileStatus, request: Request<"stat">): Reply<"stat"> {
-    const read = this.#leadership.readInfo(request);
-    const withCached = this.#withCached(status);
-    return read === undefined ? { status: withCached } : { status: withCached, read };
-  }
-
-  #withCached(status: FileStatus): FileStatus {
-    if (status.kind === "file" && status.sizeBytes > 0) {
-      const { sizeBytes } = status;
-      const { inodeId, contentVersion } = contentKeyOf(status);
-      status.cachedBytes = this.#blockMap.cachedBytes(inodeId, contentVersion, sizeBytes, this.#blockSizeBytes);
-    }
-    return status;
-  }
-
-  async *#listTree(path: Path, limit: number, signal: AbortSignal): AsyncGenerator<ListPage> {
-    const leadership = this.#leadership;
-    let left = limit;
-    for (const page of leadership.namespace.walk(path, listPageRows)) {
-      const rows = page.slice(0, left);
-      yield { entries: rows.map((row) => this.#withCached(row)) };
-      left -= rows.length;
-      if (left <= 0) return;
-      signal.throwIfAborted();
-    }
-  }
-
-  async #syncDirectory(path: Path, signal: AbortSignal): Promise<void> {
-    const mount = this.#leadership.mountOf(path);
-    if (mount !== undefined) await this.#leadership.beforeList(path, mount, signal);
-  }
-
-  /** Lists directories that were never listed. Only the leader can do this for trees with mounts. */
-  async #syncTree(path: Path, signal: AbortSignal): Promise<void> {
-    const leadership = this.#leadership;
-    const mounts = leadership.mountsWithin(path);
-    if (mounts.length === 0) return;
-    leadership.requireLeader();
-    await this.#syncDirectory(path, signal);
-    for (const { path: root, mount } of mounts) {
-      await leadership.sync.ensureTree(root, mount, signal);
-      await leadership.sync.followTree(root, mount, signal);
-    }
-  }
-
   /**
    * Returns the version that this change produced. With a later version, the client could undo another client's change
    * through `ifVersion`. Only a change that waited for its under store produces its final version later.
@@ -505,12 +337,6 @@ export class NamespaceService {
   }
 }
 
-type ListPage = ItemOf<MasterMethods["list"]>;
-
-function isRelaxed({ consistency }: ReadOptions): boolean {
-  return consistency !== undefined && consistency !== "linearizable";
-}
-
 function createdReply(done: CommandResults["create"]): Reply<"create"> {
   const { inodeId, version, contentVersion, created, mountId, key } = done;
   const reply: Reply<"create"> = { inodeId, version, contentVersion, created };
@@ -520,28 +346,4 @@ function createdReply(done: CommandResults["create"]): Reply<"create"> {
 
 function refOf({ inodeId, version, contentVersion }: FileStatus): InodeRef {
   return { inodeId, version, contentVersion };
-}
-
-type SyncTotals = {
-  directories: number;
-  files: number;
-  added: number;
-  changed: number;
-  removed: number;
-  skipped: number;
-};
-
-function addUp(a: SyncTotals, b: SyncTotals): SyncTotals {
-  return {
-    directories: a.directories + b.directories,
-    files: a.files + b.files,
-    added: a.added + b.added,
-    changed: a.changed + b.changed,
-    removed: a.removed + b.removed,
-    skipped: a.skipped + b.skipped,
-  };
-}
-
-function pick({ directories, files, added, changed, removed, skipped }: SyncTotals): SyncTotals {
-  return { directories, files, added, changed, removed, skipped };
 }
