@@ -2,7 +2,6 @@
 
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
-import { defined } from "../../base/defined.ts";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
 import { type Path, parsePath } from "../../base/path.ts";
@@ -76,7 +75,7 @@ export function modelPattern(context: Context, text: string): Promise<NamedPatte
 function resolveOptions(context: Context, offline: boolean): ResolveModelOptions {
   const hubToken = offline ? undefined : userHubToken(process.env);
   const options = { hub: localHubSettings(context), signal: context.signal };
-  return offline ? { ...options, offline } : { ...options, ...defined({ hubToken }) };
+  return offline ? { ...options, offline } : { ...options, hubToken };
 }
 
 /** Finds the token as huggingface_hub does: `HF_TOKEN`, else the file of `hf auth login`. */

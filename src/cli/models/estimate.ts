@@ -1,6 +1,5 @@
 /** `estimate`: the time and cost until a model is READY, for each region and worker. It loads nothing. */
 
-import { defined } from "../../base/defined.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LoadEstimate, WorkerEstimate } from "../../base/models/estimate.ts";
@@ -47,7 +46,7 @@ export function addEstimate({ program, signal }: Commands): void {
     const estimate = await context.client().estimate(pathFor(model, "load"), {
       to: String(flags["to"] ?? "all"),
       ...selectionOfNames([model], selectionOfFlags(flags).selection),
-      ...defined({ replicas }),
+      replicas,
       ...(await baseOfFlag(context, flags["base"])),
       signal,
     });

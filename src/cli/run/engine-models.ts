@@ -3,7 +3,6 @@
 import { existsSync } from "node:fs";
 import { basename, join } from "node:path";
 import { isWeightsName } from "../../base/cluster.ts";
-import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
@@ -116,7 +115,7 @@ async function lease(
   resolved: ResolvedModel,
   selection: FileSelection | undefined,
 ): Promise<EngineModel> {
-  const leased = await loadAndLease(context, resolved, { worker, holder, ...defined({ selection }) });
+  const leased = await loadAndLease(context, resolved, { worker, holder, selection });
   if (leased.lease !== undefined) leases.push(leased.lease);
   const { path, directory, commit } = leased;
   // The directory may be that of a version, such as `org/name/v12`.

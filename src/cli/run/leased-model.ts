@@ -21,7 +21,7 @@ type LeasedModel = ModelDirectory & {
   readonly lease: HandedLease | undefined;
 };
 
-type Wanted = { readonly worker: WorkerId; readonly holder: string; readonly selection?: FileSelection };
+type Wanted = { readonly worker: WorkerId; readonly holder: string; readonly selection?: FileSelection | undefined };
 
 const namedFilesMax = 4;
 /** A slow store must not hold up a cached model for the sake of a note. */

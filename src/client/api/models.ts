@@ -25,7 +25,7 @@ export type LoadOptions = ChangeOptions & {
   /** 0 (lowest) to 9 (highest). Default 5. */
   readonly priority?: number;
   /** The files to load from each model, e.g. `{ weights: "auto" }`. Default: all. Masters before 0.3.0 ignore it. */
-  readonly selection?: FileSelection;
+  readonly selection?: FileSelection | undefined;
   /** Protect the loaded files from eviction. Default false. */
   readonly pin?: boolean;
   /**
@@ -66,7 +66,8 @@ export abstract class ModelsApi extends FilesApi {
    */
   estimate(
     path: string,
-    options: CallOptions & Pick<LoadOptions, "to" | "selection" | "base"> & { readonly replicas?: number } = {},
+    options: CallOptions &
+      Pick<LoadOptions, "to" | "selection" | "base"> & { readonly replicas?: number | undefined } = {},
   ): Promise<LoadEstimate> {
     const { to, selection, replicas, base } = options;
     return this.#core.read(methods.estimate, { path, ...defined({ to, selection, replicas, base }) }, options);
@@ -235,7 +236,7 @@ export abstract class ModelsApi extends FilesApi {
       readonly path?: string;
       readonly limit?: number;
       readonly readyOn?: WorkerId;
-      readonly selection?: FileSelection;
+      readonly selection?: FileSelection | undefined;
     } = {},
   ): Promise<readonly ModelStatus[]> {
     const { path, limit, readyOn, selection } = options;
@@ -259,7 +260,7 @@ export abstract class ModelsApi extends FilesApi {
   async revision(
     path: string,
     revision = "main",
-    options: CallOptions & { readonly selection?: FileSelection } = {},
+    options: CallOptions & { readonly selection?: FileSelection | undefined } = {},
   ): Promise<Revision> {
     const { selection } = options;
     const { isImmutable: _, ...found } = await this.#core.lastKnown<Revision & { readonly isImmutable?: boolean }>({
@@ -308,7 +309,11 @@ export abstract class ModelsApi extends FilesApi {
    */
   async authorize(
     path: string,
-    access: CallOptions & { readonly to: "names" | "bytes"; readonly token?: string; readonly orMount?: boolean },
+    access: CallOptions & {
+      readonly to: "names" | "bytes";
+      readonly token?: string | undefined;
+      readonly orMount?: boolean;
+    },
   ): Promise<Readonly<Record<string, string>>> {
     const { to, token, orMount } = access;
     return (await this.#core.read(methods.authorize, { path, to, ...defined({ token, orMount }) }, access)).notes;

@@ -44,7 +44,7 @@ export type ListOptions = ReadOptions & {
   /** List the whole tree, depth first. Default false: children only. */
   readonly recursive?: boolean;
   /** List only children whose names sort after this one (UTF-8 order). */
-  readonly afterName?: string;
+  readonly afterName?: string | undefined;
   /** Maximum number of entries. Default: no limit. */
   readonly limit?: number;
 };

@@ -112,7 +112,7 @@ function isRefusedByMasters(error: unknown): boolean {
 /** Returns the path that was loaded. It differs from an alias, which may move meanwhile. */
 async function load({ client, worker, options }: Export, { path, selection }: ResolvedModel): Promise<Path> {
   const call = options.signal === undefined ? {} : { signal: options.signal };
-  const job = await client.load(path, { to: `worker=${worker}`, ...call, ...defined({ selection }) });
+  const job = await client.load(path, { to: `worker=${worker}`, ...call, selection });
   const { id, state, failed, reason = state } = await (options.follow?.(job) ?? job.done(call));
   if (state === "succeeded") return job.plan.path;
   const [first] = failed;

@@ -2,7 +2,6 @@
  * The master queries that a worker needs to expose READY models as files: the models, their files, aliases and Hub refs.
  */
 
-import { defined } from "../../base/defined.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -35,7 +34,7 @@ export function modelCatalogue(client: ModelsApi, worker: WorkerId): ModelCatalo
       });
     },
     files: async (path, version, selection) => {
-      const { files } = await client.revision(path, version, { timeoutMs, ...defined({ selection }) });
+      const { files } = await client.revision(path, version, { timeoutMs, selection });
       return files.map((entry) => [entry.path, entry.file.id]);
     },
     aliases: async () => {

@@ -1,7 +1,6 @@
 /** Finds, awaits and leases the directory in which a worker exports a model as ordinary files. */
 
 import type { ModelStatus, WorkerStatus } from "../../base/cluster.ts";
-import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
@@ -68,7 +67,7 @@ export class ModelDirectories {
 
   /** Throws `not-found` if the path is not a model or lacks the selected weights, and `invalid` if it has several. */
   async model(path: Path, selection?: FileSelection): Promise<ModelStatus> {
-    const models = await this.#parts.client.models({ path, ...this.#call, ...defined({ selection }) });
+    const models = await this.#parts.client.models({ path, ...this.#call, selection });
     const model = theModel(models, path);
     if (model !== undefined) return model;
     if (models[0] !== undefined) throw ambiguous(models, path);

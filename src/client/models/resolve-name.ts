@@ -25,7 +25,7 @@ export type ResolveModelOptions = CallOptions & {
    * A Hugging Face token for gated and private repositories. It is sent only if the Hub refuses access without it. The
    * leader holds it in memory and fetches this repository with it.
    */
-  readonly hubToken?: string;
+  readonly hubToken?: string | undefined;
   /** Use only what the cluster already knows: do not mount or contact the Hub, and do not fail for unknown names. */
   readonly offline?: boolean;
   /** Overrides the masters' `hub.*` settings. They matter mainly if the Hub has not been mounted yet. */

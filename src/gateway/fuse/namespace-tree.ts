@@ -1,6 +1,5 @@
 /** A directory of the namespace as it is now, seen with the mount's permissions. */
 
-import { defined } from "../../base/defined.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import { fileVersionId } from "../../base/ids.ts";
 import { baseName, type Path } from "../../base/path.ts";
@@ -32,7 +31,7 @@ export class NamespaceTree implements Tree {
     for await (const row of client.list(directory, {
       limit,
       signal,
-      ...defined({ afterName: after }),
+      afterName: after,
     })) {
       // A file has replaced the directory, and is listed as itself.
       if (row.path === directory) throw new FuseError("ENOENT");

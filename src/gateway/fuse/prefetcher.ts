@@ -7,7 +7,6 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { isWeightsName } from "../../base/cluster.ts";
-import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type WorkerId } from "../../base/ids.ts";
@@ -168,7 +167,7 @@ export class Prefetcher {
     const named = status.target ?? status.path;
     const target = selection === undefined ? named : (parentPath(named) ?? rootPath);
     caller.require("load", target);
-    await access.client.load(target, { to: `worker=${worker}`, priority: 8, signal, ...defined({ selection }) });
+    await access.client.load(target, { to: `worker=${worker}`, priority: 8, signal, selection });
   }
 
   #isCached(ids: Model["ids"]): boolean {

@@ -81,7 +81,7 @@ export class ServedMount {
   readonly #stores: PageStores;
   readonly #closing = new AbortController();
   #serving:
-    | { readonly fileSystem: FileSystem; readonly session: Session; readonly prefetcher?: Prefetcher }
+    | { readonly fileSystem: FileSystem; readonly session: Session; readonly prefetcher?: Prefetcher | undefined }
     | undefined;
   #writing: { readonly fileSystem: WritableFileSystem; readonly spools: ClaimedSpools } | undefined;
   #starting: Promise<void> | undefined;
@@ -160,7 +160,7 @@ export class ServedMount {
       describeThread: async (pid) => (await this.#requireKeeper().call("describeThread", pid)).value ?? undefined,
       onEnded,
     });
-    this.#serving = { fileSystem, session, ...defined({ prefetcher }) };
+    this.#serving = { fileSystem, session, prefetcher };
     fileSystem.files.closeUnusedBackings();
     if (this.#closing.signal.aborted) return;
     session.start();
@@ -257,7 +257,7 @@ export class ServedMount {
       let commit = commits.rows.get(view.path);
       if (commit === undefined) {
         const { signal } = this.#closing;
-        const call = { signal, ...defined({ selection: view.selection }) };
+        const call = { signal, selection: view.selection };
         const ask = () => access.client.revision(view.path, view.commit, call);
         commit = await retrying(ask, { clock, signal, timeoutMs: options.timeoutMs });
         commits.set(view.path, commit);

@@ -5,7 +5,6 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { defined } from "../../base/defined.ts";
 import { isHeadpondError, isOutage } from "../../base/errors.ts";
 import { getOrCreate, getOrRequest } from "../../base/maps.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
@@ -194,7 +193,7 @@ export class EngineRepositories {
   ): Promise<FoundRevision | undefined> {
     const settings = await this.#hubSettings(client);
     const mount = new HubMount(client, settings, call);
-    const options = { ...call, hub: settings, ...defined({ hubToken }) };
+    const options = { ...call, hub: settings, hubToken };
     const hub: HubLookup = {
       directory: () => mount.directory(repository),
       snapshot: async () => {

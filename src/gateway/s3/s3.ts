@@ -180,7 +180,10 @@ export class S3Gateway {
     const buckets: string[] = [];
     let next: string | undefined;
     let last = "";
-    for await (const status of client.list(this.#root, { signal, ...(afterName === "" ? {} : { afterName }) })) {
+    for await (const status of client.list(this.#root, {
+      signal,
+      afterName: afterName === "" ? undefined : afterName,
+    })) {
       const name = baseName(status.path as Path);
       if (status.kind !== "directory" || !name.startsWith(prefix)) continue;
       if (buckets.length === max) {

@@ -13,7 +13,7 @@ import { LocalJournal } from "../local-journal.ts";
 import { defaultWalLimits } from "../log/wal.ts";
 import { formatJournal } from "../raft/format.ts";
 import { writeIdentity } from "../raft/identity.ts";
-import { dumpJournal, inspectJournal, journalStatusAtRest, verifyJournal } from "./inspect.ts";
+import { dumpJournal, journalStatusAtRest, verifyJournal } from "./inspect.ts";
 
 const directory = "/journal";
 const clock = new NodeClock();
@@ -48,7 +48,11 @@ async function damage(disk: MemoryDisk, path: string, offset: number): Promise<v
   await file.close();
 }
 
-test("status, verify and inspect agree on a sound journal at rest", async () => {
+async function* dumpedEntries(...given: Parameters<typeof dumpJournal>): ReturnType<typeof dumpJournal> {
+  for await (const record of dumpJournal(...given)) if (record.type === "entry") yield record;
+}
+
+test("status, verify and dump agree on a sound journal at rest", async () => {
   const disk = await filled();
   const status = await journalStatusAtRest(disk, directory);
   assert.deepEqual(
@@ -59,7 +63,7 @@ test("status, verify and inspect agree on a sound journal at rest", async () => 
   assert.deepEqual([report.ok, report.entries, report.findings, report.checkpoints.length], [true, 150, [], 1]);
   assert.equal(report.bytes, status.bytes);
   let next = 1;
-  for await (const { index, term, bytes, offset, payload } of inspectJournal(disk, directory)) {
+  for await (const { index, term, bytes, offset, payload } of dumpedEntries(disk, directory)) {
     assert.equal(index, next);
     assert.deepEqual([term, bytes], [1, payload.length]);
     assert.ok(offset >= 4096 && offset < segmentBytes);
@@ -68,17 +72,17 @@ test("status, verify and inspect agree on a sound journal at rest", async () => 
   assert.equal(next, 151);
 });
 
-test("inspect starts at the requested index, and dump also shows records that are not entries", async () => {
+test("dump starts at the requested index, and also shows records that are not entries", async () => {
   const disk = await filled();
   const indexes: number[] = [];
-  for await (const { index } of inspectJournal(disk, directory, 120)) indexes.push(index);
+  for await (const { index } of dumpedEntries(disk, directory, 120)) indexes.push(index);
   assert.deepEqual([indexes[0], indexes.length], [120, 31]);
   const types = new Set<string>();
   for await (const { type } of dumpJournal(disk, directory)) types.add(type);
   assert.deepEqual([...types].sort(), ["entry", "hard-state", "mark", "seal"]);
 });
 
-test("verify lists every damage with file and offset, and inspect stops at the first", async () => {
+test("verify lists every damage with file and offset, and dump stops at the first", async () => {
   const disk = await filled();
   const names = (await disk.list(`${directory}/wal`)).filter((name) => name.startsWith("segment-")).sort();
   const paths = [`${directory}/wal/${names[0]}`, `${directory}/wal/${names[1]}`];
@@ -95,7 +99,7 @@ test("verify lists every damage with file and offset, and inspect stops at the f
   let seen = 0;
   await assert.rejects(
     async () => {
-      for await (const _ of inspectJournal(disk, directory)) seen++;
+      for await (const _ of dumpedEntries(disk, directory)) seen++;
     },
     (error) => isHeadpondError(error, "corrupt") && error.message.startsWith(`${paths[0]}: offset`),
   );

@@ -162,15 +162,6 @@ export async function* effectiveEntries(
 const pieceBytes = 1024 * 1024;
 const pieceEntriesMax = 16_384;
 
-/** The entries among the records of `dumpJournal`. */
-export async function* inspectJournal(
-  disk: Disk,
-  directory: string,
-  fromIndex = 1,
-): AsyncGenerator<DumpedRecord, void, void> {
-  for await (const record of dumpJournal(disk, directory, fromIndex)) if (record.type === "entry") yield record;
-}
-
 /**
  * Checks every byte that matters, of segments, checkpoints and the files beside them, and lists all that is wrong. Throws `not-found` only. On
  * a journal in use, what was being written during the first scan is gone in the second: only what both see is damage.

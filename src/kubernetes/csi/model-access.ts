@@ -55,7 +55,7 @@ export class ModelAccess {
       await this.#requireGrant(pod, spec, signal);
       const resolved = await this.#resolve(pod, spec, hubToken, signal);
       const path = await currentPath(pod, resolved, { signal });
-      await pod.authorize(path, { to: "bytes", signal, ...defined({ token: hubToken }) });
+      await pod.authorize(path, { to: "bytes", signal, token: hubToken });
       const model = await this.#directories(signal).model(path, spec.selection);
       const name = repositoryName(model.path, this.#deps.hubRoot)?.name;
       if (name === undefined) {
@@ -191,7 +191,7 @@ export class ModelAccess {
     signal: AbortSignal,
   ): Promise<ResolvedModel> {
     const { node } = this.#deps;
-    const options = { signal, ...defined({ hubToken }) };
+    const options = { signal, hubToken };
     try {
       return await pod.resolveModel(model, options);
     } catch (error) {

@@ -6,7 +6,6 @@
  * the cluster is asked with that token.
  */
 
-import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { ConnectOptions, HeadpondClient } from "../../client/connect.ts";
@@ -116,7 +115,7 @@ export class PodMirrors {
   /** The Hub decides who may read a gated model, as it did for the volume. */
   async #requireHubAccess(named: readonly MountedModel[], own: string, token: string | undefined): Promise<void> {
     await using client = this.#deps.connectAs(own);
-    const access = { to: "bytes", timeoutMs: authorizeMs, ...defined({ token }) } as const;
+    const access = { to: "bytes", timeoutMs: authorizeMs, token } as const;
     for (const { source } of named) await client.authorize(source.path, access);
   }
 

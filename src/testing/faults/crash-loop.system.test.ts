@@ -11,7 +11,7 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
-import { inspectJournal } from "../../journal/tools/inspect.ts";
+import { dumpJournal } from "../../journal/tools/inspect.ts";
 import { Namespace } from "../../namespace/namespace.ts";
 import { LmdbStore } from "../../namespace/store/lmdb-store.ts";
 import { MemoryStore } from "../memory/memory-store.ts";
@@ -280,7 +280,7 @@ async function assertStateIsRight(cluster: TestCluster): Promise<void> {
   assert.deepEqual(verifyStore(store), []);
   const kept = new Namespace({ store });
   const again = new Namespace({ store: new MemoryStore() });
-  for await (const entry of inspectJournal(disk, journal)) again.apply([entry]);
+  for await (const entry of dumpJournal(disk, journal)) if (entry.type === "entry") again.apply([entry]);
   assert.deepEqual([again.applied.index, again.digest()], [kept.applied.index, kept.digest()]);
   await Promise.all([kept.close(), again.close()]);
 }
