@@ -134,6 +134,12 @@ export function errnoOf(error: unknown): string | undefined {
   return typeof code === "string" ? code : undefined;
 }
 
+/** Whether a system error means that the file or one of its directories does not exist. */
+export function isMissingFile(error: unknown): boolean {
+  const errno = errnoOf(error);
+  return errno === "ENOENT" || errno === "ENOTDIR";
+}
+
 /** The signal's reason as a `HeadpondError`: `cancelled`, unless the reason has a more specific code. */
 export function cancellation(signal: AbortSignal): HeadpondError {
   const reason: unknown = signal.reason;

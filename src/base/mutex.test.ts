@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import { Mutex } from "./mutex.ts";
+import { KeyedMutex, Mutex } from "./mutex.ts";
 
 test("tasks run one at a time in order, and a failure blocks no later task", async () => {
   const mutex = new Mutex();
@@ -31,4 +31,20 @@ test("drained waits for tasks that are submitted meanwhile", async () => {
   assert.equal(mutex.isIdle, false);
   await mutex.drained();
   assert.deepEqual([hasRun, mutex.isIdle], [true, true]);
+});
+
+test("a keyed mutex orders the tasks of one key, also after a failure, and does not delay other keys", async () => {
+  const mutex = new KeyedMutex<string>();
+  const [first, second] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  const steps: string[] = [];
+  const failed = mutex.run("a", () => first.promise);
+  void mutex.run("a", () => second.promise.then(() => steps.push("second")));
+  await mutex.run("b", () => steps.push("other"));
+  first.reject(new Error("planted"));
+  await assert.rejects(failed, /planted/);
+  const third = mutex.run("a", () => steps.push("third"));
+  await setImmediate();
+  second.resolve();
+  await third;
+  assert.deepEqual(steps, ["other", "second", "third"]);
 });

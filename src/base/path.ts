@@ -5,6 +5,7 @@
 
 import { HeadpondError } from "./errors.ts";
 import type { Brand } from "./ids.ts";
+import { quote } from "./quote.ts";
 
 /** `"/"` or `"/a/b"`: no empty, `.` or `..` part, no trailing slash. */
 export type Path = Brand<string, "Path">;
@@ -108,8 +109,4 @@ const utf8 = new TextEncoder();
 
 function utf8Length(text: string): number {
   return utf8.encode(text).length;
-}
-
-function quote(text: string): string {
-  return JSON.stringify(text.length > 80 ? `${text.slice(0, 77)}...` : text);
 }

@@ -40,7 +40,7 @@ export type SlotRequest = {
   /** Identifies the under store, usually by its mount's id. */
   readonly store?: unknown;
   /** Evaluated whenever a slot frees up, since it may rise during the wait. Default: that of a reader. */
-  readonly priority?: () => Priority;
+  readonly priority?: (() => Priority) | undefined;
   readonly signal?: AbortSignal | undefined;
 };
 

@@ -3,6 +3,7 @@
  * the time a worker fetches it, and a reader that has got nothing yet may just as well have the new one.
  */
 
+import { exponentialMs } from "../base/backoff.ts";
 import { defined } from "../base/defined.ts";
 import { isHeadpondError } from "../base/errors.ts";
 import type { Clock } from "../io/clock.ts";
@@ -45,7 +46,7 @@ export async function readCurrent<T>(read: (isRepeat: boolean) => Promise<T>, op
       untilMs ??= clock.monotonicMs() + timeoutMs;
       if (attempt === attemptsMax || clock.monotonicMs() >= untilMs) throw error;
     }
-    if (attempt > 1) await clock.sleep(Math.min(2 ** attempt, pauseMaxMs), signal);
+    if (attempt > 1) await clock.sleep(exponentialMs(attempt, 1, pauseMaxMs), signal);
   }
 }
 

@@ -20,7 +20,7 @@ export type PinoLoggerOptions = {
   /** Fields of every line, e.g. `{ role: "worker", id: "w1" }`. */
   readonly fields?: LogFields;
   /** Replaces stderr as the destination. */
-  readonly write?: (line: string) => void;
+  readonly write?: ((line: string) => void) | undefined;
   /** Receives every line after it was written. */
   readonly onLine?: (line: string) => void;
 };

@@ -2,6 +2,7 @@
 
 import { type ErrorCode, type ErrorDetails, errorTable } from "../base/errors.ts";
 import { nameBytesMax, type Path, pathBytesMax } from "../base/path.ts";
+import { quote } from "../base/quote.ts";
 import type { Failed } from "./command.ts";
 
 export function fail(code: ErrorCode, message: string, details?: ErrorDetails): Failed {
@@ -39,10 +40,6 @@ export function nameProblem(name: string): string | undefined {
 export function pathProblem(path: Path): string | undefined {
   if (path.length * 3 <= pathBytesMax || Buffer.byteLength(path) <= pathBytesMax) return undefined;
   return `path ${quote(path)} has more than ${pathBytesMax} bytes`;
-}
-
-export function quote(text: string): string {
-  return JSON.stringify(text.length > 80 ? `${text.slice(0, 77)}...` : text);
 }
 
 const attributeValueBytesMax = 4096;

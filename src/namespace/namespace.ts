@@ -17,6 +17,7 @@ import {
   type SessionId,
 } from "../base/ids.ts";
 import { baseName, joinPath, lastSlash, type Path, parentPath, rootPath } from "../base/path.ts";
+import { quote } from "../base/quote.ts";
 import { MiB } from "../base/units.ts";
 import { type ApplyObserver, applyPayload } from "./apply/apply.ts";
 import type { ArchiveBacklog } from "./archive-backlog.ts";
@@ -25,7 +26,6 @@ import { idOf, type KnownContent, type Repository } from "./contents.ts";
 import { describeFiles, describeKept, describeUnarchived, descriptorOf, statusOf } from "./describe.ts";
 import { Documents, type Revision } from "./documents.ts";
 import { hasSettings, wasCreated } from "./explicit-directories.ts";
-import { quote } from "./failure.ts";
 import { featureLevelMax } from "./feature-level.ts";
 import { Flusher, type FlushLimits, flushLimitsDefault } from "./flusher.ts";
 import type { Inode } from "./inode.ts";

@@ -5,10 +5,11 @@
 
 import type { InodeId, MountId } from "../base/ids.ts";
 import { joinPath, lastSlash, type Path, pathNames, rootPath } from "../base/path.ts";
+import { quote } from "../base/quote.ts";
 import { ArchiveBacklog } from "./archive-backlog.ts";
 import type { Failed, RevisionFile } from "./command.ts";
 import { Contents } from "./contents.ts";
-import { fail, nameProblem, pathProblem, quote } from "./failure.ts";
+import { fail, nameProblem, pathProblem } from "./failure.ts";
 import { Inode, writePlainFile } from "./inode.ts";
 import { detachedPrefix, keptVersionPrefix, revisionPrefix, rowKey, ttlPrefix } from "./keys.ts";
 import { PathCache } from "./path-cache.ts";

@@ -91,10 +91,6 @@ export class Following {
     this.#acknowledge(message, index);
   }
 
-  discarded(index: number): void {
-    if (this.#installing?.snapshot.index === index) this.#installing = undefined;
-  }
-
   /**
    * Responds in the request's term. The response is held until the entries are durable, and dropped if that term ends.
    */

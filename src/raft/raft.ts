@@ -168,11 +168,6 @@ export class Raft {
     this.#following.installed(index);
   }
 
-  /** The snapshot could not be installed; everything is as before. */
-  snapshotDiscarded(index: number): void {
-    this.#following.discarded(index);
-  }
-
   /** Part of the snapshot for `peer` has arrived there. */
   snapshotProgressed(peer: NodeId): void {
     this.#leadership?.peers.get(peer)?.snapshotProgressed(this.#uptimeMs);

@@ -7,7 +7,6 @@ import { createReadStream } from "node:fs";
 import { mkdir, mkdtemp, open, readdir, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { shareLineage } from "../base/cluster-lineage.ts";
-import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { MiB } from "../base/units.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
@@ -164,7 +163,7 @@ export class BackupStore implements AsyncDisposable {
     const entries: ListEntry[] = [];
     let next: string | undefined;
     do {
-      const options = { signal: this.#signal, ...defined({ continuation: next }) };
+      const options = { signal: this.#signal, continuation: next };
       const page = await this.#store.list(directory, options);
       entries.push(...page.entries);
       next = page.next;

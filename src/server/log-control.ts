@@ -1,6 +1,5 @@
 /** The logger of a process, with its recent lines for `headpond report` and temporary changes of its level. */
 
-import { defined } from "../base/defined.ts";
 import { KiB } from "../base/units.ts";
 import { createLogger, type LeveledLogger, type LogLevel } from "../io/pino-logger.ts";
 import type { LogLevelChange, LogLevelStatus } from "../rpc/diagnostics-schemas.ts";
@@ -24,7 +23,7 @@ export class LogControl {
   /** `write` replaces stderr. */
   constructor(level: LogLevel, write?: (line: string) => void) {
     this.#configured = level;
-    this.logger = createLogger({ level, onLine: (line) => this.#keep(line), ...defined({ write }) });
+    this.logger = createLogger({ level, onLine: (line) => this.#keep(line), write });
   }
 
   status(): LogLevelStatus {

@@ -45,7 +45,7 @@ export type ListPage = {
 };
 
 export type ListOptions = {
-  readonly continuation?: string;
+  readonly continuation?: string | undefined;
   /** Maximum entries per page, capped at `listPageMax`. The store may return fewer. */
   readonly limit?: number;
   readonly signal?: AbortSignal | undefined;

@@ -19,7 +19,6 @@ import type { Fetcher } from "./fetch/fetcher.ts";
 import { ModelFiles } from "./files/model-files.ts";
 import { type WorkerLimits, workerLimits } from "./limits.ts";
 import type { Claims } from "./loads/claims.ts";
-import type { LoadRunner } from "./loads/load-runner.ts";
 import type { MasterConnection } from "./masters/master-link.ts";
 import type { Order } from "./masters/master-links.ts";
 import type { WorkerOptions } from "./options.ts";
@@ -46,7 +45,6 @@ export class Worker {
   readonly heldFiles: HeldFiles;
   readonly throughput: ThroughputMonitor;
   readonly claims: Claims;
-  readonly loads: Pick<LoadRunner, "prefer">;
   readonly prices: PriceView;
   readonly egress: EgressMeter;
   readonly #options: WorkerOptions;
@@ -90,7 +88,6 @@ export class Worker {
     this.waits = this.#parts.waiting.waits;
     this.heldFiles = this.#parts.serving.heldFiles;
     this.throughput = this.#parts.peering.throughput;
-    this.loads = this.#parts.loading.loads;
     this.claims = this.#parts.loading.claims;
     this.prices = this.#parts.masters.prices;
     this.egress = this.#parts.origin.egress;

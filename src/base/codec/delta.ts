@@ -4,8 +4,9 @@
  * others are stored, with the distances between them.
  */
 
+import { joinBytes } from "../bytes.ts";
 import { decodePlanes, encodePlanes } from "./planes.ts";
-import { type Compression, joinBytes, malformed, type PayloadReader, uint32, writeStream } from "./streams.ts";
+import { type Compression, malformed, type PayloadReader, uint32, writeStream } from "./streams.ts";
 
 /** Bytes per element. */
 export type Width = 1 | 2 | 4;

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { frameTools } from "../../io/frame-operations.ts";
 import { afterStep, bf16Weights, safetensorsFile } from "../../testing/weights.ts";
+import { joinBytes } from "../bytes.ts";
 import { isHeadpondError } from "../errors.ts";
 import { Random } from "../random.ts";
 import {
@@ -13,7 +14,7 @@ import {
   type Match,
   parseFrameHead,
 } from "./frames.ts";
-import { joinBytes, uint32 } from "./streams.ts";
+import { uint32 } from "./streams.ts";
 import { headerEndOf, matchesWithin, matchTensors, type Tensor, tensorsOf } from "./tensor-matches.ts";
 
 const seed = Number(process.env["SEED"] ?? Math.floor(Math.random() * 2 ** 32));

@@ -4,10 +4,11 @@
  * few times `frameBytesMax`. It does not detect every damage: the block's checksum does.
  */
 
+import { joinBytes } from "../bytes.ts";
 import { KiB } from "../units.ts";
 import { applyDelta, encodeDelta, type Width } from "./delta.ts";
 import { decodePlanes, encodePlanes } from "./planes.ts";
-import { type Compression, joinBytes, malformed, PayloadReader, uint, uint32 } from "./streams.ts";
+import { type Compression, malformed, PayloadReader, uint, uint32 } from "./streams.ts";
 
 /** The name of this format in requests and responses. */
 export const encodingName = "frames1";

@@ -5,7 +5,8 @@
  * elements begin at an odd offset, as they do after an unpadded header.
  */
 
-import { type Compression, joinBytes, malformed, type PayloadReader, writeStream } from "./streams.ts";
+import { joinBytes } from "../bytes.ts";
+import { type Compression, malformed, type PayloadReader, writeStream } from "./streams.ts";
 
 /** By the number in the payload. `leadBytes` precede the first word. */
 const layouts = [

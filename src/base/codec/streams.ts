@@ -67,13 +67,3 @@ export function uint(value: number, widthBytes: number): Uint8Array {
 export function uint32(value: number): Uint8Array {
   return uint(value, 4);
 }
-
-export function joinBytes(parts: readonly Uint8Array[]): Uint8Array {
-  const joined = new Uint8Array(parts.reduce((sum, { length }) => sum + length, 0));
-  let at = 0;
-  for (const part of parts) {
-    joined.set(part, at);
-    at += part.length;
-  }
-  return joined;
-}

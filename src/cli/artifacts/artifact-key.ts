@@ -23,7 +23,7 @@ export function artifactKey(given: {
   readonly engine: string;
   readonly gpu: string;
   readonly layout: string;
-  readonly labels?: readonly string[];
+  readonly labels?: readonly string[] | undefined;
 }): ArtifactKey {
   const labels = (given.labels ?? []).map((text): readonly [string, string] => {
     const [name = "", ...value] = text.split("=");

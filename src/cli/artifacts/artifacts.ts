@@ -7,6 +7,7 @@ import { hostname } from "node:os";
 import type { Command } from "commander";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { parsePath, rootPath } from "../../base/path.ts";
+import { shellQuote } from "../../base/quote.ts";
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
@@ -195,7 +196,7 @@ function addEnvironment(artifacts: Command, signal: AbortSignal): void {
       const variables = engineCaches(directory);
       context.output.result(variables, () => {
         for (const [name, value] of Object.entries(variables)) {
-          context.output.line(`export ${name}='${value.replaceAll("'", "'\\''")}'`);
+          context.output.line(`export ${name}=${shellQuote(value)}`);
         }
       });
     });

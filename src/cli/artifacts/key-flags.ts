@@ -47,7 +47,7 @@ export async function keyOfFlags(
     engine: String(flags["engine"]),
     gpu: gpu.name,
     layout: String(flags["layout"]),
-    ...defined({ labels }),
+    labels,
   });
   return { key, facts: { gpu: gpu.name, ...defined({ driver: gpu.driver }) } };
 }

@@ -28,7 +28,7 @@ export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
     /** Default: the `preferredWorker` of `connect`, else the worker at its `place`, else the cluster's only worker. */
     readonly worker?: WorkerId;
     /** The files to acquire, e.g. `{ weights: "auto" }`. Default: those that the name chooses, else all. */
-    readonly selection?: FileSelection;
+    readonly selection?: FileSelection | undefined;
     /** Waits for the load and returns its final status, e.g. to show its progress. Default: `job.done()`. */
     readonly follow?: (job: LoadJob) => Promise<JobStatus>;
     /** Gets remarks for the user, such as the progress of a verification. */

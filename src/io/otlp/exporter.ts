@@ -10,6 +10,7 @@ import { promisify } from "node:util";
 import { gzip } from "node:zlib";
 import { ROOT_CONTEXT } from "@opentelemetry/api";
 import { SamplingDecision, TraceIdRatioBasedSampler } from "@opentelemetry/sdk-trace";
+import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { KiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../clock.ts";
@@ -126,7 +127,7 @@ export class OtlpExporter implements SpanExporter {
           error: redactor.text(message),
         });
       }
-      const backoffMs = otlpLimits.pauseMinMs * 2 ** this.#failures++;
+      const backoffMs = exponentialMs(this.#failures++, otlpLimits.pauseMinMs, otlpLimits.pauseMaxMs);
       return Math.min(otlpLimits.pauseMaxMs, Number(details?.["retryAfterMs"]) || backoffMs);
     }
   }

@@ -82,7 +82,7 @@ function routeTo(server: Origin, attempt: Attempt, { outbound, guard }: RouteOpt
     ...(trust && { secureContext: trust.context }),
   };
   return {
-    target: { host, port, autoSelectFamilyAttemptTimeout: addressTimeoutMs, ...(lookup && { lookup }) },
+    target: { host, port, autoSelectFamilyAttemptTimeout: addressTimeoutMs, lookup },
     tls: secure ? verified : undefined,
     failure: (error) => connectionFailure(error, { ...attempt, trustProblems: trust?.problems }),
   };

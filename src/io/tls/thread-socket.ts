@@ -9,6 +9,7 @@
 import net from "node:net";
 import { Duplex } from "node:stream";
 import { present } from "../../base/assert.ts";
+import { joinBytes } from "../../base/bytes.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { Call, IoThread, IoThreads, Operation } from "../io-threads.ts";
@@ -146,7 +147,7 @@ export class ThreadSocket extends Duplex {
   }
 
   override _writev(chunks: readonly { readonly chunk: Buffer }[], done: (error?: Error) => void): void {
-    const bytes = joined(chunks.map(({ chunk }) => chunk));
+    const bytes = joinBytes(chunks.map(({ chunk }) => chunk));
     void this.#write(bytes, done);
   }
 
@@ -230,7 +231,7 @@ function relay(socket: net.Socket, call: Call<ConnectionUpdate, void>): void {
   const chunks: Buffer[] = [];
   let unreadBytes = 0;
   const post = (): void => {
-    const bytes = joined(chunks.splice(0));
+    const bytes = joinBytes(chunks.splice(0));
     const { length } = bytes;
     const onRead = (): void => {
       unreadBytes -= length;
@@ -244,15 +245,4 @@ function relay(socket: net.Socket, call: Call<ConnectionUpdate, void>): void {
     unreadBytes += chunk.length;
     if (unreadBytes > unreadBytesMax) socket.pause();
   });
-}
-
-/** A copy that has its memory to itself: posting a view would copy all the memory behind it. */
-function joined(chunks: readonly Uint8Array[]): Uint8Array<ArrayBuffer> {
-  const bytes = new Uint8Array(chunks.reduce((sum, { length }) => sum + length, 0));
-  let at = 0;
-  for (const chunk of chunks) {
-    bytes.set(chunk, at);
-    at += chunk.length;
-  }
-  return bytes;
 }

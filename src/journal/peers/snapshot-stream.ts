@@ -59,10 +59,6 @@ export class SnapshotSending {
     this.#done = this.#run(options.dial);
   }
 
-  get isOver(): boolean {
-    return this.#isOver;
-  }
-
   /** Takes over a newer order for the same checkpoint; false: it is for another one. */
   renew(message: SnapshotMessage, file: CheckpointFile): boolean {
     if (this.#isOver || message.term !== this.#message.term || !isSameCheckpoint(file, this.#file)) return false;

@@ -60,10 +60,6 @@ export class RaftInstaller {
     this.#received.clear();
   }
 
-  async drained(): Promise<void> {
-    await this.#running;
-  }
-
   #install(point: SnapshotPoint): void {
     const { index } = point;
     const file = this.#received.get(index);

@@ -9,7 +9,7 @@
  * per process. Later processes remove the leftovers of dead ones.
  */
 
-import { errnoOf, HeadpondError, messageOf } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile, messageOf } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk, DiskFile } from "../../io/disk/disk.ts";
@@ -100,7 +100,7 @@ export class SharedDirectory implements SharedStore {
     const { root, disk, clock, logger, trusted = false } = dependencies;
     try {
       const real = await disk.realPath(root).catch((error: unknown) => {
-        if (!isAbsence(error)) throw error;
+        if (!isMissingFile(error)) throw error;
         throw new HeadpondError("not-found", `${root} does not exist: make the directory, or mount what belongs there`);
       });
       if ((await disk.stat(real)).kind !== "directory") {
@@ -155,7 +155,7 @@ export class SharedDirectory implements SharedStore {
         const name = `${directory}/${leaves[at]}`;
         call.progress();
         const stat = await this.#disk.stat(this.#path(name)).catch((error: unknown) => {
-          if (isAbsence(error)) return undefined;
+          if (isMissingFile(error)) return undefined;
           throw error;
         });
         if (stat?.kind === "file") found.push({ name, sizeBytes: stat.sizeBytes });
@@ -172,7 +172,7 @@ export class SharedDirectory implements SharedStore {
       try {
         await this.#disk.unlink(this.#path(name));
       } catch (error) {
-        if (!isAbsence(error)) throw error;
+        if (!isMissingFile(error)) throw error;
         await this.#checkStillHere();
         return;
       }
@@ -237,7 +237,7 @@ export class SharedDirectory implements SharedStore {
       const next = after === "" ? 0 : leaves.findIndex((leaf) => `${directory}/${leaf}` > after);
       return { after, leaves, at: next < 0 ? leaves.length : next };
     } catch (error) {
-      if (!isAbsence(error)) throw error;
+      if (!isMissingFile(error)) throw error;
       await this.#checkStillHere();
       return { after, leaves: [], at: 0 };
     }
@@ -306,7 +306,7 @@ export class SharedDirectory implements SharedStore {
       } catch (error) {
         // NFS remembered a file that is gone: asked again, its server says what the name means now.
         if (errnoOf(error) === "ESTALE" && attempt < openAttemptsMax) continue;
-        if (!isAbsence(error)) throw error;
+        if (!isMissingFile(error)) throw error;
         await this.#checkStillHere();
         return undefined;
       }
@@ -417,8 +417,4 @@ function translate(error: unknown, store: string, what: string, mayHaveHappened:
     return new HeadpondError("denied", `${text}: this process must be able to write there`, { cause: error, outcome });
   }
   return new HeadpondError("unavailable", text, { cause: error, outcome });
-}
-
-function isAbsence(error: unknown): boolean {
-  return errnoOf(error) === "ENOENT" || errnoOf(error) === "ENOTDIR";
 }

@@ -106,7 +106,7 @@ export class LoadPlanner {
     readonly blockMap: BlockMap;
     readonly rates?: LoadRates;
     /** If absent, all traffic is free. */
-    readonly prices?: LoadPrices;
+    readonly prices?: LoadPrices | undefined;
     /** If absent, every domain is a region. */
     readonly domains?: Domains;
     /** If absent, nothing is expected to be encoded. */

@@ -1,6 +1,5 @@
 /** Builds the load job manager, with the prices and rate limits that its plans use. */
 
-import { defined } from "../../base/defined.ts";
 import { ownNetwork, type PriceLocation } from "../../base/egress/prices.ts";
 import { type EgressParts } from "../egress/make-egress.ts";
 import { Leadership } from "../leader/leadership.ts";
@@ -50,7 +49,7 @@ export function makeJobs(
     stored: () => storedJobs(namespace),
     orders,
     slices,
-    ...defined({ rates }),
+    rates,
     prices: () => loadPrices(leadership, egress),
     storeOf: (path) => leadership.mountOf(path)?.uri,
     originBudgetOf: (path) => originBudget(leadership.mountOf(path)?.options ?? {}).bytesPerSecond,

@@ -52,7 +52,7 @@ export type JobPlannerDependencies = {
   readonly blockMap: BlockMap;
   readonly orders: Pick<WorkerOrders, "settled">;
   readonly slices: TimeSlices;
-  readonly rates?: LoadRates;
+  readonly rates?: LoadRates | undefined;
   /** The cluster-wide origin rate limit for a path; undefined if unlimited. */
   readonly originBudgetOf?: (path: Path) => number | undefined;
   /** Current prices. If absent, all traffic is free. */
@@ -290,7 +290,7 @@ export class JobPlanner {
       live: this.#plannedWorkers(given.to, charge),
       blockMap,
       domains: registry.domains,
-      ...defined({ prices }),
+      prices,
     });
     await slices.forEach(files, (file) => planner.add(file), signal);
     return planner;

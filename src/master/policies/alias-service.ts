@@ -1,7 +1,6 @@
 /** RPC handlers that list, switch and remove aliases. The target of an alias must exist. */
 
 import type { Revision } from "../../base/cluster.ts";
-import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
@@ -67,12 +66,11 @@ export class AliasService {
     if (request.check === true) await this.#requireSound(path, to, context.signal);
     const by = this.#deps.access.nameOf(context);
     const now = aliases.get(path);
-    const version = request.ifVersion === undefined ? {} : { ifVersion: request.ifVersion };
     if (request.whenReady === true && now !== undefined && !isSameVersion(now.target, to, series)) {
       return aliases.await(path, { ...to, by }, request.ifVersion);
     }
     const heldAt = await newestFor(path, context.signal);
-    return aliases.switch(path, to, { by, ...version, ...defined({ heldAt }) });
+    return aliases.switch(path, to, { by, ifVersion: request.ifVersion, heldAt });
   }
 
   async remove(request: Request<"removeAlias">): Promise<Reply<"removeAlias">> {

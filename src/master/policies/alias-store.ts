@@ -111,7 +111,11 @@ export class AliasStore {
   switch(
     path: Path,
     to: ModelVersion,
-    { by, ifVersion, heldAt }: { readonly by: string; readonly ifVersion?: number; readonly heldAt?: ModelVersion },
+    {
+      by,
+      ifVersion,
+      heldAt,
+    }: { readonly by: string; readonly ifVersion?: number | undefined; readonly heldAt?: ModelVersion | undefined },
   ): Promise<Alias> {
     const { series } = splitAlias(path);
     return this.#change(path, (now) => {

@@ -6,6 +6,7 @@ import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { isErrorCode } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { shellQuote } from "../../base/quote.ts";
 import { overQuota, quotaRemedy, tooLargeRemedy } from "../../base/status/space-remedies.ts";
 import {
   errorCauses,
@@ -261,7 +262,7 @@ export function noLeader(master: string, path: Path, sinceMs: number | undefined
 }
 
 export function shellWord(path: Path): string {
-  return /^[\w./@-]+$/.test(path) ? path : `'${path.replaceAll("'", String.raw`'\''`)}'`;
+  return /^[\w./@-]+$/.test(path) ? path : shellQuote(path);
 }
 
 /** Drops the undefined fields. */

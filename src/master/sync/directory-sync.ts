@@ -4,7 +4,6 @@
  * share one listing, which stops when the last of them cancels.
  */
 
-import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { ListedRow } from "../../base/file.ts";
 import type { InodeId } from "../../base/ids.ts";
@@ -263,7 +262,7 @@ async function listPage(
     return await store.list(key, {
       limit: syncRowsMax,
       signal,
-      ...defined({ continuation }),
+      continuation,
     });
   } catch (error) {
     // Except at the root of a mount: a deleted bucket must not look like an empty one.

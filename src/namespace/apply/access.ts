@@ -5,8 +5,9 @@
 
 import { contains, type Grant, isCallerName, isFor, isGrantee, rights } from "../../base/auth/access.ts";
 import { isWithin, rootPath } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import type { CommandOf, Failed, NamedCredential, ResultOf } from "../command.ts";
-import { fail, isFailed, pathProblem, quote } from "../failure.ts";
+import { fail, isFailed, pathProblem } from "../failure.ts";
 import { grantName, type Policy, type StoredCredential } from "../policy.ts";
 import type { Header } from "../state.ts";
 import type { Tree } from "../tree.ts";

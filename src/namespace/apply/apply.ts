@@ -6,9 +6,10 @@
 import { unreachable } from "../../base/assert.ts";
 import type { ErrorDocument } from "../../base/errors.ts";
 import type { InodeId } from "../../base/ids.ts";
+import { quote } from "../../base/quote.ts";
 import { type Command, type CommandOf, type CommandResult, type Origin, requestIdBytesMax } from "../command.ts";
 import { decode } from "../command-codec.ts";
-import { fail, quote } from "../failure.ts";
+import { fail } from "../failure.ts";
 import { featureLevelLimit, requireUnderstood } from "../feature-level.ts";
 import { hashBytes, hashHigh, hashLow } from "../hash.ts";
 import { requestIdPrefix, requestTimePrefix, rowKey, textKey } from "../keys.ts";

@@ -7,6 +7,7 @@
 import { type FileVersionId, fileVersionId, type MountId } from "../../base/ids.ts";
 import { markerRank } from "../../base/marker-files.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf } from "../../base/worker-storage.ts";
 import {
@@ -18,7 +19,7 @@ import {
 } from "../archive-backlog.ts";
 import type { Failed } from "../command.ts";
 import { idOf } from "../contents.ts";
-import { fail, quote } from "../failure.ts";
+import { fail } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import { keyOf, type MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";

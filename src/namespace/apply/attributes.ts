@@ -1,9 +1,10 @@
 /** Applies the commands that change inode metadata: attributes, pin, TTL, replicas. None touches an under store. */
 
 import { rootPath } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import type { CommandOf, ResultOf } from "../command.ts";
 import { pinIdBelow } from "../describe.ts";
-import { attributesProblem, fail, quote } from "../failure.ts";
+import { attributesProblem, fail } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import { rowKey, ttlPrefix } from "../keys.ts";
 import type { Tree } from "../tree.ts";

@@ -4,8 +4,9 @@
  */
 
 import type { JobId } from "../../base/ids.ts";
+import { quote } from "../../base/quote.ts";
 import { type CommandOf, type ResultOf, revisionFilesMax, revisionsKeptMax } from "../command.ts";
-import { fail, quote } from "../failure.ts";
+import { fail } from "../failure.ts";
 import { featureLevelLimit } from "../feature-level.ts";
 import {
   jobPrefix,

@@ -16,6 +16,7 @@ import {
   otherSubjects,
 } from "../../base/egress/egress.ts";
 import { dayMs, type PeriodKind, periodAt, periodStartMs } from "../../base/egress/periods.ts";
+import { quote } from "../../base/quote.ts";
 import {
   type CommandOf,
   egressAsideMax,
@@ -24,7 +25,7 @@ import {
   type Failed,
   type ResultOf,
 } from "../command.ts";
-import { fail, quote } from "../failure.ts";
+import { fail } from "../failure.ts";
 import {
   asideKey,
   type LedgerIndex,

@@ -2,8 +2,9 @@
 
 import type { MountId } from "../../base/ids.ts";
 import { isWithin, lastSlash, type Path, rootPath } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import type { CommandOf, Failed, ResultOf } from "../command.ts";
-import { attributesProblem, fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
+import { attributesProblem, fail, isFailed, nameProblem, pathProblem } from "../failure.ts";
 import { type Inode, noAttributes } from "../inode.ts";
 import { type Intent, intentsMax, keyOf, type MountRow } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";

@@ -1,8 +1,9 @@
 /** Finishes intents: changes under mounts that the under store has now applied, or never will. */
 
 import type { ErrorDocument } from "../../base/errors.ts";
+import { quote } from "../../base/quote.ts";
 import type { CommandOf, CommandResult, Failed, ResultOf } from "../command.ts";
-import { fail, isFailed, quote } from "../failure.ts";
+import { fail, isFailed } from "../failure.ts";
 import { changeTimesLevel } from "../feature-level.ts";
 import type { Inode } from "../inode.ts";
 import { type Intent, undoneError } from "../registry.ts";

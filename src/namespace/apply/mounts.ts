@@ -3,9 +3,10 @@
 import type { ListedRow } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { isWithin, joinPath, type Path, rootPath } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import { archiveOf, copiesOf, isWorkerStorage } from "../../base/worker-storage.ts";
 import { type CommandOf, type Failed, type ResultOf, syncRowsMax } from "../command.ts";
-import { fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
+import { fail, isFailed, nameProblem, pathProblem } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import type { MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";

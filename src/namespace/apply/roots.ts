@@ -4,8 +4,9 @@
  * progress.
  */
 
+import { quote } from "../../base/quote.ts";
 import type { CommandOf, ResultOf } from "../command.ts";
-import { fail, quote } from "../failure.ts";
+import { fail } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import type { MountRow } from "../registry.ts";
 import type { Tree } from "../tree.ts";

@@ -4,9 +4,10 @@
  */
 
 import type { Path } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import { linkTargetProblem } from "../../base/symlinks.ts";
 import type { CommandOf, ResultOf } from "../command.ts";
-import { fail, nameProblem, pathProblem, quote } from "../failure.ts";
+import { fail, nameProblem, pathProblem } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import { type Intent, keyOf } from "../registry.ts";
 import { splitPath, type Tree } from "../tree.ts";

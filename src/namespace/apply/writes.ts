@@ -7,8 +7,9 @@
 import { etagMismatch, metadataAttributes, type WriteCondition } from "../../base/content-metadata.ts";
 import { fileVersionId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
+import { quote } from "../../base/quote.ts";
 import type { CommandOf, Failed, ResultOf, StoredContent, WrittenContent } from "../command.ts";
-import { attributesProblem, fail, isFailed, nameProblem, pathProblem, quote } from "../failure.ts";
+import { attributesProblem, fail, isFailed, nameProblem, pathProblem } from "../failure.ts";
 import type { Inode } from "../inode.ts";
 import { type Intent, keyOf, type MountRow } from "../registry.ts";
 import { type StagedWrite, stagedWritesMax } from "../staged-writes.ts";

@@ -2,11 +2,11 @@
 
 import assert from "node:assert/strict";
 import { after, before, describe, it } from "node:test";
+import { isHubRefusal } from "../../base/models/hub-errors.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import type { Path } from "../../base/path.ts";
 import { currentPath } from "../../client/models/name-paths.ts";
 import type { CallHome } from "../../master/follow/home-follower.ts";
-import { isHubVerdict } from "../../master/hub/remote-access.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import { startFakeHub } from "../hub/fake-hub.ts";
@@ -161,7 +161,7 @@ describe("Hub models at a site", () => {
     assert.equal((await (await site.client.load("/own/acme/own")).done()).state, "succeeded");
     commit("acme/gated", "1");
     hub.setTraits("acme/gated", { gated: "manual" });
-    await assert.rejects(admit("hf://acme/gated"), isHubVerdict);
+    await assert.rejects(admit("hf://acme/gated"), isHubRefusal);
     await admit("hf://acme/gated", hub.tokens.good);
     await home.cluster.stopMaster();
     await site.cluster.master.restart({ samePort: true });

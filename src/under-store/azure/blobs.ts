@@ -1,5 +1,6 @@
 /** `ObjectProtocol` for an Azure Blob Storage container, including hierarchical namespaces (Data Lake Storage). */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -142,8 +143,8 @@ export class AzureBlobs implements ObjectProtocol {
       signal,
       [201, 202],
     );
-    for (let waitMs = copyPollMinMs; answer?.headers["x-ms-copy-status"] === "pending"; waitMs *= 2) {
-      await this.#clock.sleep(Math.min(waitMs, copyPollMaxMs), signal);
+    for (let polls = 0; answer?.headers["x-ms-copy-status"] === "pending"; polls++) {
+      await this.#clock.sleep(exponentialMs(polls, copyPollMinMs, copyPollMaxMs), signal);
       answer = await this.#find(targetKey, signal);
     }
     const status = answer?.headers["x-ms-copy-status"];

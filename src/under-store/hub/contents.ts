@@ -12,7 +12,6 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { type HubRepository, resolvePath } from "../../base/models/hub-uri.ts";
 import { commitPattern } from "../../base/models/name.ts";
@@ -38,7 +37,7 @@ type Place = {
   readonly sizeBytes: number | undefined;
 };
 
-type Redirect = { readonly url: string; readonly keptMs: number; readonly sizeBytes?: number };
+type Redirect = { readonly url: string; readonly keptMs: number; readonly sizeBytes?: number | undefined };
 
 export type HubContentsDependencies = {
   readonly client: HubClient;
@@ -112,7 +111,7 @@ export class HubContents {
   async signpost(file: HubFile, etag: string, signal: AbortSignal | undefined): Promise<string> {
     const { url, sizeBytes, untilMs } = await this.#checkedPlace(file, etag, signal);
     const keptMs = Math.max(0, Math.floor(untilMs - this.#deps.clock.monotonicMs()));
-    const redirect: Redirect = { url: url.href, keptMs, ...defined({ sizeBytes }) };
+    const redirect: Redirect = { url: url.href, keptMs, sizeBytes };
     return JSON.stringify(redirect);
   }
 

@@ -1,6 +1,6 @@
 /** Translates a file system's errors into Headpond's. */
 
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 
 const translations: Readonly<Record<string, readonly [code: HeadpondError["code"], text: string]>> = {
   ENOENT: ["not-found", "does not exist"],
@@ -25,12 +25,7 @@ export function translate(error: unknown, what: string): HeadpondError {
   return new HeadpondError(ours, `${what} ${text}`, { cause: error });
 }
 
-export function isAbsence(error: unknown): boolean {
-  const code = errnoOf(error);
-  return code === "ENOENT" || code === "ENOTDIR";
-}
-
 export function ignoreAbsence(error: unknown): undefined {
-  if (!isAbsence(error)) throw error;
+  if (!isMissingFile(error)) throw error;
   return undefined;
 }

@@ -11,7 +11,7 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import { errnoOf, HeadpondError, throwIfCancelled } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
 import { isWithin } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import type { Disk, FileStat } from "../../io/disk/disk.ts";
@@ -32,7 +32,7 @@ import {
   type UnderStoreTraits,
   type WriteOptions,
 } from "../under-store.ts";
-import { ignoreAbsence, isAbsence } from "./errors.ts";
+import { ignoreAbsence } from "./errors.ts";
 import { isTemporaryName, LocalListings } from "./listings.ts";
 import { LocalReads } from "./reads.ts";
 import type { LocalRootOptions } from "./root.ts";
@@ -115,7 +115,7 @@ export class LocalUnderStore implements UnderStore {
         ? { kind: "directory", key }
         : { kind: "file", info: this.#root.infoOf(key, stat) };
     } catch (error) {
-      if (key !== "" && isAbsence(error)) return undefined;
+      if (key !== "" && isMissingFile(error)) return undefined;
       throw this.#root.failure(error, key);
     }
   }
@@ -186,7 +186,7 @@ export class LocalUnderStore implements UnderStore {
       await this.#disk.unlink(path);
       await this.#disk.syncDirectory(directory);
     } catch (error) {
-      if (!isAbsence(error)) throw this.#root.failure(error, key);
+      if (!isMissingFile(error)) throw this.#root.failure(error, key);
     }
   }
 
@@ -209,7 +209,7 @@ export class LocalUnderStore implements UnderStore {
       });
       await this.#disk.syncDirectory(directory);
     } catch (error) {
-      if (!isAbsence(error)) throw this.#root.failure(error, key);
+      if (!isMissingFile(error)) throw this.#root.failure(error, key);
     }
   }
 
@@ -265,7 +265,7 @@ export class LocalUnderStore implements UnderStore {
         ? { kind: "directory", key }
         : { kind: "file", info: this.#root.infoOf(key, stat) };
     } catch (error) {
-      if (!isAbsence(error) && errnoOf(error) !== "ELOOP") throw error;
+      if (!isMissingFile(error) && errnoOf(error) !== "ELOOP") throw error;
       // The name was removed since the listing, is a dangling link, or is not valid UTF-8.
       if (errnoOf(error) === "ENOENT" && !name.includes("\ufffd")) return "gone";
       this.#logger.warn("under store: skipped a name", {

@@ -1,12 +1,12 @@
 /** The root directory of a `file://` store: maps keys to paths that stay inside it, and files to their versions. */
 
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 import { fileSystemEtag, isSameFile } from "../../base/file-system-etag.ts";
 import { isWithin } from "../../base/path.ts";
 import type { Random } from "../../base/random.ts";
 import type { Disk, DiskFile, FileStat } from "../../io/disk/disk.ts";
 import { CallerError, type ObjectInfo, unwrapCaller } from "../under-store.ts";
-import { ignoreAbsence, isAbsence, translate } from "./errors.ts";
+import { ignoreAbsence, translate } from "./errors.ts";
 
 export type LocalRootOptions = {
   /** Absolute path of the directory. */
@@ -107,7 +107,7 @@ export class LocalRoot {
     try {
       return (await this.#disk.stat(path)).kind;
     } catch (error) {
-      if (isAbsence(error)) return "absent";
+      if (isMissingFile(error)) return "absent";
       throw error;
     }
   }

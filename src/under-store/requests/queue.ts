@@ -73,7 +73,7 @@ export class RequestQueue {
     }
     let release: Release | undefined;
     try {
-      release = await this.#slots.take({ store, signal, ...(priority && { priority }) });
+      release = await this.#slots.take({ store, signal, priority });
       for (;;) {
         const pauseMs = this.#pausedUntilMs - this.#clock.monotonicMs();
         if (pauseMs <= 0) return release;

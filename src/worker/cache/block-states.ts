@@ -67,7 +67,3 @@ export class BlockStates {
     if (this.verified.hasAll()) this.isSuspect = false;
   }
 }
-
-export function equalBytes(a: Uint8Array, b: Uint8Array): boolean {
-  return a.length === b.length && a.every((byte, i) => byte === b[i]);
-}

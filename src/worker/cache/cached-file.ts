@@ -10,7 +10,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { blockRange } from "../../base/blocks.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isMissingFile } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -22,7 +22,6 @@ import { checksumOf, type IndexRecord, type IndexState } from "./block-index.ts"
 import { BlockStates } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import { CheckedReads, type Checksummer } from "./checked-reads.ts";
-import { isAbsent } from "./data-file.ts";
 import { DurableMarks, type DurableMarksLimits } from "./durable-marks.ts";
 import { FileHandles } from "./file-handles.ts";
 import { IndexFile, type IndexFilePosition, smallBytes } from "./index-file.ts";
@@ -316,7 +315,7 @@ export class CachedFile {
     try {
       await this.#handles.inspect();
     } catch (error) {
-      if (isAbsent(error)) this.noteLost(error);
+      if (isMissingFile(error)) this.noteLost(error);
       else this.#reads.readFailed(error);
     }
   }

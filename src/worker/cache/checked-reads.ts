@@ -4,12 +4,13 @@
  */
 
 import { blockRange } from "../../base/blocks.ts";
+import { equalBytes } from "../../base/bytes.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { type DiskFile, readFully } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
-import { type BlockStates, equalBytes } from "./block-states.ts";
+import type { BlockStates } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import type { FileHandles } from "./file-handles.ts";
 

@@ -3,7 +3,6 @@
  * programs. The caller counts the users of the handles, and knows which blocks the file has.
  */
 
-import { errnoOf } from "../../base/errors.ts";
 import type { Disk, DiskFile, FileStat } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import { ChangeDetector, type ForeignChange } from "./change-detector.ts";
@@ -164,11 +163,6 @@ export class DataFile {
       throw error;
     }
   }
-}
-
-/** Whether a disk error means that the file or its directory does not exist. */
-export function isAbsent(error: unknown): boolean {
-  return errnoOf(error) === "ENOENT" || errnoOf(error) === "ENOTDIR";
 }
 
 function statOf(file: DiskFile): FileStat | Promise<FileStat> {

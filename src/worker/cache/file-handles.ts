@@ -3,14 +3,14 @@
  * foreign write or a failed open, into changes of the cached file.
  */
 
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { DiskFile, FileStat } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import type { BlockStates } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
-import { DataFile, type Handles, isAbsent } from "./data-file.ts";
+import { DataFile, type Handles } from "./data-file.ts";
 
 /** The cached file. */
 type Owner = {
@@ -145,7 +145,9 @@ export class FileHandles {
     if (overload !== undefined) return overload;
     const isRefused = errnoOf(error) === "EACCES" || errnoOf(error) === "EPERM";
     // Never drop an existing file without an under store: take its directory out of service for an operator to inspect.
-    const isLost = isAbsent(error) ? this.#blocks.present.count > 0 : isRefused && !this.#listener.hasNoUnderStore();
+    const isLost = isMissingFile(error)
+      ? this.#blocks.present.count > 0
+      : isRefused && !this.#listener.hasNoUnderStore();
     if (!isLost) return file.directory.writeFailed(error);
     // Only this file is affected; the disk is healthy.
     file.noteLost(error);

@@ -4,11 +4,11 @@
  * never appended to. On disks that cannot punch holes, small files are stored like all others.
  */
 
+import { isMissingFile } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import { type Disk, type DiskFile, readFully, unlinkIfThere } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { ChangeDetector } from "./change-detector.ts";
-import { isAbsent } from "./data-file.ts";
 import {
   decodeGroup,
   encodeGroup,
@@ -308,7 +308,7 @@ class Pack {
       await this.#detector.check(() => this.#deps.disk.stat(this.path));
       if (this.#isChanged) change = "changed";
     } catch (error) {
-      if (!isAbsent(error)) throw error;
+      if (!isMissingFile(error)) throw error;
       change = "vanished";
     }
     this.#isChanged = false;

@@ -12,6 +12,7 @@
  */
 
 import { BlockBitmap, blockCount, blockRange } from "../../base/blocks.ts";
+import { equalBytes } from "../../base/bytes.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
@@ -21,7 +22,6 @@ import { type DiskFile, unlinkIfThere } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { type BufferPool, directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { checksumBytes, emptyIndexState, type IndexState } from "./block-index.ts";
-import { equalBytes } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 
 /** The written object, as the under store reported it. A staged object has no `etag` yet, and is matched by its digest. */

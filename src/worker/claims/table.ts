@@ -208,12 +208,6 @@ export class ClaimTable {
     return [...silent.map(({ worker }) => worker), ...(this.#awaited ?? [])];
   }
 
-  /** Every participant has finished or is gone. */
-  get isDone(): boolean {
-    for (const { done } of this.#participants.values()) if (!done) return false;
-    return true;
-  }
-
   report(report: ClaimReport, nowMs: number): void {
     this.#passTime(nowMs);
     // First: the same worker may load the file by now.

@@ -5,6 +5,7 @@
  * Best effort. A file that does not arrive stays missing, and fetcher.ts then fetches it alone and reports any error.
  */
 
+import { equalBytes } from "../../base/bytes.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
@@ -14,7 +15,6 @@ import type { Clock } from "../../io/clock.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { UnderStore } from "../../under-store/under-store.ts";
-import { equalBytes } from "../cache/block-states.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { commitTogether, type SmallContent } from "../cache/packed-files.ts";
 import type { Allowances } from "../egress/allowances.ts";

@@ -14,6 +14,7 @@
  */
 
 import { distinctBytes } from "../../base/auth/quotas.ts";
+import { exponentialMs } from "../../base/backoff.ts";
 import type { ShownModel } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -254,11 +255,11 @@ export class ModelFiles implements CacheExports {
   async lease(request: LeaseRequest, quotas?: LeaseQuotas): Promise<Lease> {
     const { clock, limits } = this.#deps;
     const untilMs = clock.monotonicMs() + limits.leaseWaitMs;
-    for (let pauseMs = 10; ; pauseMs *= 2) {
+    for (let failures = 0; ; failures++) {
       const outcome = await this.#work.run(() => this.#tryLease(request, quotas));
       if (!(outcome instanceof HeadpondError)) return outcome;
       if (this.#isClosed || clock.monotonicMs() >= untilMs) throw outcome;
-      await clock.sleep(Math.min(pauseMs, untilMs - clock.monotonicMs()));
+      await clock.sleep(exponentialMs(failures, 10, untilMs - clock.monotonicMs()));
     }
   }
 

@@ -15,7 +15,8 @@
  * Nothing is synced: after a crash each directory is compared with the cache (docs/guides/model-files.md).
  */
 
-import { errnoOf, HeadpondError } from "../../base/errors.ts";
+import { equalBytes } from "../../base/bytes.ts";
+import { errnoOf, HeadpondError, isMissingFile } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import {
@@ -34,7 +35,6 @@ import { type Disk, readFully } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
-import { equalBytes } from "../cache/block-states.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 
 /** A commit of a model, with its file versions by relative path. */
@@ -507,6 +507,5 @@ function parentOf(path: string): string {
 }
 
 function ignoreAbsent(error: unknown): void {
-  const errno = errnoOf(error);
-  if (errno !== "ENOENT" && errno !== "ENOTDIR") throw error;
+  if (!isMissingFile(error)) throw error;
 }

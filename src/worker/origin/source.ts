@@ -4,6 +4,7 @@
  * resuming at the last byte: those that a store's own request gate has made are not made again here.
  */
 
+import { exponentialMs } from "../../base/backoff.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
@@ -161,7 +162,7 @@ export async function readOrigin(
       // Any other code means that the store could not be opened, which says nothing about the origin.
       const isOfOrigin = error.code === "under-store" || error.code === "timeout";
       if (attempts >= limits.attemptsMax) throw isOfOrigin ? withOriginFailures(error, 1) : error;
-      await clock.sleep(limits.backoffMs * 2 ** Math.min(attempts - 1, 2), signal);
+      await clock.sleep(exponentialMs(attempts - 1, limits.backoffMs, 4 * limits.backoffMs), signal);
     }
   }
 }

@@ -7,33 +7,26 @@
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
 import { baseFilesMax } from "../../base/cluster.ts";
-import { encodingName } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { type Release, Slots } from "../../base/slots.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import {
   awaitsHeader,
-  basesParameter,
   baseTicketsHeader,
   checksumHeader,
   clusterParameter,
   descriptorHeader,
-  encodingsParameter,
   runHeader,
-  runParameter,
   tailBytes,
   tailHeader,
-  tailParameter,
-  togetherParameter,
   waitingParameter,
   workersHeader,
 } from "../../rpc/worker-service.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import { readOf } from "../cache/cache-reads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import type { Bases } from "../encoding/base-matcher.ts";
 import type { BlockEncoder } from "../encoding/block-encoder.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { defersToNext } from "../fetch/owner-plan.ts";
@@ -47,6 +40,7 @@ import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
 import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { Admission, Redact } from "./admission.ts";
+import { type BlockRequest, parseBlockIndex, parseBlockRequest, relayedRequest } from "./block-request.ts";
 import { answerReadError } from "./file-routes.ts";
 import type { PeerLoads } from "./peer-loads.ts";
 import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
@@ -72,42 +66,9 @@ export type PeerRoutesDependencies = BlockSenderDependencies & {
 };
 
 const groupRequestBytesMax = 64 * 1024;
-const runBlocksMax = 64;
 /** Transfers that each mount, and the readers of each mount, may have beyond the limit. */
 const streamReserve = { perStore: 16, forReaders: 16 };
-/** Regions that may wait for one block. */
-const waitingMax = 256;
-const relayedParameters: readonly string[] = ["from", tailParameter, encodingsParameter, basesParameter];
 const onlyBlock = 0 as BlockIndex;
-
-type BlockRequest = {
-  readonly block: BlockIndex;
-  readonly by: WorkerId | undefined;
-  readonly skipped: ReadonlySet<WorkerId>;
-  readonly heldOnly: boolean;
-  /** The requester follows redirects, and other requesters may be redirected to it. */
-  readonly passesOn: boolean;
-  /** The requester receives blocks much more slowly than other workers. */
-  readonly isSlow: boolean;
-  readonly workersVersion: number;
-  readonly priority: Priority;
-  /** The requester already has the bytes before this offset. */
-  readonly from: number;
-  /** The block's claimant, as far as the requester knows. */
-  readonly claimant: WorkerId | undefined;
-  /** The requester accepts the checksum after the bytes. Otherwise it is a trailer, which needs chunked encoding. */
-  readonly takesTail: boolean;
-  /** Number of consecutive blocks requested, starting with this one. */
-  readonly run: number;
-  /** Set by a requester in another region: the regions that wait for the block, its own first. */
-  readonly waiting: readonly string[] | undefined;
-  /** The regions that load the file concurrently. */
-  readonly together: readonly string[];
-  /** The requester is another cluster that cannot choose the worker. */
-  readonly isRelayed: boolean;
-  /** Set if the requester accepts the block encoded: the base files that it has. */
-  readonly bases: Bases<FileVersionId> | undefined;
-};
 
 export class PeerRoutes {
   readonly #deps: PeerRoutesDependencies;
@@ -490,59 +451,6 @@ async function smallBytesOf(file: CachedFile, bytesMax: number): Promise<Uint8Ar
   if (file.recentBytes !== undefined) return file.recentBytes;
   const bytes = await file.readBlock(onlyBlock, Buffer.allocUnsafe(sizeBytes)).catch(() => undefined);
   return file.has(onlyBlock) ? bytes : undefined;
-}
-
-/** Another cluster has no say in how the workers here share their work, so most parameters are ignored. */
-function relayedRequest(request: HttpRequest, blockText: string): BlockRequest {
-  const query = new URLSearchParams([...request.query].filter(([name]) => relayedParameters.includes(name)));
-  return { ...parseBlockRequest({ query }, blockText), isRelayed: true };
-}
-
-function parseBlockRequest({ query }: Pick<HttpRequest, "query">, blockText: string): BlockRequest {
-  const workersVersion = Number(query.get("workers") ?? 0);
-  const priority = Number(query.get("urgency") ?? readerPriority);
-  const block = parseBlockIndex(blockText);
-  if (!Number.isSafeInteger(workersVersion) || workersVersion < 0) {
-    throw new HeadpondError("invalid", "the workers parameter is not a valid list version");
-  }
-  const from = Number(query.get("from") ?? 0);
-  if (!Number.isSafeInteger(from) || from < 0)
-    throw new HeadpondError("invalid", "the from parameter is not a valid block offset");
-  const after = (query.get("after") ?? "").slice(0, 8192);
-  return {
-    block,
-    by: (query.get("by") ?? undefined) as WorkerId | undefined,
-    skipped: new Set(after.split(",").filter((text) => text !== "") as WorkerId[]),
-    heldOnly: query.get("held") === "1",
-    passesOn: query.get("passes") === "1",
-    // A requester that omits this is too old to take over a fetch.
-    isSlow: query.get("slow") !== "0",
-    workersVersion,
-    priority: Number.isFinite(priority) && priority >= 0 ? priority : readerPriority,
-    from,
-    takesTail: query.get(tailParameter) === "1",
-    run: Math.min(runBlocksMax, Number(query.get(runParameter) ?? 1)),
-    claimant: (query.get("claimant")?.slice(0, 128) ?? undefined) as WorkerId | undefined,
-    waiting: namesIn(query.get(waitingParameter)),
-    together: namesIn(query.get(togetherParameter)) ?? [],
-    isRelayed: false,
-    bases: namesIn(query.get(encodingsParameter))?.includes(encodingName) ? parseBases(query) : undefined,
-  };
-}
-
-/** An empty entry keeps the positions of the others. */
-function parseBases(query: URLSearchParams): Bases<FileVersionId> {
-  const names = query.get(basesParameter)?.split(",", baseFilesMax) ?? [];
-  return names.map((name) => (name === "" ? undefined : parseFileVersionId(name).id));
-}
-
-function parseBlockIndex(text: string): BlockIndex {
-  if (/^[0-9]{1,9}$/.test(text)) return Number(text) as BlockIndex;
-  throw new HeadpondError("invalid", `not a block index: ${JSON.stringify(text.slice(0, 32))}`);
-}
-
-function namesIn(text: string | null): readonly string[] | undefined {
-  return text?.split(",", waitingMax).filter((name) => name !== "");
 }
 
 /**

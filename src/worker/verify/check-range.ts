@@ -1,10 +1,10 @@
 /** Reads cached blocks on an I/O thread and compares them with their stored checksums. */
 
+import { equalBytes } from "../../base/bytes.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { type ScannedBlock, type ScanRequest, scanBlocks } from "../../io/hash/scan-blocks.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
-import { equalBytes } from "../cache/block-states.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 
 /** Blocks per call to a thread. */

@@ -5,13 +5,13 @@
  */
 
 import { present } from "../../base/assert.ts";
+import { equalBytes } from "../../base/bytes.ts";
 import type { ContentDigest } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { CombinedCrc } from "../../io/hash/crc-combine.ts";
 import { endSha256 } from "../../io/hash/scan-blocks.ts";
 import { type StreamingDigest, streamingDigest } from "../../io/hash/streaming-digest.ts";
 import { IoThreads } from "../../io/io-threads.ts";
-import { equalBytes } from "../cache/block-states.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { loadPriority } from "../slots.ts";

@@ -1,0 +1,11 @@
+/** Quotes users' text for messages and for shell commands. */
+
+/** Quotes text for an error message, and shortens it to 80 characters. */
+export function quote(text: string): string {
+  return JSON.stringify(text.length > 80 ? `${text.slice(0, 77)}...` : text);
+}
+
+/** Quotes text as one word of a POSIX shell. */
+export function shellQuote(text: string): string {
+  return `'${text.replaceAll("'", String.raw`'\''`)}'`;
+}
