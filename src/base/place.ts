@@ -7,8 +7,6 @@ import { type Labels, type LabelTerm, matchesLabels, parseLabelTerm } from "./la
 /** `cloud/region/zone/host`, e.g. `gcp/us-central1/a/gpu-17`. */
 export type Place = Brand<string, "Place">;
 
-export const localPlace = "local/local/local/localhost" as Place;
-
 /** Throws `invalid` unless there are four non-empty parts. */
 export function parsePlace(text: string): Place {
   const parts = text.split("/");

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { FileVersionId, InodeId, MountId } from "../base/ids.ts";
-import type { Path } from "../base/path.ts";
+import { baseName, type Path } from "../base/path.ts";
 import { code, NamespaceHarness, ok, Shell, type StoreKind, storeKinds } from "../testing/namespace-harness.ts";
 
 /** Runs the claim on both stores: they must not differ. */
@@ -246,15 +246,14 @@ claim("a directory of a hundred thousand children is listed in pages, flushed or
     if (i === count / 2) await harness.namespace.flush();
   }
   for (let i = 0; i < 1000; i++) ok(shell.remove(`/big/${name(i)}`));
-  const { inodeId } = harness.namespace.stat(at("/big"));
   const seen: string[] = [];
   for (;;) {
     const last = seen[seen.length - 1];
-    const page = harness.namespace.listNames(inodeId, {
+    const page = harness.namespace.list(at("/big"), {
       limit: 1000,
       ...(last === undefined ? {} : { afterName: last }),
     });
-    seen.push(...page.map((row) => row.name));
+    seen.push(...page.map((row) => baseName(row.path)));
     if (page.length < 1000) break;
   }
   const gone = new Set(Array.from({ length: 1000 }, (_, i) => name(i)));

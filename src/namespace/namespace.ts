@@ -343,13 +343,6 @@ export class Namespace {
     }
   }
 
-  /** A page of names only: cheap even for millions. */
-  listNames(inodeId: InodeId, options: ListOptions): { readonly name: string; readonly inodeId: InodeId }[] {
-    const inode = this.#state.inodes.get(inodeId);
-    if (inode?.isDirectory !== true) throw new HeadpondError("not-found", `inode ${inodeId} is no directory`);
-    return this.#state.inodes.list(inode, options.afterName, Math.min(options.limit, listPageMax));
-  }
-
   /**
    * All below `path`, depth first, parents before children, in pages of at most `limit`. The tree may change between two pages: what
    * stays is seen once, what comes or goes may be seen or not. Of a mount whose root moves, all is of one root.

@@ -67,8 +67,8 @@ test("a plain create also matches the general path in an uncached or just remove
     );
     await harness.namespace.flush();
     assert.deepEqual(
-      harness.namespace.listNames(harness.namespace.stat("/a/c" as Path).inodeId, { limit: 9 }).map(({ name }) => name),
-      ["file", "other"],
+      harness.namespace.list("/a/c" as Path, { limit: 9 }).map(({ path }) => path),
+      ["/a/c/file", "/a/c/other"],
     );
     digests.push(harness.namespace.digest());
     await harness.close();

@@ -2,7 +2,7 @@
 
 import { unreachable } from "../base/assert.ts";
 import { decodeConfiguration, describeConfiguration } from "./membership.ts";
-import type { Entry, Message, RaftStatus, Ready } from "./types.ts";
+import type { Entry, Message, RaftStatus } from "./types.ts";
 
 /** `2/7 "x"`: term, index, payload. */
 export function describeEntry({ index, term, kind, payload }: Entry): string {
@@ -28,32 +28,6 @@ export function describeStatus(status: RaftStatus): string {
   const log = `last=${lastTerm}/${lastIndex} stable=${stableIndex} commit=${commitIndex} applied=${appliedIndex}`;
   const members = describeConfiguration(status.configuration);
   return `${id} ${role} term=${term} leader=${leader ?? "nobody"} ${log} ${members}`;
-}
-
-export function describeReady(ready: Ready): string[] {
-  const lines: string[] = [];
-  const { roleChange, unknown, append, install } = ready;
-  if (roleChange !== undefined) {
-    const leader = roleChange.leader === undefined ? "nobody" : roleChange.leader;
-    lines.push(`role ${roleChange.role} term=${roleChange.term} leader=${leader}`);
-  }
-  if (unknown !== undefined) lines.push(`unknown ${unknown.term}/${unknown.firstIndex}..${unknown.lastIndex}`);
-  if (append !== undefined) {
-    const { hardState, truncateFrom, entries, token } = append;
-    const parts = [
-      ...(hardState === undefined ? [] : [`term=${hardState.term} vote=${hardState.vote ?? "nobody"}`]),
-      ...(truncateFrom === undefined ? [] : [`truncate from ${truncateFrom}`]),
-      ...(entries.length === 0 ? [] : [`[${entries.map(describeEntry).join(", ")}]`]),
-    ];
-    lines.push(`write #${token}${parts.length === 0 ? "" : ` ${parts.join(" ")}`}`);
-  }
-  if (install !== undefined) lines.push(`install snapshot ${install.term}/${install.index}`);
-  if (ready.snapshotWanted) lines.push("wants a snapshot to send");
-  if (ready.committed.length > 0) lines.push(`apply [${ready.committed.map(describeEntry).join(", ")}]`);
-  for (const { context, index, via } of ready.reads) lines.push(`read ${context} at ${index} by ${via}`);
-  for (const { context, reason } of ready.refusedReads) lines.push(`read ${context} refused: ${reason}`);
-  for (const message of ready.messages) lines.push(`send ${describeMessage(message)}`);
-  return lines;
 }
 
 function detailsOf(message: Message): string {

@@ -16,11 +16,6 @@ import { rpcPreface } from "./protocols.ts";
 
 export const preface = Buffer.from(rpcPreface);
 
-/** For a port shared with HTTP: whether a connection that begins with `bytes` (one is enough) speaks RPC. */
-export function firstBytesAreRpc(bytes: Uint8Array): boolean {
-  return bytes.length > 0 && preface.every((byte, i) => i >= bytes.length || bytes[i] === byte);
-}
-
 /** Versions of the protocol that this release speaks. */
 export const protocolVersions = { min: 1, max: 1 };
 /** Limits the memory that an unauthenticated peer can consume. */

@@ -20,7 +20,7 @@ import {
   until,
 } from "../testing/rpc-test-service.ts";
 import { frameKinds } from "./frame.ts";
-import { firstBytesAreRpc, preface } from "./hello.ts";
+import { preface } from "./hello.ts";
 import { Reader } from "./message-reader.ts";
 import { RpcServer } from "./server.ts";
 
@@ -413,15 +413,6 @@ test("an unexpected exception in a handler is returned as internal, and logged",
   await assert.rejects(client.call(wait, { text: "" }), { code: "internal" });
   assert.equal(lines.length, 2);
   assert.equal(server.server.requestsInFlight, 0);
-});
-
-test("the first byte tells this protocol from HTTP and TLS", () => {
-  assert.equal(firstBytesAreRpc(preface), true);
-  assert.equal(firstBytesAreRpc(preface.subarray(0, 1)), true);
-  assert.equal(firstBytesAreRpc(Buffer.concat([preface, Buffer.from([0, 0, 0])])), true);
-  assert.equal(firstBytesAreRpc(Buffer.from("HEAD / HTTP/1.1")), false);
-  assert.equal(firstBytesAreRpc(Buffer.from([0x16, 0x03, 0x01])), false);
-  assert.equal(firstBytesAreRpc(Buffer.alloc(0)), false);
 });
 
 test("requests are counted by method and result, for two servers in one registry", async () => {

@@ -25,7 +25,7 @@
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
-import { describeMessage, describeReady } from "../../raft/describe.ts";
+import { describeEntry, describeMessage } from "../../raft/describe.ts";
 import { configurationOf, type MembershipChange } from "../../raft/membership.ts";
 import { Raft } from "../../raft/raft.ts";
 import {
@@ -36,6 +36,7 @@ import {
   type NodeId,
   type RaftConfig,
   type RaftLimits,
+  type Ready,
 } from "../../raft/types.ts";
 import { RaftDisk } from "../memory/raft-disk.ts";
 
@@ -361,4 +362,30 @@ function parseChange(text: string): MembershipChange {
     throw new HeadpondError("invalid", `no change of members ${JSON.stringify(text)}`);
   }
   return { type, id };
+}
+
+function describeReady(ready: Ready): string[] {
+  const lines: string[] = [];
+  const { roleChange, unknown, append, install } = ready;
+  if (roleChange !== undefined) {
+    const leader = roleChange.leader === undefined ? "nobody" : roleChange.leader;
+    lines.push(`role ${roleChange.role} term=${roleChange.term} leader=${leader}`);
+  }
+  if (unknown !== undefined) lines.push(`unknown ${unknown.term}/${unknown.firstIndex}..${unknown.lastIndex}`);
+  if (append !== undefined) {
+    const { hardState, truncateFrom, entries, token } = append;
+    const parts = [
+      ...(hardState === undefined ? [] : [`term=${hardState.term} vote=${hardState.vote ?? "nobody"}`]),
+      ...(truncateFrom === undefined ? [] : [`truncate from ${truncateFrom}`]),
+      ...(entries.length === 0 ? [] : [`[${entries.map(describeEntry).join(", ")}]`]),
+    ];
+    lines.push(`write #${token}${parts.length === 0 ? "" : ` ${parts.join(" ")}`}`);
+  }
+  if (install !== undefined) lines.push(`install snapshot ${install.term}/${install.index}`);
+  if (ready.snapshotWanted) lines.push("wants a snapshot to send");
+  if (ready.committed.length > 0) lines.push(`apply [${ready.committed.map(describeEntry).join(", ")}]`);
+  for (const { context, index, via } of ready.reads) lines.push(`read ${context} at ${index} by ${via}`);
+  for (const { context, reason } of ready.refusedReads) lines.push(`read ${context} refused: ${reason}`);
+  for (const message of ready.messages) lines.push(`send ${describeMessage(message)}`);
+  return lines;
 }

@@ -7,13 +7,12 @@
  * `packs/<number>.pack`.
  */
 
-import { errnoOf, HeadpondError, messageOf } from "../../base/errors.ts";
+import { errnoOf, HeadpondError, isMissingFile, messageOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
-import { isAbsent } from "./data-file.ts";
 import { Packs } from "./packs.ts";
 import { SharedSpace, type Tenant } from "./shared-space.ts";
 
@@ -295,7 +294,7 @@ export class CacheDirectory implements Tenant {
     try {
       return (await this.disk.stat(path)).inode;
     } catch (error) {
-      if (isAbsent(error)) return undefined;
+      if (isMissingFile(error)) return undefined;
       throw error;
     }
   }

@@ -325,10 +325,10 @@ test("a view that receives all updates knows every claimant, however the updates
       mine.clear();
     }
     claims.report(report(worker, [...mine]), nowMs);
-    if (random.chance(0.4)) view.learn("t", claims.update(view.sinceOf("t")));
+    if (random.chance(0.4)) view.learn("t", claims.update(view.claimsVersion));
     assert.ok(claims.claimedCount <= 4, `seed ${seed}: ${claims.claimedCount} claims at once`);
   }
-  view.learn("t", claims.update(view.sinceOf("t")));
+  view.learn("t", claims.update(view.claimsVersion));
   for (let block = 0; block < blockCount; block++) {
     const claimant = claims.claimant(block);
     if (claimant !== undefined) assert.equal(view.claimant(block), claimant, `seed ${seed}: block ${block}`);

@@ -27,11 +27,6 @@ export class ClaimView {
     this.self = self;
   }
 
-  /** Number of known claims of `table`, so that the coordinator sends only later ones. */
-  sinceOf(table: string): number {
-    return this.#table === table ? this.#claimsVersion : 0;
-  }
-
   get table(): string | undefined {
     return this.#table;
   }

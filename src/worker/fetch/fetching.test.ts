@@ -4,7 +4,7 @@ import { test } from "node:test";
 import type { WorkerAddress } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
-import { localPlace } from "../../base/place.ts";
+import { parsePlace } from "../../base/place.ts";
 import { xxh64Hex } from "../../io/hash/hash.ts";
 import { HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
@@ -190,7 +190,7 @@ test("without a master a worker serves cached files, finishes running work, and 
 test("each egress domain has its own owner", async () => {
   await withCluster(async (cluster) => {
     const here = await cluster.addWorker("here");
-    const there = await cluster.addWorker("there", { place: localPlace });
+    const there = await cluster.addWorker("there", { place: parsePlace("local/local/local/localhost") });
     await cluster.until("they know each other", () => here.members.list.workers.length === 2);
     const { file, bytes } = cluster.addFile(10 * testBlockBytes);
     assert.ok((await cluster.getBytes(here, file.id)).equals(bytes));
