@@ -10,7 +10,7 @@
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median, round } from "./lib/benchmark.ts";
-import { type Blow, HeadpondMasters } from "./lib/headpond-masters.ts";
+import { type Fault, HeadpondMasters } from "./lib/headpond-masters.ts";
 import { failoverInNamespaces, type Round } from "./lib/namespaced-failover.ts";
 import { isAlluxio, withEachPeer } from "./lib/peers.ts";
 import { withDirectory } from "./lib/processes.ts";
@@ -43,7 +43,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   try {
     report("kill", await repeated(kills, () => masters.killed(), note, "killed"));
     if (only === "kill_median_ms") return;
-    const pause: Blow = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
+    const pause: Fault = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
     report("pause", await repeated(others, () => masters.disabled(pause), note, "frozen"));
     emitTransfers(context, await repeated(others, () => masters.transferred(), note, "handed over"), conditions);
   } finally {

@@ -7,7 +7,7 @@
 
 import { join } from "node:path";
 import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./lib/benchmark.ts";
-import { type Blow, HeadpondMasters } from "./lib/headpond-masters.ts";
+import { type Fault, HeadpondMasters } from "./lib/headpond-masters.ts";
 import {
   type CatchUp,
   type Load,
@@ -110,7 +110,7 @@ async function measureKind(context: BenchmarkContext, kind: JournalKind, directo
         loads = await measureLoads(masters, parts, join(directory, "work"), { warmSeconds, seconds, runs });
       }
       if (!isWanted("failover")) return;
-      const pause: Blow = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
+      const pause: Fault = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
       const repeated = async <T>(what: string, once: () => Promise<T>): Promise<T[]> => {
         const results: T[] = [];
         for (let n = 1; n <= rounds; n++) {

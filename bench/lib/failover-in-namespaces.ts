@@ -12,7 +12,7 @@ import { join } from "node:path";
 import type { MasterGroupOptions, MasterNode } from "../../src/testing/processes/master-group.ts";
 import { HostNetwork } from "../../src/testing/processes/network-namespaces.ts";
 import { withZooKeeper } from "../../src/testing/processes/zookeeper-ensemble.ts";
-import { type Blow, HeadpondMasters } from "./headpond-masters.ts";
+import { type Fault, HeadpondMasters } from "./headpond-masters.ts";
 import type { FailoverResult } from "./peer.ts";
 
 const ids = ["m1", "m2", "m3"];
@@ -31,8 +31,8 @@ async function main(kind: string, rounds: number, directory: string): Promise<vo
   };
   if (kind !== "cut-zookeeper") {
     if (kind === "hang") for (const id of ids) await mountImage(join(directory, id), join(directory, `${id}.img`));
-    const cut: Blow = { strike: (leader) => network.split([leader.id]), relieve: () => network.heal() };
-    const hang: Blow = {
+    const cut: Fault = { strike: (leader) => network.split([leader.id]), relieve: () => network.heal() };
+    const hang: Fault = {
       strike: (leader) => freeze(leader, "--freeze"),
       relieve: (leader) => freeze(leader, "--unfreeze"),
     };
@@ -48,7 +48,7 @@ async function main(kind: string, rounds: number, directory: string): Promise<vo
       await mkdir(store);
       const addresses = servers.map((server) => `${server.host}:${server.port}`);
       const zookeeper = { servers: addresses, sessionTimeout: "1s", store: `file://${store}` };
-      const cut: Blow = {
+      const cut: Fault = {
         strike: ({ id }) => {
           const others = [...ids.filter((other) => other !== id), zookeeperHost];
           network.cut(...others.map((other) => [id, other] as const));

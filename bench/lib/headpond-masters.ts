@@ -26,7 +26,7 @@ const usefulMs = 500;
 const attemptsMax = 5;
 
 /** A fault that is injected into a leader, and how to end it. */
-export type Blow = {
+export type Fault = {
   readonly strike: (leader: MasterNode) => unknown;
   readonly relieve: (leader: MasterNode) => unknown;
 };
@@ -148,7 +148,7 @@ export class HeadpondMasters {
    * Disables the leader under load with `strike`, without ending its process. Waits until another master acknowledges
    * writes, and a while longer, and then resumes it with `relieve`. Meanwhile the old leader is probed for stale reads.
    */
-  async disabled(blow: Blow): Promise<FailoverResult & { readonly reads: StaleReads; readonly writes: LostWrites }> {
+  async disabled(fault: Fault): Promise<FailoverResult & { readonly reads: StaleReads; readonly writes: LostWrites }> {
     for (let attempt = 0; attempt < attemptsMax; attempt++) {
       const leader = await this.group.leader();
       const probe = await StaleReadProbe.start(this.client, leader.rpc, `/probe-${this.#counter++}`);
@@ -160,7 +160,7 @@ export class HeadpondMasters {
       let isLeader = false;
       try {
         result = await this.struck(
-          () => isLeader && blow.strike(leader),
+          () => isLeader && fault.strike(leader),
           async () => {
             isLeader = (await this.group.leader()) === leader;
           },
@@ -168,7 +168,7 @@ export class HeadpondMasters {
         // The successor has taken over. Now the old leader resumes, with requests waiting.
         await pause(usefulMs);
       } finally {
-        if (isLeader) await blow.relieve(leader);
+        if (isLeader) await fault.relieve(leader);
         await pause(usefulMs);
         reads = await probe.stop();
         writes = await writeProbe.stop();
@@ -184,7 +184,7 @@ export class HeadpondMasters {
    * acknowledgement. As in `disabled`, it is probed for stale reads.
    */
   async interrupted(
-    blow: Blow,
+    blow: Fault,
     forMs: number,
   ): Promise<FailoverResult & { readonly reads: StaleReads; readonly writes: LostWrites }> {
     const leader = await this.group.leader();

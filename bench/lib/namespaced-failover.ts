@@ -12,12 +12,12 @@ export type Round = FailoverResult & { readonly reads?: StaleReads };
  * `cut`: the leader of the Raft journal is cut off from the other masters; `cut-zookeeper`: the primary of the journal in a shared directory, from
  * ZooKeeper and the other masters; `hang`: the disk of the Raft journal's leader hangs.
  */
-export type NamespacedBlow = "cut" | "cut-zookeeper" | "hang";
+export type NamespacedFault = "cut" | "cut-zookeeper" | "hang";
 
 /** Returns undefined, and prints the reason, where namespaces are unavailable. */
 export async function failoverInNamespaces(
   { note }: Pick<BenchmarkContext, "note">,
-  kind: NamespacedBlow,
+  kind: NamespacedFault,
   rounds: number,
   directory: string,
 ): Promise<Round[] | undefined> {

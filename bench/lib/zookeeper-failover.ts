@@ -10,7 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import type { ZooKeeperEnsemble } from "../../src/testing/processes/zookeeper-ensemble.ts";
 import { type BenchmarkContext, bySize, median, round } from "./benchmark.ts";
-import { type Blow, HeadpondMasters } from "./headpond-masters.ts";
+import { type Fault, HeadpondMasters } from "./headpond-masters.ts";
 import type { FailoverResult } from "./peer.ts";
 import { type JournalKind, whyNoJournal, withJournal } from "./two-journals.ts";
 import { ask } from "./zookeeper.ts";
@@ -71,7 +71,7 @@ async function threeMasters(context: BenchmarkContext, directory: string): Promi
     try {
       report("zookeeper_kill_median_ms", await repeated(kills, "killed", () => masters.killed()));
       report("zookeeper_close_ms", await repeated(others, "closed", () => masters.closed()));
-      const pause: Blow = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
+      const pause: Fault = { strike: (leader) => leader.pause(), relieve: (leader) => leader.resume() };
       const pauses = await repeated(others, "frozen", () => masters.disabled(pause));
       report("zookeeper_pause_median_ms", pauses);
       const sum = (of: (round: (typeof pauses)[number]) => number): number =>

@@ -166,7 +166,7 @@ export class NameTable {
   /** Children after `afterName`, in byte order. */
   list(directory: Inode, afterName: string | undefined, limit: number): NamedInode[] {
     const changes = this.#sortedNames(directory);
-    let next = afterName === undefined ? 0 : firstBehind(changes, afterName);
+    let next = afterName === undefined ? 0 : firstAfter(changes, afterName);
     const changedId = (name: string): number => this.#changed(directory, name, hashName(directory.id, name)) ?? 0;
     const result: NamedInode[] = [];
     const from = Buffer.from(this.#nameKey(directory.id, afterName ?? ""));
@@ -322,7 +322,7 @@ function sortedNames(directory: Inode, fresh: () => readonly string[]): readonly
 }
 
 /** Index of the first name after `name`. */
-function firstBehind(names: readonly string[], name: string): number {
+function firstAfter(names: readonly string[], name: string): number {
   let low = 0;
   let high = names.length;
   while (low < high) {

@@ -8,7 +8,7 @@ import { type Static, Type } from "../base/schema.ts";
 /** Carries the ticket in requests to a worker. */
 export const ticketHeader = "x-headpond-ticket";
 /** Authenticates a master or worker in a cluster without certificates. */
-export const partHeader = "x-headpond-part";
+export const nodeHeader = "x-headpond-part";
 export const TicketKey = Type.Object({ id: Type.String({ maxLength: 64 }), secret: Type.String({ maxLength: 128 }) });
 export type TicketKey = Static<typeof TicketKey>;
 

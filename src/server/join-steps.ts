@@ -23,10 +23,10 @@ const pollMs = 100;
 /** Interval between progress messages. */
 const noteMs = 2000;
 /** A learner within this many entries catches up during the promotion. */
-const levelEntries = 1000;
+const caughtUpEntries = 1000;
 /**
  * A learner also counts as caught up if it has everything committed this long ago. Its report is up to a second old,
- * and more than `levelEntries` may be written in that time.
+ * and more than `caughtUpEntries` may be written in that time.
  */
 const levelMs = 2000;
 
@@ -62,7 +62,7 @@ export async function waitUntilLevel(parts: JoinParts, id: MasterId): Promise<Ma
       const known = members.map((candidate) => candidate.id).join(", ");
       throw new HeadpondError("not-found", `${id} is not a member of the cluster: its members are ${known}`);
     }
-    const isLevel = member.lagEntries <= levelEntries || member.appliedIndex >= longCommitted;
+    const isLevel = member.lagEntries <= caughtUpEntries || member.appliedIndex >= longCommitted;
     if (member.voter || (member.reachable === true && isLevel)) return member;
     const progress =
       member.reachable === true

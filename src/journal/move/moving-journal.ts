@@ -87,7 +87,7 @@ type MovingJournalLimits = {
   /** The same, while a member of the new journal is known to lag. */
   readonly lingerForAbsentMs: number;
   /** A copy counts as caught up within this many entries. */
-  readonly levelEntries: number;
+  readonly caughtUpEntries: number;
   /** Maximum proposals held while the mark's outcome is pending. More are refused. */
   readonly heldMax: number;
   /** Polling interval. */
@@ -98,7 +98,7 @@ type MovingJournalLimits = {
 const defaultMovingJournalLimits: MovingJournalLimits = {
   lingerMs: 30_000,
   lingerForAbsentMs: 60 * 60_000,
-  levelEntries: 1000,
+  caughtUpEntries: 1000,
   heldMax: 65_536,
   pollMs: 50,
   copy: defaultMoveCopyLimits,
@@ -304,7 +304,7 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
     if (gate.cut !== undefined) return "moving";
     if (copy === undefined) return place.generation > 0 && marks.newest() !== undefined ? "moved" : "none";
     const lag = machine.applied.index - copy.copiedIndex;
-    return copy.problem === undefined && lag <= this.#limits.levelEntries ? "ready" : "preparing";
+    return copy.problem === undefined && lag <= this.#limits.caughtUpEntries ? "ready" : "preparing";
   }
 
   async prepare(plan: MovePlan): Promise<MoveReport> {

@@ -14,7 +14,7 @@ import { type Cursor, epochName, recordName, slotName, stateName } from "../shar
 import { decodeEntries, objectKind } from "../shared/object.ts";
 import { defaultRetryLimits, SharedObjects } from "../shared/objects.ts";
 import { writePosition } from "../shared/place.ts";
-import { cursorBehind, recordOf, SharedRecords } from "../shared/records.ts";
+import { cursorAfter, recordOf, SharedRecords } from "../shared/records.ts";
 import type { SharedStore } from "../stores/shared-store.ts";
 import type { MoveCut } from "./gate.ts";
 import { allOf, type MoveTarget, type MoveTargetOptions, trustState } from "./target.ts";
@@ -79,7 +79,7 @@ export class SharedMoveTarget implements MoveTarget {
         `${store.uri} holds another journal, or the remains of an aborted migration: choose an empty location`,
       );
     }
-    this.#cursor = cursorBehind(recordOf(recordName(1), 1, first));
+    this.#cursor = cursorAfter(recordOf(recordName(1), 1, first));
     await this.#toEnd();
     return this.#cursor.index;
   }

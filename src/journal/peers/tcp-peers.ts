@@ -120,7 +120,7 @@ export class TcpPeers implements Peers {
       limits: this.#limits,
       silentTicksMax: this.#limits.silentTicksMax,
       refuses: (peer) => events.refuses(peer),
-      onOpen: (connection, hello) => this.#letIn(connection, hello),
+      onOpen: (connection, hello) => this.#acceptPeer(connection, hello),
       onClosed: (id, channel) => this.#inboundClosed(id, channel),
     });
     this.#listener = listener;
@@ -296,7 +296,7 @@ export class TcpPeers implements Peers {
     this.#events?.onUnreachable(id);
   }
 
-  #letIn(connection: PeerConnection, { peer, channel }: Hello): void {
+  #acceptPeer(connection: PeerConnection, { peer, channel }: Hello): void {
     if (channel === "snapshot") {
       this.#receiver?.accept(connection, peer.id);
       return;

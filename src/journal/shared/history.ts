@@ -7,7 +7,7 @@ import { type Cursor, type Place, slotName } from "./names.ts";
 import { objectKind } from "./object.ts";
 import type { SharedObjects } from "./objects.ts";
 import { slotOf } from "./reader.ts";
-import { cursorBehind, type SharedRecords } from "./records.ts";
+import { cursorAfter, type SharedRecords } from "./records.ts";
 
 /** Slots that are read again together. */
 const slotsAtOnce = 16;
@@ -102,9 +102,9 @@ export class SharedHistory {
   /** The position from which to search for an entry that is not remembered. */
   #cursorBefore(fromIndex: number): Cursor {
     const { newest, before, beginning } = this.#options.records;
-    if (newest !== undefined && newest.index < fromIndex) return cursorBehind(newest);
+    if (newest !== undefined && newest.index < fromIndex) return cursorAfter(newest);
     if (beginning !== undefined && beginning.index < fromIndex) return beginning;
-    if (before !== undefined && before.index < fromIndex) return cursorBehind(before);
+    if (before !== undefined && before.index < fromIndex) return cursorAfter(before);
     throw compacted(fromIndex, before?.index ?? beginning?.index ?? 0);
   }
 

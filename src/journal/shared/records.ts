@@ -51,7 +51,7 @@ export class SharedRecords {
   /** The start of the log, as long as none of it has been removed. */
   get beginning(): Cursor | undefined {
     if (this.#before !== undefined) return undefined;
-    return this.#newest?.begins === true ? cursorBehind(this.#newest) : { epoch: 1, slot: 1, index: 0 };
+    return this.#newest?.begins === true ? cursorAfter(this.#newest) : { epoch: 1, slot: 1, index: 0 };
   }
 
   /** Finds the newest record from scratch. */
@@ -114,7 +114,7 @@ export class SharedRecords {
 }
 
 /** The position at which a reader continues after this checkpoint. Entries up to `index` are already in the state. */
-export function cursorBehind({ upTo, index }: Pick<SharedRecord, "upTo" | "index">): Cursor {
+export function cursorAfter({ upTo, index }: Pick<SharedRecord, "upTo" | "index">): Cursor {
   return { epoch: upTo.epoch, slot: upTo.slot + 1, index };
 }
 

@@ -12,7 +12,7 @@ import { resetTo } from "../state/recovery.ts";
 import type { Cursor } from "./names.ts";
 import type { SharedObjects } from "./objects.ts";
 import type { Position, SharedPlace } from "./place.ts";
-import { cursorBehind, type SharedRecord, type SharedRecords } from "./records.ts";
+import { cursorAfter, type SharedRecord, type SharedRecords } from "./records.ts";
 
 export type SharedStateOptions = {
   readonly disk: Disk;
@@ -51,7 +51,7 @@ export class SharedState {
       await records.refresh(signal);
       const { newest, before } = records;
       for (const record of [newest, before]) {
-        if (record !== undefined && (await this.#install(record, signal))) return cursorBehind(record);
+        if (record !== undefined && (await this.#install(record, signal))) return cursorAfter(record);
       }
       // The checkpoint may have been removed because newer ones exist.
       if (await records.refresh(signal)) continue;
@@ -77,7 +77,7 @@ export class SharedState {
     // If the log continues another journal, its first record marks the start.
     if (beginning?.index === 0) candidates.push({ ...beginning, term: 0 });
     for (const record of [records.before, records.newest]) {
-      if (record !== undefined) candidates.push({ ...cursorBehind(record), term: record.term });
+      if (record !== undefined) candidates.push({ ...cursorAfter(record), term: record.term });
     }
     if (place.position !== undefined && !records.mayBeGone(place.position)) candidates.push(place.position);
     const usable = candidates.filter((candidate) => candidate.index <= index);

@@ -80,7 +80,7 @@ export class Applier<Result> {
       const to = this.#sliceEnd(entries, from);
       if (this.#applySlice(from === 0 && to === entries.length ? entries : entries.slice(from, to))) from = to;
       else this.#closing.abort();
-      await this.#level();
+      await this.#waitForFlush();
     } while (from < entries.length || this.#waiting.length > 0);
     // Yield even after a single slice, so that `add` has recorded that this is running.
     await Promise.resolve();
@@ -99,7 +99,7 @@ export class Applier<Result> {
   }
 
   /** Applies backpressure: applied changes stay in memory until the state has flushed them. */
-  async #level(): Promise<void> {
+  async #waitForFlush(): Promise<void> {
     const { machine, clock, standby } = this.#options;
     const { signal } = this.#closing;
     while (standby?.isStandby() === true && !signal.aborted) {

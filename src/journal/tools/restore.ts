@@ -56,7 +56,7 @@ export async function survivorSource(disk: Disk, journalDirectory: string): Prom
   await whileAtRest(disk, journalDirectory, "that master", async () => {});
   const { meta, firstIndex, lastIndex } = await journalStatusAtRest(disk, journalDirectory);
   const known = await checkpointsAtRest(disk, journalDirectory);
-  const checkpoint = await newestSound(
+  const checkpoint = await newestValid(
     disk,
     known.filter(({ index }) => index >= firstIndex - 1),
   );
@@ -73,7 +73,7 @@ export async function survivorSource(disk: Disk, journalDirectory: string): Prom
   };
 }
 
-async function newestSound(disk: Disk, known: readonly Checkpoint[]): Promise<Checkpoint | undefined> {
+async function newestValid(disk: Disk, known: readonly Checkpoint[]): Promise<Checkpoint | undefined> {
   for (const checkpoint of [...known].reverse()) {
     try {
       await verifyCheckpoint(disk, checkpoint);

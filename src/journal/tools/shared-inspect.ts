@@ -26,7 +26,7 @@ import {
 import { objectKind, type SharedObjectContent } from "../shared/object.ts";
 import { defaultRetryLimits, SharedObjects } from "../shared/objects.ts";
 import { checkSeal, slotOf } from "../shared/reader.ts";
-import { cursorBehind, recordOf, type SharedRecord, SharedRecords } from "../shared/records.ts";
+import { cursorAfter, recordOf, type SharedRecord, SharedRecords } from "../shared/records.ts";
 import { type Checkpoint, checksumFile } from "../state/checkpoints.ts";
 import type { SharedStore } from "../stores/shared-store.ts";
 import type { LogAtRest } from "./compare.ts";
@@ -199,8 +199,8 @@ export class SharedLogAtRest {
   /** The nearest known position at or before the entry after `index`. Throws `compacted`. */
   #start(index: number): Cursor {
     const { newest, before, beginning } = this.#records;
-    if (newest !== undefined && newest.index <= index) return cursorBehind(newest);
-    if (before !== undefined && before.index <= index) return cursorBehind(before);
+    if (newest !== undefined && newest.index <= index) return cursorAfter(newest);
+    if (before !== undefined && before.index <= index) return cursorAfter(before);
     if (beginning !== undefined && beginning.index <= index) return beginning;
     const firstIndex = (before?.index ?? beginning?.index ?? 0) + 1;
     throw new HeadpondError("compacted", `entry ${index + 1} was cut from the log, which begins at ${firstIndex}`);

@@ -6,7 +6,7 @@ import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock } from "../../io/clock.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import type { Network } from "../../io/network.ts";
-import { partHeader } from "../../rpc/access-updates.ts";
+import { nodeHeader } from "../../rpc/access-updates.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 import type { BlockMap } from "../workers/block-map.ts";
@@ -51,7 +51,7 @@ export class FileReader {
   async #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
     const { registry, blockMap, network, partToken, clock } = this.#deps;
     const holders = registry.serving().filter(({ id }) => blockMap.isComplete(id, file.inodeId, file.contentVersion));
-    const headers = partToken === undefined ? {} : { [partHeader]: partToken };
+    const headers = partToken === undefined ? {} : { [nodeHeader]: partToken };
     const http = new HttpClient({ clock, parts: network.tls, headers });
     let failure: unknown = new HeadpondError("unavailable", `no running worker has a replica of ${file.path}`);
     try {

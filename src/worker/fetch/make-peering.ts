@@ -1,7 +1,7 @@
 /** Builds the connections to other workers, and what is known about them. */
 
 import { HttpClient } from "../../io/http/client.ts";
-import { partHeader } from "../../rpc/access-updates.ts";
+import { nodeHeader } from "../../rpc/access-updates.ts";
 import type { WorkerContext } from "../options.ts";
 import { peerBandwidth } from "../peers/bandwidth.ts";
 import { Holders } from "../peers/holders.ts";
@@ -13,16 +13,16 @@ import { PeerClient } from "./peer-client.ts";
 export type PeeringParts = ReturnType<typeof makePeering>;
 
 export function makePeering(context: WorkerContext) {
-  const { id, place, clock, random, limits, threads, tls: parts, metrics, links, partToken } = context;
+  const { id, place, clock, random, limits, threads, tls: clusterTls, metrics, links, partToken } = context;
   const members = new Members({ self: id, place, clock });
   const few = { connectionsPerOriginMax: limits.peerControlConnectionsMax };
-  const headers = partToken === undefined ? {} : { [partHeader]: partToken };
+  const headers = partToken === undefined ? {} : { [nodeHeader]: partToken };
   const many = { connectionsPerOriginMax: limits.peerConnectionsMax, keptMs: limits.peerIdleMs };
-  const bulk = new HttpClient({ clock, parts, headers, threads, limits: many });
-  const control = new HttpClient({ clock, parts, headers, limits: few });
+  const bulk = new HttpClient({ clock, parts: clusterTls, headers, threads, limits: many });
+  const control = new HttpClient({ clock, parts: clusterTls, headers, limits: few });
   const onBytes = (bytes: number): void => metrics.peerBytesIn(bytes);
   const plainBlocks =
-    parts !== undefined && context.hasPlainBlocks === true
+    clusterTls !== undefined && context.hasPlainBlocks === true
       ? new PlainBlocks({ clock, place, members, control, plain: new HttpClient({ clock, threads, limits: many }) })
       : undefined;
   const peers = new PeerClient({ http: bulk, control, plain: plainBlocks, clock, limits: limits.peer, onBytes });

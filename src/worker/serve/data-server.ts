@@ -14,7 +14,7 @@ import type { Listener, PeerCertificate } from "../../io/network.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { whyNotTaken } from "../../io/tls/reasons.ts";
 import type { Tracer } from "../../io/tracing/tracer.ts";
-import { partHeader, ticketHeader } from "../../rpc/access-updates.ts";
+import { nodeHeader, ticketHeader } from "../../rpc/access-updates.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { relayRoute } from "../../rpc/relay.ts";
 import { type Handlers, RpcServer } from "../../rpc/server.ts";
@@ -158,7 +158,7 @@ export class DataServer {
     if (subject === undefined || !this.#options.isAccessOn()) this.#requireCertificate(certificate);
     if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
     return admission.admit({
-      shown: { certificate, part: headers[partHeader], ticket: headers[ticketHeader] },
+      shown: { certificate, part: headers[nodeHeader], ticket: headers[ticketHeader] },
       subject,
       serve: (redact, ticketHolder) => {
         // A starting worker may have learned meanwhile that access control is off, and then no ticket was checked.

@@ -1,7 +1,7 @@
 /** Builds the data port, for readers, writers and peers. */
 
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
-import { partHeader } from "../../rpc/access-updates.ts";
+import { nodeHeader } from "../../rpc/access-updates.ts";
 import { WorkerBench } from "../bench/worker-bench.ts";
 import type { FetchingParts } from "../fetch/make-fetching.ts";
 import type { PeeringParts } from "../fetch/make-peering.ts";
@@ -71,7 +71,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     sender,
     threads,
     tls: context.tls?.options,
-    headers: context.partToken === undefined ? {} : { [partHeader]: context.partToken },
+    headers: context.partToken === undefined ? {} : { [nodeHeader]: context.partToken },
     prices,
     readsMax: limits.fetcher.originReadsMax,
     keepsModelsTogether: context.files !== undefined,
