@@ -1,6 +1,6 @@
 /**
- * Seeded random numbers (xoshiro128**, Blackman and Vigna 2018, seeded by splitmix32). One seed, one sequence, on every
- * machine: simulations replay by it. Not for secrets.
+ * Seeded random numbers (xoshiro128**, Blackman and Vigna 2018, seeded by splitmix32). A seed gives the same sequence
+ * on every machine, so simulations can be replayed. Not for secrets.
  */
 
 export class Random {
@@ -42,7 +42,7 @@ export class Random {
     return this.uint32() / 2 ** 32;
   }
 
-  /** Uniform whole number in [min, max]. */
+  /** Uniform integer in [min, max]. */
   between(min: number, max: number): number {
     return min + Math.floor(this.float() * (max - min + 1));
   }

@@ -1,4 +1,4 @@
-/** Masters with the journal in shared storage as an operator meets them: founding, joining, looking, handing over, taking out, and no ZooKeeper. */
+/** Masters with the journal in shared storage as an operator meets them: bootstrap, joining, status, handover, removal, and a ZooKeeper outage. */
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";

@@ -34,8 +34,8 @@ export interface StateMachine<Result> {
   /** Order-independent digest of the whole state at `applied`, hexadecimal. */
   digest(): string;
   /**
-   * Writes a consistent copy of the state as it is at the call into the new file `path`, durable when it resolves. Goes on applying
-   * meanwhile. Rejects with the signal's reason, leaving no file, as soon as it can when that fires.
+   * Writes a consistent copy of the state as it is at the call into the new file `path`, durable when it resolves.
+   * Applying continues meanwhile. If the signal fires, rejects with its reason as soon as possible and leaves no file.
    */
   writeCheckpoint(
     path: string,
@@ -114,7 +114,7 @@ export type JournalMember = {
 export type MemberChange =
   /** Joins as a learner. */
   | { readonly kind: "add"; readonly id: string; readonly address: string }
-  /** A learner that has caught up votes from then on; waits until it has. */
+  /** Promotes a learner to a voter, after waiting until it has caught up. */
   | { readonly kind: "promote"; readonly id: string }
   | { readonly kind: "remove"; readonly id: string };
 
@@ -122,7 +122,7 @@ export type MemberChange =
 export interface JournalCluster {
   /** The members as this master knows them. Works on any master. */
   members(): readonly JournalMember[];
-  /** Ids of masters that were removed, which no other disk may have. Absent: ids are free again. */
+  /** Ids of masters that were removed, which no other disk may have. Absent if the journal allows ids to be reused. */
   removed?(): readonly string[];
   /** Called immediately when the leader, the members, or their addresses or feature levels change. */
   onMembersChange(listener: () => void): void;
@@ -145,14 +145,14 @@ export type SavedCheckpoint = {
   readonly bytes: number;
   readonly xxh64: string;
   readonly path: string;
-  /** The members as of then, encoded; absent of a local journal. */
+  /** The encoded membership at that index. Absent for a local journal. */
   readonly configuration?: object | undefined;
 };
 
-/** The steps of a move to another journal, of this master (docs/internals/migration.md). */
+/** This master's steps in a move to another journal (docs/internals/migration.md). */
 export interface JournalMoves {
   report(): MoveReport;
-  /** May be asked for again. Throws `invalid`, `already-exists` while another move is prepared. */
+  /** Idempotent. Throws `invalid`, `already-exists` while another move is prepared. */
   prepare(plan: MovePlan): Promise<MoveReport>;
   /** Leader only. Ends the active journal. Resolves when this master has opened the new one. */
   commit(move: string, members: Readonly<Record<string, MoveMember>>): Promise<MoveReport>;
@@ -187,7 +187,7 @@ export interface Journal<Result> {
    * (appended, outcome unknown). The payload must not be modified afterwards.
    */
   propose(payload: Uint8Array): Promise<Proposed<Result>>;
-  /** Whether a read of the local state in this turn is linearizable: no barrier is needed then. */
+  /** Whether a read of the local state in this tick is linearizable without a barrier. */
   readonly mayRead: boolean;
   /** Resolves when a read of the local state is linearizable: it then sees all that was acknowledged before the call. */
   readBarrier(): Promise<void>;

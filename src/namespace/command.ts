@@ -173,7 +173,7 @@ export type SetAttributes = Stamp & {
 /** Pinning a directory also pins everything below it, including later files. */
 export type Pin = Stamp & { readonly kind: "pin"; readonly path: Path; readonly pinned: boolean };
 
-/** `ttlMs` counts from the command's time; `null` takes the TTL away. */
+/** `ttlMs` counts from the command's time; `null` removes the TTL. */
 export type SetTtl = Stamp & {
   readonly kind: "ttl";
   readonly path: Path;
@@ -181,7 +181,7 @@ export type SetTtl = Stamp & {
   readonly action: TtlAction;
 };
 
-/** Wanted number of holders, also for all below a directory that have no target of their own. `max: 0` takes it away. */
+/** The wanted number of holders, inherited by descendants without their own target. `max: 0` removes it. */
 export type SetReplicas = Stamp & {
   readonly kind: "replicas";
   readonly path: Path;
@@ -196,7 +196,7 @@ export type Mount = Stamp & {
   /** Without secrets. */
   readonly uri: string;
   readonly options: Readonly<Record<string, string>>;
-  /** Names of `options` whose values are secret, sealed or plain: they never leave through `mounts()`. */
+  /** Names of `options` whose values are secret, encrypted or plain. `mounts()` never returns them. */
   readonly secretOptions: readonly string[];
   readonly readOnly: boolean;
   /** From the store's traits. */
@@ -220,7 +220,7 @@ export type SealMount = Stamp & {
   readonly options: Readonly<Record<string, string>>;
 };
 
-/** Takes the mount and all that was synced below it out of the namespace; the under store is not touched. */
+/** Removes the mount and all entries synced below it from the namespace. The under store is not touched. */
 export type Unmount = Stamp & {
   readonly kind: "unmount";
   readonly path: Path;
@@ -317,8 +317,8 @@ export type RecordRevision = Stamp & {
 };
 
 /**
- * These files have the bytes that are cached under another id, and their under stores vouch for it: from now on they are cached under that.
- * A file that has changed since is left as it is.
+ * Makes these files share the content that is cached under another id, which their under stores have confirmed. A file
+ * that has changed since is skipped.
  */
 export type ShareContents = Stamp & {
   readonly kind: "share-contents";
@@ -358,8 +358,8 @@ export type SetAside = {
 };
 
 /**
- * Takes reports of meters into the ledger, summed up. All of it or nothing: `version-mismatch`, with `details.meter` and `details.sequence`, when one of
- * them was taken in before.
+ * Adds meters' reports to the ledger, atomically. Fails with `version-mismatch`, with `details.meter` and
+ * `details.sequence`, if one of them was recorded before.
  */
 export type RecordEgress = Stamp & {
   readonly kind: "record-egress";
@@ -467,7 +467,7 @@ export type CommandResults = {
   symlink: InodeDone;
   /** `kind` and `inodeId` describe the removed inode. */
   remove: InodeDone & { readonly removed: FileKind };
-  /** `replacedInodeId`: the file or empty directory that stood at the target. */
+  /** `replacedInodeId`: the file or empty directory that was at the target. */
   rename: InodeDone & { readonly replacedInodeId?: InodeId };
   "set-attributes": InodeDone;
   pin: InodeDone;
@@ -479,7 +479,7 @@ export type CommandResults = {
   "seal-mount": { readonly ok: true };
   "sync-rows": SyncDone;
   "sync-end": SyncDone;
-  /** `commit`: of a `publish` that is done, the final result of its `commit-write`. */
+  /** `commit`: for a successful `publish`, the final result of its `commit-write`. */
   "finish-intent": { readonly ok: true; readonly inodeId?: InodeId; readonly commit?: CommitResult };
   "open-session": { readonly ok: true; readonly sessionId: SessionId };
   /** `unknown`: sessions that no longer exist. Their clients must open new ones. */
@@ -517,7 +517,7 @@ type CommitResult = CommandResults["commit-write"] | Failed;
 
 export type Failed = { readonly ok: false; readonly error: ErrorDocument };
 export type ResultOf<K extends CommandKind> = CommandResults[K] | Failed;
-/** `none`: of an empty entry, which the journal writes for itself. */
+/** `none`: the result of an empty entry, which the journal writes for itself. */
 export type CommandResult = CommandResults[CommandKind] | Failed | { readonly ok: true; readonly none: true };
 
 /** Maximum rows in one `sync-rows`, or names in one `sync-end`. Keeps each apply short. */

@@ -65,7 +65,7 @@ export type NamespaceOptions = {
   readonly limits?: Partial<NamespaceLimits>;
   /** False: nothing is flushed unless `flush()` is called (simulations). */
   readonly backgroundFlush?: boolean;
-  /** Highest feature level that it follows: that of this software, or of an older one that a test pretends. */
+  /** The highest supported feature level: that of this release, or of an older one that a test simulates. */
   readonly featureLevelMax?: number;
 };
 
@@ -75,7 +75,7 @@ type Entry = { readonly index: number; readonly term: number; readonly payload: 
 export type ListOptions = { readonly afterName?: string | undefined; readonly limit: number };
 
 export type Counters = {
-  /** Also those of removed trees that are not reclaimed yet. */
+  /** Includes the files of removed trees that are not reclaimed yet. */
   readonly files: number;
   readonly directories: number;
   readonly sizeBytes: number;
@@ -108,7 +108,7 @@ export class Namespace {
     this.#flusher = this.#makeFlusher();
   }
 
-  // What the journal drives.
+  // The state machine interface, which the journal drives.
 
   get applied(): { readonly index: number; readonly term: number } {
     return { index: this.#state.header.appliedIndex, term: this.#state.header.appliedTerm };
@@ -131,14 +131,14 @@ export class Namespace {
     return results;
   }
 
-  /** Of the whole state as of `applied`, 16 hexadecimal digits. */
+  /** Digest of the whole state as of `applied`, in 16 hexadecimal digits. */
   digest(): string {
     return this.#state.digest();
   }
 
   /**
-   * Flushes, then copies the store while applies go on. The copy is of one index, which is returned; it is at or after
-   * that of the call.
+   * Flushes, then copies the store while applies continue. Returns the copy's index, which is at least the applied
+   * index at the call.
    */
   async writeCheckpoint(
     path: string,
@@ -151,7 +151,7 @@ export class Namespace {
   }> {
     await this.#flusher.flush();
     const sum = await this.#store.backup(path, signal);
-    // A flush may have come between: what the copy holds, the copy says.
+    // Another flush may have happened meanwhile, so read the index from the copy.
     const header = await this.#store.peek(path, rowsTable, headerKey);
     if (header === undefined) throw new HeadpondError("corrupt", `the checkpoint ${path} has no header`);
     return { ...describeHeader(header), ...(sum === undefined ? {} : { sum }) };
@@ -174,7 +174,7 @@ export class Namespace {
     this.#onReset = () => observer.reset();
   }
 
-  /** 0 to 1: how full the memory for what is not in the store yet is. At 1, await `drained()` before proposing more. */
+  /** The fraction of the memory for unflushed changes that is in use. At 1, await `drained()` before proposing more. */
   get pressure(): number {
     return this.#flusher.pressure;
   }
@@ -188,18 +188,18 @@ export class Namespace {
     return this.pressure >= 1 ? this.drained() : undefined;
   }
 
-  /** Resolves when all that is applied at the call is in the store; a loss of power may still damage it there. */
+  /** Resolves when everything applied at the call is in the store. A power failure may still damage it there. */
   writeBack(): Promise<void> {
     return this.#flusher.flush();
   }
 
-  /** As `writeBack`, and durable, as long as nothing more is applied. */
+  /** Like `writeBack`, but also durable, as long as nothing more is applied. */
   async flush(): Promise<void> {
     await this.#flusher.flush();
     await this.#store.sync();
   }
 
-  /** Why the store refuses to be written, if so. */
+  /** The error with which the store currently refuses writes, if any. */
   get flushError(): unknown {
     return this.#flusher.error;
   }
@@ -219,7 +219,7 @@ export class Namespace {
     await this.#flusher.close();
   }
 
-  // What the master reads.
+  // The read interface for the master.
 
   /** Counts applied commands: `listingBeganVersion` of a sync. */
   get version(): number {
@@ -248,7 +248,7 @@ export class Namespace {
     throw new HeadpondError(code, message);
   }
 
-  /** As `stat`; undefined when there is nothing. */
+  /** Like `stat`, but undefined for a missing path. */
   find(path: Path): FileStatus | undefined {
     const inode = this.#tree.peek(path);
     const status = inode === undefined ? undefined : statusOf(this.#tree, inode, path);
@@ -272,7 +272,7 @@ export class Namespace {
     return undefined;
   }
 
-  /** By id; undefined when it is gone, or in a removed tree. */
+  /** Looks up an inode by id. Undefined if it was removed, or is in a removed tree. */
   get(inodeId: InodeId): FileStatus | undefined {
     const inode = this.#state.inodes.get(inodeId);
     const path = inode === undefined ? undefined : this.#tree.pathOf(inode);
@@ -312,7 +312,7 @@ export class Namespace {
     return { path: write.path, ...(nearest?.replicas === undefined ? {} : { replicas: nearest.replicas }) };
   }
 
-  /** What metadata sync asks of a directory: when it was last listed as a whole (0: never). */
+  /** When a directory was last listed completely by metadata sync; 0: never. */
   syncedMs(inodeId: InodeId): number {
     return this.#state.inodes.get(inodeId)?.syncedMs ?? 0;
   }
@@ -327,8 +327,8 @@ export class Namespace {
   }
 
   /**
-   * All children in pages, as `list`: of the directory that is at `path` now, also when its mount shows another root meanwhile. Throws
-   * `not-found` when it goes.
+   * Yields all children in pages, like `list`. It stays on the directory that is at `path` now, even if its mount
+   * switches to another root. Throws `not-found` if that directory is removed.
    */
   *children(path: Path, { afterName, limit }: ListOptions): Generator<FileStatus[], void> {
     const id = this.#tree.resolve(path)?.id ?? 0;
@@ -344,13 +344,14 @@ export class Namespace {
   }
 
   /**
-   * All below `path`, depth first, parents before children, in pages of at most `limit`. The tree may change between two pages: what
-   * stays is seen once, what comes or goes may be seen or not. Of a mount whose root moves, all is of one root.
+   * Yields everything below `path`, depth first, parents before children, in pages of at most `limit`. The tree may
+   * change between pages: unchanged entries appear once, and added or removed ones may or may not appear. All entries
+   * of a mount with a moving root come from one root.
    */
   *walk(path: Path, limit: number): Generator<FileStatus[], void> {
     const open: { path: Path; id: number; rows: FileStatus[]; next: number; ended: boolean }[] = [];
     const first = this.#tree.directory(path);
-    // The roots that mounts show at the beginning are gone through, also when they move meanwhile.
+    // Walk the roots that the mounts have now, even if they move meanwhile.
     const rooted = this.#tree.registry.mounts().filter(({ root }) => root !== undefined);
     const roots = new Map(rooted.map((mount) => [mount.path, mount.inodeId]));
     if (first !== undefined) open.push({ path, id: first.id, rows: [], next: 0, ended: false });
@@ -392,14 +393,17 @@ export class Namespace {
     return descriptor;
   }
 
-  /** As `describe`, if a file has this content now; `pinned` if one of them is. */
+  /** Like `describe`, but only if a file currently has this content. `pinned` is set if any such file is pinned. */
   current(version: FileVersionId): FileDescriptor | undefined {
     const [first, ...others] = describeFiles(this.#tree, parseFileVersionId(version));
     if (first !== undefined && others.some(({ pinned }) => pinned)) first.pinned = true;
     return first;
   }
 
-  /** Where the bytes of a content are, at most `limit` places: files that have it, then a kept revision or an archive backlog. Throws `invalid`. */
+  /**
+   * Up to `limit` locations of a content: the files that have it, then a retained revision or an archive backlog.
+   * Throws `invalid`.
+   */
   places(version: FileVersionId, limit: number): FileDescriptor[] {
     const content = parseFileVersionId(version);
     const files = describeFiles(this.#tree, content);
@@ -431,8 +435,8 @@ export class Namespace {
   }
 
   /**
-   * Where replica targets hold: paths of the inodes that have one, but not of those below another one's. At first the store is looked
-   * through for them: `pause` lets others in between.
+   * Paths of the topmost inodes that have a replica target. The first call scans the store, and calls `pause` to let
+   * other work run.
    */
   async replicaRoots(pause: () => Promise<void>): Promise<Path[]> {
     while (!this.#state.replicaTargets.search()) await pause();
@@ -505,12 +509,12 @@ export class Namespace {
       .map(({ id, client, timeoutMs, openedMs, lastSeenMs }) => ({ id, client, timeoutMs, openedMs, lastSeenMs }));
   }
 
-  /** Kept of a directory, oldest first. */
+  /** A directory's retained revisions, oldest first. */
   revisions(directoryId: InodeId): Revision[] {
     return this.#documents.revisions(this.#tree.registry.revisionsId(directoryId));
   }
 
-  /** Whether a directory below a mount's last root had anything in it that was known. */
+  /** Whether a directory below a mount's previous root had any known entries. */
   wasKnown(mountId: MountId, relative: string): boolean {
     const last = this.#tree.registry.pastRootsOf(mountId).at(-1);
     let at = last === undefined ? undefined : this.#state.inodes.get(last.inodeId);
@@ -524,12 +528,12 @@ export class Namespace {
     return this.#documents;
   }
 
-  /** How many TTLs are over at `nowMs`, counted up to `limit`: whether an `expire-ttl` is worth proposing. */
+  /** The number of TTLs that are due at `nowMs`, up to `limit`. Tells whether an `expire-ttl` is worth proposing. */
   dueTtl(limit: number, nowMs: number): number {
     return this.#state.rows.list(ttlPrefix, limit).filter(({ key }) => keyNumber(key, 0) <= nowMs).length;
   }
 
-  /** Every TTL that is set: the ids of the inodes, with the times at which they are over. */
+  /** Every TTL that is set, as inode ids with their deadlines. */
   ttls(): { readonly inodeId: InodeId; readonly expiresMs: number }[] {
     const rows = this.#state.rows.list(ttlPrefix, Number.POSITIVE_INFINITY);
     return rows.map(({ key }) => ({ inodeId: keyNumber(key, 1) as InodeId, expiresMs: keyNumber(key, 0) }));
@@ -568,14 +572,14 @@ export class Namespace {
     };
   }
 
-  /** Where the bytes of a file are whose status is known: below the root that the status is of. */
+  /** The descriptor of a file whose status is known, located below the root that the status came from. */
   describeStatus(status: FileStatus): FileDescriptor | undefined {
     const inode = this.#state.inodes.get(status.inodeId);
     const place = inode === undefined ? undefined : this.#tree.placeOf(inode);
     return place === undefined ? undefined : descriptorOf(status, place.mount);
   }
 
-  /** Of a directory that was at `path`, and still is, or was until its mount's root moved; else undefined. */
+  /** A page of the directory that is at `path`, or was until its mount's root moved; else undefined. */
   #pageOf(id: number, path: Path, options: ListOptions): FileStatus[] | undefined {
     const directory = this.#state.inodes.get(id);
     if (directory === undefined) return undefined;

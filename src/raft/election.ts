@@ -45,9 +45,9 @@ export class Election {
   #isLeaderLost = false;
   /** The first response of each voter. */
   readonly #votes = new Map<NodeId, boolean>();
-  /** Until then it neither votes nor stands, because its disk may have lost earlier votes. */
+  /** Until then it neither votes nor campaigns, because its disk may have lost earlier votes. */
   #admitted: boolean;
-  /** False while the member's state is unreliable: it votes but does not stand. */
+  /** False while the member's state is unreliable: it votes but does not campaign. */
   mayStand = true;
 
   constructor(options: ElectionOptions) {
@@ -149,7 +149,7 @@ export class Election {
     }
     this.#term = term;
     this.#vote = id;
-    // A candidacy that a crash would undo could be held again in the same term, with another log.
+    // The vote must be durable first, or a crash could repeat the candidacy in the same term with another log.
     for (const to of others) {
       outbox.hold({ type: "vote", from: id, to, term, ...last, transfer: kind === "transfer" });
     }

@@ -66,7 +66,7 @@ export class Leadership {
   #open: { readonly index: number; readonly bytes: number }[] = [];
   #openBytes = 0;
   #snapshotWanted = false;
-  /** Members that lack the same get the same array: it is then encoded once. */
+  /** Members that lack the same entries get the same array, so that it is encoded once. */
   #slice: { readonly first: number; readonly entries: readonly Entry[] } | undefined;
 
   constructor(options: LeadershipOptions) {
@@ -249,7 +249,7 @@ export class Leadership {
     return { accepted: true };
   }
 
-  /** Asks the target to take over once it has everything and everything is decided. */
+  /** Asks the target to take over once it has all entries and all are committed. */
   advanceTransfer(): void {
     const { id, term, log, outbox } = this.#options;
     const transfer = this.#transfer;

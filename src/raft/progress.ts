@@ -17,7 +17,7 @@ type Window = { readonly inflightMessages: number; readonly inflightBytes: numbe
 export class Progress {
   readonly #window: Window;
   #state: ProgressState = "probe";
-  /** Highest index known to be durable there and the same as here. match < next. */
+  /** The highest index known to be durable on the member and to match the leader's log. match < next. */
   #match = 0;
   /** The first entry that the next append carries. */
   #next: number;
@@ -82,7 +82,7 @@ export class Progress {
     this.#inflightBytes += bytes;
   }
 
-  /** The member has all up to `index`. Whether that is new. */
+  /** Records that the member has all entries up to `index`. Returns whether that is new. */
   acknowledged(index: number, firstIndex: number): boolean {
     const isNew = index > this.#match;
     const found = this.#state === "probe" && index >= this.#match;
@@ -95,7 +95,7 @@ export class Progress {
     return isNew;
   }
 
-  /** The member lacks `prevIndex`; `hintIndex` is the last that may be shared. Whether to try again from there. */
+  /** The member lacks `prevIndex`; `hintIndex` is the last that may be shared. Returns whether to retry from there. */
   rejected(prevIndex: number, hintIndex: number): boolean {
     // Appends can be reordered, so ignore a rejection of entries that are known to match.
     if (prevIndex <= this.#match || this.#state === "snapshot") return false;

@@ -173,7 +173,7 @@ export class Raft {
     this.#leadership?.peers.get(peer)?.snapshotProgressed(this.#uptimeMs);
   }
 
-  /** All of it has. */
+  /** The whole snapshot has arrived at `peer`. */
   snapshotSent(peer: NodeId): void {
     this.#leadership?.peers.get(peer)?.snapshotSent(this.#uptimeMs);
   }
@@ -194,7 +194,7 @@ export class Raft {
     if (this.#mayCampaign() && !this.#election.isPromised(this.#nowMs)) this.#campaign("pre");
   }
 
-  /** The journal knows now that this disk has not forgotten any promise: it may vote and stand. */
+  /** The journal has established that this disk has lost no vote or acknowledgement, so it may vote and campaign. */
   admit(): void {
     this.#election.admit();
   }
@@ -247,7 +247,7 @@ export class Raft {
     return this.#election.leader;
   }
 
-  /** All up to here is held by a quorum. A leader's is right once it has committed in its term. */
+  /** A quorum has all entries up to here. A leader's value is current once it has committed in its term. */
   get commitIndex(): number {
     return this.#log.commit;
   }
@@ -256,17 +256,17 @@ export class Raft {
     return this.#log.lastIndex;
   }
 
-  /** Whether something of the leader's own term is committed: from then on it knows all that is. */
+  /** Whether an entry of the leader's own term is committed. From then on it knows all committed entries. */
   get hasCommitted(): boolean {
     return this.#leadership?.hasCommitted ?? false;
   }
 
-  /** In force now, committed or not, and the entry that brought it. */
+  /** The current configuration, committed or not, and the index of its entry. */
   get configuration(): LoggedConfiguration {
     return { index: this.#membership.index, configuration: this.#membership.current };
   }
 
-  /** In force at an entry that is still in the log, or at the snapshot before it. */
+  /** The configuration at an entry that is still in the log, or at the snapshot before it. */
   configurationAt(index: number): Configuration | undefined {
     return this.#membership.at(index);
   }
@@ -304,7 +304,7 @@ export class Raft {
     this.#nowMs = Math.max(this.#nowMs, nowMs);
   }
 
-  /** Applies the rules of terms. Whether the message is to be handled. */
+  /** Applies the rules of terms. Returns whether to handle the message. */
   #admit(message: Message): boolean {
     const { type, from, term } = message;
     if (term < this.term) {

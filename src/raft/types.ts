@@ -23,7 +23,7 @@ export type Entry = {
 /** The state that must be durable before a member reveals it to others. */
 export type HardState = { readonly term: number; readonly vote: NodeId | undefined };
 
-/** Carried for the journal; means nothing here. */
+/** Carried for the journal, and opaque to the core. */
 export type MemberDescription = {
   /** `host:port` for the member's Raft traffic. */
   readonly address: string;
@@ -38,7 +38,7 @@ export type Configuration = {
   readonly voters: readonly NodeId[];
   /** The voters of the outgoing configuration. If not empty, the configuration is joint and needs both majorities. */
   readonly outgoing: readonly NodeId[];
-  /** Receive the log and decide nothing. */
+  /** Members that receive the log but do not vote. */
   readonly learners: readonly NodeId[];
   /** Descriptions of all members, including removed ones. */
   readonly members: Readonly<Record<NodeId, MemberDescription>>;
@@ -72,7 +72,7 @@ export type Message = Envelope &
         readonly commit: number;
         readonly sentAtMs: number;
       }
-    /** All up to `index` is durable here and as the leader has it. */
+    /** All entries up to `index` are durable here and match the leader's. */
     | { readonly type: "append-ok"; readonly index: number; readonly sentAtMs: number }
     /** There is no entry `prevIndex` of the right term. Entry `hintIndex` is the last that may be shared. */
     | {
@@ -166,7 +166,10 @@ export type RefusalReason = "not-leader" | "overloaded" | "transferring" | "time
 /** Never appended, and never will be. */
 export type Refusal = { readonly accepted: false; readonly reason: RefusalReason; readonly leader: NodeId | undefined };
 
-/** Accepted: appended to the leader's log as these entries; applied with this term they are done, else they are lost. */
+/**
+ * Accepted and appended to the leader's log. The entries succeed if they are applied with this term, and are lost
+ * otherwise.
+ */
 export type Proposal =
   | { readonly accepted: true; readonly term: number; readonly firstIndex: number; readonly lastIndex: number }
   | Refusal;
@@ -192,7 +195,7 @@ export type AppendWork = {
   readonly entries: readonly Entry[];
 };
 
-/** A state in which all up to `index` is applied answers the read. */
+/** The read may be answered once all entries up to `index` are applied. */
 export type ReadGrant = { readonly context: number; readonly index: number; readonly via: "lease" | "quorum" };
 export type ReadRefusal = { readonly context: number; readonly reason: RefusalReason };
 
@@ -266,7 +269,7 @@ export type RaftStatus = {
   readonly role: Role;
   readonly term: number;
   readonly leader: NodeId | undefined;
-  /** Whether this leader has committed in its term: its commit index is right from then on. */
+  /** Whether this leader has committed in its term: its commit index is current from then on. */
   readonly hasCommitted: boolean;
   readonly commitIndex: number;
   readonly appliedIndex: number;

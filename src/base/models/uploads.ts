@@ -32,7 +32,7 @@ export function missingFile(paths: readonly string[]): string | undefined {
   return missingShard(names);
 }
 
-/** What a later version needs too: configuration, tokenizers, indexes, and as `FOLDER/` the weights of components. */
+/** Files that a later version must have too: configuration, tokenizers, indexes, and component weights as `FOLDER/`. */
 export function requirementsOf(paths: readonly string[]): string[] {
   const names = essentialAmong(paths);
   const configured = new Set(names.filter(isConfiguration).map(folderOf));

@@ -15,7 +15,7 @@ const jobsMax = 100;
 const modelsMax = 200;
 /** Workers listed for each model; all are counted. */
 const placesMax = 20;
-/** Leaves room for the rest of a path in a tar header. */
+/** Leaves space for the rest of a path in a tar header. */
 const directoryLengthMax = 48;
 /** Without a leader, each of doctor's requests for the leader waits this long. */
 const leaderlessTimeout = "2s";

@@ -1,4 +1,4 @@
-/** Backup, restore, repair and diff on real processes: what an operator does on a bad day. */
+/** Backup, restore, repair and diff with real processes, as in an operator's disaster recovery. */
 
 import assert from "node:assert/strict";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";
@@ -73,7 +73,7 @@ test("the last of three masters starts a new cluster, with a warning of what may
     await Promise.all([first.kill(), second.kill()]);
     const backup = (to: string): readonly string[] => ["journal", "backup", join(directory, to), "--timeout", "5s"];
     let leaderless = await run(...backup("leading-0"));
-    // A leader that has just lost the others leads on for a moment.
+    // A leader that has just lost the others keeps leading for a moment.
     for (let n = 1; leaderless.code === 0; n++) leaderless = await run(...backup(`leading-${n}`));
     assert.match(leaderless.stderr, /no master leads.*with --local/);
     assert.equal((await json<{ master: string }>(...backup("leaderless"), "--local")).master, last.id);
@@ -101,9 +101,9 @@ test("a stopped master gets the state of its peers, keeps its log, and agrees wi
     assert.match((await run("journal", "repair", "--dir", sick.directory)).stderr, /in use/);
     await sick.kill();
     await json("fs", "mkdir", "/d");
-    // As a rotten disk would leave it.
+    // Simulate disk corruption.
     await rm(join(sick.directory, "state"), { recursive: true });
-    // From the other standby, which never had a reason to make a checkpoint: what it sends is of now.
+    // Use the other standby, which has never made a checkpoint, so that the one it sends is current.
     const other = masters.nodes.find(({ id }) => id !== leader.id && id !== sick.id);
     const { lastIndex } = await json<{ lastIndex: number }>("journal", "status");
     const repaired = await run("journal", "repair", "--dir", sick.directory, "--from", other?.id ?? "", "--json");

@@ -38,7 +38,7 @@ export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
 /** A model that stays on its worker until it is released. Disposing of it releases it. */
 export type AcquiredModel = ModelDirectory &
   AsyncDisposable & {
-    /** What the name meant. */
+    /** The result of resolving the name. */
     readonly resolved: ResolvedModel;
     /** Undefined if the worker or the masters predate leases. */
     readonly lease: Lease | undefined;

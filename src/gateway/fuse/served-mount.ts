@@ -35,7 +35,7 @@ import { keeperHelp } from "./write/keeper-help.ts";
 import type { ClaimedSpools, SpoolRoot } from "./write/spool-root.ts";
 import { WritableFileSystem } from "./write/writable-file-system.ts";
 
-/** What all mounts of a server share. */
+/** Components shared by all mounts of a server. */
 export type ServerParts = {
   readonly linux: Linux;
   readonly clock: Clock;

@@ -7,7 +7,7 @@ import { indexEntries } from "../../base/models/weight-formats.ts";
 
 const shardNumber = /\d+(?=-of-\d+)/;
 const naturalOrder = new Intl.Collator("en", { numeric: true });
-/** What makes the selected weights a usable model. */
+/** Files that the selected weights need to be a usable model. */
 const companions = ["*.json", "*.txt", "*.py", "*.jinja", "*.model", "*.tiktoken"];
 
 /** The indexes among a directory's names that may list the file: `model.safetensors.index.json` and its variants. */

@@ -55,7 +55,7 @@ export type EngineRepositoriesParts = {
 const call = { timeoutMs: 8000 };
 /** Loaders test for many optional files. During an outage, only the first of those requests waits for the masters. */
 const unselectedMs = 60_000;
-/** An engine stands still while it looks up an adapter. After one lookup has found no master, others do not wait. */
+/** An engine is blocked while it looks up an adapter. After one lookup has found no master, others do not wait. */
 const outageMs = 30_000;
 const commitsMax = 4096;
 const pickle = /\.(?:bin|pt|pth|ckpt)$/i;

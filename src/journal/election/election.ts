@@ -23,7 +23,7 @@ export type ElectionView = {
   readonly candidates: readonly Candidate[];
   /** Former candidates that were not removed and may return. */
   readonly absent?: readonly Candidate[];
-  /** The service answers: a view that is not connected may be old. */
+  /** Whether the election service responds. A view that is not connected may be stale. */
   readonly connected: boolean;
   /** Why this master cannot participate, e.g. the election service has another cluster's masters at that root. */
   readonly problem?: string | undefined;
@@ -43,6 +43,6 @@ export interface Election {
   yieldTo(id: string | undefined, signal?: AbortSignal): Promise<void>;
   /** Permanently removes an absent master. Throws `not-found`, or `invalid` if it is still a candidate. */
   forget?(id: string): Promise<void>;
-  /** Leaves at once, so that the next need not wait for a session to expire. */
+  /** Leaves at once, so that the successor need not wait for a session to expire. */
   close(): Promise<void>;
 }

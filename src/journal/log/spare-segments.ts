@@ -14,7 +14,7 @@ import type { Logger } from "../../io/logger.ts";
  * write and flush visits all their blocks: 15 us more for each than with 64 KiB writes.
  */
 const fillBytes = 64 * KiB;
-/** Flushed in small portions, or one big flush would hold up the log's own. */
+/** Spares are flushed in steps of this size, because one large flush would delay the log's flushes. */
 const flushBytes = 4 * MiB;
 /** After a full disk: how long until the next attempt. */
 const retryMs = 250;
@@ -83,7 +83,9 @@ export class SpareSegments {
       });
   }
 
-  /** A spare, open, for the caller to rename. Throws `no-space` when there is none and none can be made. */
+  /**
+   * Returns an open spare segment for the caller to rename. Throws `no-space` if there is none and none can be created.
+   */
   async take(): Promise<DiskFile> {
     if (this.#ready.length === 0) {
       this.prepare();
@@ -98,7 +100,7 @@ export class SpareSegments {
     return this.#options.disk.open(path, "write");
   }
 
-  /** One that was taken, closed again, and is not used after all. */
+  /** Returns a spare that was taken and closed, but not used. */
   giveBack(path: string): void {
     this.#ready.unshift(path);
   }

@@ -66,7 +66,10 @@ export type WalOptions = {
   readonly directory: string;
   readonly clusterId: ClusterId;
   readonly limits: WalLimits;
-  /** Terms and memberships of the whole log are wanted: a start also scans the segments in which they change. */
+  /**
+   * The caller needs the terms and memberships of the whole log, so startup also scans the segments in which they
+   * change.
+   */
   readonly needsTerms?: boolean;
   /** Called once, when the log can no longer be trusted: the process should end. */
   readonly onFatal: (error: HeadpondError) => void;
@@ -79,7 +82,7 @@ type Debt = { readonly path: string; readonly offset: number; readonly bytes: Ui
 const pageBytes = 4096;
 
 export type NewLog = Pick<WalOptions, "disk" | "clusterId"> & {
-  /** Of the segments; empty. */
+  /** The directory for the segments. It must be empty. */
   readonly directory: string;
   readonly segmentBytes: number;
 };
@@ -148,7 +151,8 @@ export class Wal {
     const { segmentBytes } = last.header;
     const spares = new SpareSegments({ disk, clock, logger, directory, ...limits, segmentBytes });
     const file = await disk.open(last.path, "write");
-    // What a killed process wrote, maybe just before it went on in the last segment, may be in the page cache only; now it counts as durable.
+    // A killed process's writes may be only in the page cache, including those just before it switched to the last
+    // segment. They now count as durable, so flush them.
     await file.datasync();
     const before = state.segments.at(-2);
     if (before !== undefined) await writeThrough(disk, { path: before.path, offset: 0, bytes: 0 });
@@ -171,7 +175,7 @@ export class Wal {
     return this.#index.firstIndex;
   }
 
-  /** Of the durable entries. */
+  /** Index of the last durable entry. */
   get lastIndex(): number {
     return this.#durableIndex;
   }
@@ -199,7 +203,7 @@ export class Wal {
     return this.#segments.reduce((sum, segment) => sum + segment.header.segmentBytes, 0);
   }
 
-  /** About how many bytes of log lie behind the entry `index`. */
+  /** Approximate size of the log after the entry `index`. */
   bytesBehind(index: number): number {
     const behind = this.#segments.filter((segment) => segment.header.firstIndex > index);
     const whole = behind.reduce((sum, { header }) => sum + header.segmentBytes, 0);
@@ -222,9 +226,9 @@ export class Wal {
   }
 
   /**
-   * Appends records in order and flushes. Returns how many of them are durable now, at least one: a batch ends with
-   * its segment or at the limit, and the caller appends the rest next. One call at a time. Throws `no-space` when
-   * nothing was written, `unknown-outcome` when it is not known what was.
+   * Appends records in order and flushes. Returns how many of them are durable now, at least one: a batch ends with its
+   * segment or at the limit, and the caller appends the rest next. One call at a time. Throws `no-space` when nothing
+   * was written, `unknown-outcome` when it is not known what was written.
    */
   async append(records: readonly WalRecord[]): Promise<number> {
     this.#enter();
@@ -266,7 +270,9 @@ export class Wal {
     }
   }
 
-  /** Up to `maxEntries` entries from `fromIndex` on; empty behind the last durable one. Throws `compacted`, `corrupt`. */
+  /**
+   * Up to `maxEntries` entries from `fromIndex` on; empty after the last durable one. Throws `compacted`, `corrupt`.
+   */
   async read(fromIndex: number, maxEntries = Number.POSITIVE_INFINITY): Promise<readonly WalRecord[]> {
     if (fromIndex > this.#durableIndex) return [];
     let place = this.#index.locate(fromIndex);
@@ -310,7 +316,10 @@ export class Wal {
     return (await this.read(index, 1))[0]?.term;
   }
 
-  /** Gives up whole segments whose entries are all at or below `index`, as long as `keepBytes` are left. Reads of them end with `compacted`. */
+  /**
+   * Drops whole segments whose entries are all at or below `index`, as long as `keepBytes` remain. Reading them then
+   * fails with `compacted`.
+   */
   async cut(index: number, keepBytes = 0): Promise<void> {
     while (this.#segments.length > 1) {
       const [segment, next] = this.#segments as [Segment, Segment];
@@ -320,7 +329,7 @@ export class Wal {
       this.#index.cutBefore(next);
       const reusable = segment.readers === 0 && segment.header.segmentBytes === next.header.segmentBytes;
       await this.#spares.recycle(segment.path, reusable);
-      // One after the other: a crash must not leave a hole, which would look like a lost segment.
+      // Remove them one at a time: a crash must not leave a gap, which would look like a lost segment.
       await this.#options.disk.syncDirectory(this.#options.directory);
     }
   }
@@ -333,7 +342,7 @@ export class Wal {
     this.#enter();
     try {
       await this.#settleDebts();
-      // It was to continue the log that ends now, and has its number.
+      // The prepared successor was to continue the discarded log, and has its sequence number.
       if (this.#successor !== undefined) await this.#roll();
       const place = { firstIndex: lastIndex + 1, previousTerm: lastTerm, seed: 0, previousEnd: 0, fresh: true };
       const { file, segment } = await this.#publish(place);
@@ -378,7 +387,7 @@ export class Wal {
     return present(this.#segments.at(-1), "a log has a segment");
   }
 
-  /** Encodes what fits into the segment and the batch, and hands it to the page cache. */
+  /** Encodes the records that fit into the segment and the batch, and writes them to the page cache. */
   #write(records: readonly WalRecord[]): number {
     const segment = this.#current();
     const { segmentBytes, sequence } = segment.header;
@@ -419,7 +428,7 @@ export class Wal {
       this.#file.writeSync(batch.subarray(0, headBytes), start);
     } catch (error) {
       if (!isFullDisk(error)) throw error;
-      // The same batch may come once more, cut elsewhere: what is left of this one must not continue it.
+      // The same batch may be written again with another split, and the remains of this one must not continue it.
       const { path } = this.#current();
       if (headBytes < batch.length)
         this.#debts.push({ path, offset: start + headBytes, bytes: batch.length - headBytes });
@@ -453,7 +462,7 @@ export class Wal {
     this.#buffer = larger;
   }
 
-  /** Goes on in a new segment: the next one is complete on the disk before this one says that it ends. */
+  /** Switches to a new segment. The next one is complete on disk before this one is sealed. */
   async #roll(): Promise<void> {
     if (this.#successor === undefined) {
       // The next segment's header records where this one ends, so an unflushed witness must become durable first.

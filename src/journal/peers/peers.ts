@@ -76,7 +76,7 @@ export interface PeerEvents {
 }
 
 export interface Peers {
-  /** Begins to listen and to connect. Resolves with where it listens. */
+  /** Starts listening and connecting. Resolves with the listen address. */
   start(self: PeerIdentity, events: PeerEvents): Promise<Address>;
   /** Sets the peers and their addresses: all members but this one. Others are disconnected. */
   setMembers(members: ReadonlyMap<NodeId, Address>): void;

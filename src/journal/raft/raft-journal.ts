@@ -52,7 +52,7 @@ export class RaftJournal<Result> implements Journal<Result> {
   #failure: HeadpondError | undefined;
   #isAwake = false;
   #founding = false;
-  /** Since when this master does not lead and still owes answers. */
+  /** Since when this master has had unanswered proposals without leading. */
   #followsSinceMs: number | undefined;
   #tickTimer: Timer | undefined;
   #restTimer: Timer | undefined;
@@ -321,7 +321,7 @@ export class RaftJournal<Result> implements Journal<Result> {
   }
 
   #onWritten(works: readonly AppendWork[], durationMs: number): void {
-    // A last write may end while the journal closes: the call was abandoned.
+    // A last write may complete while the journal closes, after its call was abandoned.
     if (this.#parts === undefined || this.#state === "closed") return;
     const { core, storage } = this.#parts;
     this.#guard(() => {

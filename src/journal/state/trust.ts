@@ -15,7 +15,7 @@ const divergedName = "diverged.json";
 export class StateTrust {
   readonly #disk: Disk;
   readonly #directory: string;
-  /** `undefined`: the kernel does not say, so every unclean start counts as a reboot. */
+  /** `undefined` if the kernel has no boot id. Every unclean start then counts as a reboot. */
   readonly #bootId: string | undefined;
   readonly #logger: Logger;
 
@@ -32,7 +32,7 @@ export class StateTrust {
     try {
       mark = await readCheckedJson(this.#disk, `${this.#directory}/${fileName}`);
     } catch (error) {
-      // Not knowing is no damage to the log: rebuilding is always right.
+      // This does not affect the log, and rebuilding the state is always safe.
       this.#logger.warn("the mark of the state is damaged", {
         error: messageOf(error),
       });
@@ -62,12 +62,12 @@ export class StateTrust {
     await this.#disk.syncDirectory(this.#directory);
   }
 
-  /** To be durable before the state is replaced: half a state is none. */
+  /** Must be durable before the state is replaced, so that a partly replaced state is never trusted. */
   async markRebuilding(): Promise<void> {
     await writeCheckedJson(this.#disk, this.#directory, fileName, { rebuilding: true });
   }
 
-  /** To be durable before the state changes. */
+  /** Must be durable before the state changes. */
   async markInUse(): Promise<void> {
     await this.#write(false);
   }
@@ -84,7 +84,7 @@ export class StateTrust {
       await writeCheckedJson(this.#disk, this.#directory, fileName, mark);
     } catch (error) {
       if (!isFullDisk(error)) throw error;
-      // In use is what the mark says already.
+      // The mark already says that the state is in use.
       if (!clean) await this.#writeInPlace(checkedJson(mark));
     }
   }

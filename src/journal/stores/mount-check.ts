@@ -24,19 +24,19 @@ const tablePath = "/proc/self/mountinfo";
 /** Mounts beyond this size of the mount table are ignored. */
 const tableBytesMax = 4 * 1024 * 1024;
 
-/** The file system that holds `path` (absolute, links resolved); `undefined`: this system does not say. */
+/** The file system that holds `path` (absolute, links resolved); `undefined`: the system has no mount table. */
 export async function mountOf(disk: Disk, path: string): Promise<Mount | undefined> {
   const table = (await readText(disk, tablePath, tableBytesMax)) ?? "";
   let found: Mount | undefined;
   for (const { directory: point, type, source, options } of parseMountInfo(table)) {
     if (!isWithin(path, point)) continue;
-    // Of two at one place the later one lies on top.
+    // Of two mounts on one directory, the later one is visible.
     if (found === undefined || point.length >= found.point.length) found = { point, type, source, options };
   }
   return found;
 }
 
-/** Throws `unsupported`, saying why and what to do. */
+/** Throws `unsupported` with the reason and a remedy. */
 export function checkMount({ point, type, source, options }: Mount, path: string): void {
   const where = `${path} is on ${type} (${source} at ${point})`;
   if (type === "nfs" || type === "nfs4") {
@@ -58,7 +58,7 @@ export function checkMount({ point, type, source, options }: Mount, path: string
 
 const unfitTypes: ReadonlySet<string> = new Set(["cifs", "smb3", "smbfs", "9p", "afs", "ncpfs", "vboxsf", "davfs"]);
 
-/** Whether what is written there is gone after a reboot. */
+/** Whether the file system loses its contents at a reboot. */
 export function isVolatileMount({ type }: Mount): boolean {
   return type === "tmpfs" || type === "ramfs";
 }

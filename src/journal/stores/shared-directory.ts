@@ -40,7 +40,7 @@ export type SharedDirectoryDependencies = {
   /** Absolute; must exist: an empty directory where a file system is not mounted must not become a store. */
   readonly root: string;
   readonly disk: Disk;
-  /** Of the files that `upload` reads and `download` writes; absent: the same. */
+  /** The disk with the files that `upload` reads and `download` writes. Default: the store's disk. */
   readonly localDisk?: Disk;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -53,7 +53,7 @@ export type SharedDirectoryDependencies = {
 type Listing = { readonly after: string; readonly leaves: readonly string[]; readonly at: number };
 
 const copyChunkBytes = MiB;
-/** What a reader asks of an object before it knows how large it is. */
+/** Size of the first read of an object, before its size is known. */
 const beginningBytes = 64 * KiB;
 /** Kept for the next reads: new memory has to be cleared first. */
 const beginningsMax = 8;
@@ -65,7 +65,7 @@ const openAttemptsMax = 3;
 
 export class SharedDirectory implements SharedStore {
   readonly uri: string;
-  /** A flush serves all that wait for it: with more slots under way each only holds less, and costs as much. */
+  /** One flush serves all waiters, so more slots in flight would only make each smaller at the same cost. */
   readonly parallelCalls = 2;
   readonly #root: string;
   readonly #disk: Disk;
@@ -74,7 +74,7 @@ export class SharedDirectory implements SharedStore {
   readonly #limits: SharedDirectoryLimits;
   readonly #names: DurableNames;
   readonly #temporaries: TemporaryFiles;
-  /** With objects that others may have made and not yet flushed. */
+  /** Directories with objects that other masters may have created and not yet flushed. */
   readonly #seen = new Set<string>();
   readonly #knownDirectories = new Set<string>();
   readonly #beginnings: Uint8Array[] = [];
@@ -253,7 +253,7 @@ export class SharedDirectory implements SharedStore {
       call.progress();
       const directory = this.#path(parentOfName(name));
       const answer = await this.#link(temporary, name, directory, call);
-      // Also when it exists: its maker may have died before it was durable, and we may go on behind it.
+      // Also if it exists: its creator may have died before it was durable, and later objects may depend on it.
       this.#names.mark(directory);
       for (const seen of this.#seen) this.#names.mark(seen);
       this.#seen.clear();
@@ -283,7 +283,7 @@ export class SharedDirectory implements SharedStore {
     }
   }
 
-  /** With the directories above it, each durable. */
+  /** Creates a directory and its ancestors, each durably. */
   async #ensureDirectory(directory: string): Promise<void> {
     if (directory === this.#root || this.#knownDirectories.has(directory)) return;
     // The file that is written may be in the right directory still, and this path lead to another one by now.
@@ -304,7 +304,7 @@ export class SharedDirectory implements SharedStore {
       try {
         return await this.#disk.open(this.#path(name), "read");
       } catch (error) {
-        // NFS remembered a file that is gone: asked again, its server says what the name means now.
+        // NFS had cached a file that is gone. A retry makes its server resolve the name again.
         if (errnoOf(error) === "ESTALE" && attempt < openAttemptsMax) continue;
         if (!isMissingFile(error)) throw error;
         await this.#checkStillHere();
@@ -313,7 +313,7 @@ export class SharedDirectory implements SharedStore {
     }
   }
 
-  /** Throws if the path leads to another directory by now: what is absent there says nothing. */
+  /** Throws if the path now leads to another directory, where a missing name proves nothing. */
   async #checkStillHere(): Promise<void> {
     if (await this.#temporaries.isMarkerThere()) return;
     throw new HeadpondError(
@@ -346,7 +346,7 @@ export class SharedDirectory implements SharedStore {
     }
     const bytes = new Uint8Array(Buffer.allocUnsafeSlow(sizeBytes).buffer);
     bytes.set(beginning.subarray(0, Math.min(count, sizeBytes)));
-    // Only now: of a call that fails the read may still go on, into this memory.
+    // Reuse the buffer only after success: the read of a failed call may still write to it.
     if (this.#beginnings.length < beginningsMax) this.#beginnings.push(beginning);
     if (count < sizeBytes) await this.#fill(file, bytes.subarray(count), count, name);
     return bytes;
@@ -391,7 +391,7 @@ async function copy(source: DiskFile, target: DiskFile, call: WatchedCall): Prom
   }
 }
 
-/** A link that failed so has not been made. Others, of a server that did not answer, may have been. */
+/** After these errors the link certainly does not exist. After others, such as a silent server, it may. */
 const refusedLinks: ReadonlySet<string> = new Set([
   "ENOSPC",
   "EDQUOT",

@@ -18,7 +18,7 @@ export type DumpedRecord = {
   readonly type: "entry" | "hard-state" | "truncate" | "seal" | "mark" | "configuration";
   readonly index: number;
   readonly term: number;
-  /** Of the payload. */
+  /** Size of the payload. */
   readonly bytes: number;
   readonly file: string;
   readonly offset: number;
@@ -26,7 +26,7 @@ export type DumpedRecord = {
 };
 
 export type VerifyReport = {
-  /** No damage; what a crash may leave is allowed. */
+  /** No damage was found. Leftovers of a crash do not count. */
   readonly ok: boolean;
   readonly clusterId: string | undefined;
   readonly segments: number;
@@ -38,7 +38,7 @@ export type VerifyReport = {
   readonly checkpoints: readonly Checkpoint[];
   /** Each names file, offset and, where known, index. */
   readonly findings: readonly string[];
-  /** The same for programs. */
+  /** The same findings, structured. */
   readonly details: readonly Finding[];
 };
 
@@ -51,7 +51,7 @@ const typeNames: Readonly<Record<RecordType, DumpedRecord["type"]>> = {
   [recordType.configuration]: "configuration",
 };
 
-/** What can be said without reading the whole log. Throws `not-found`, `corrupt`. */
+/** The status that is available without reading the whole log. Throws `not-found`, `corrupt`. */
 export async function journalStatusAtRest(
   disk: Disk,
   directory: string,
@@ -84,8 +84,8 @@ export async function journalStatusAtRest(
 }
 
 /**
- * Every record of the log in the order of writing, from the segment on that holds `fromIndex`; entries that a later
- * truncation made void are among them. Throws `corrupt` at damage, after what stands before it.
+ * Yields every record in write order, starting with the segment that contains `fromIndex`, including entries that a
+ * later truncation voided. Throws `corrupt` when it reaches damage.
  */
 export async function* dumpJournal(
   disk: Disk,
@@ -122,14 +122,14 @@ export async function* dumpJournal(
   for (const finding of findings) throwFinding(finding);
 }
 
-/** As the manifests say, oldest first; damaged manifests are left out. */
+/** The checkpoints according to their manifests, oldest first. Damaged manifests are skipped. */
 export async function checkpointsAtRest(disk: Disk, directory: string): Promise<readonly Checkpoint[]> {
   return manifests(disk, directory, () => {});
 }
 
 /**
- * The entries that hold, from `fromIndex` on, in pieces: what a later truncation made void is left out, memberships are empty.
- * Read twice, because a truncation stands behind what it makes void. Throws `corrupt` at damage.
+ * Yields the effective entries from `fromIndex` on, in batches. Truncated entries are omitted, and memberships are
+ * empty. Reads the log twice, because a truncation follows the entries that it voids. Throws `corrupt` at damage.
  */
 export async function* effectiveEntries(
   disk: Disk,
@@ -163,8 +163,9 @@ const pieceBytes = 1024 * 1024;
 const pieceEntriesMax = 16_384;
 
 /**
- * Checks every byte that matters, of segments, checkpoints and the files beside them, and lists all that is wrong. Throws `not-found` only. On
- * a journal in use, what was being written during the first scan is gone in the second: only what both see is damage.
+ * Checks every significant byte of the segments, checkpoints and auxiliary files, and lists all defects. Throws only
+ * `not-found`. A journal in use is scanned twice, and only what both scans find is damage, since a write in progress
+ * looks torn once.
  */
 export async function verifyJournal(disk: Disk, directory: string): Promise<VerifyReport> {
   const first = await verifyOnce(disk, directory);
@@ -236,7 +237,7 @@ async function verifyOnce(disk: Disk, directory: string): Promise<VerifyReport> 
   return withFindings(report, findings);
 }
 
-/** As the findings say whether all is well. */
+/** Derives `ok` from the findings. */
 export function withFindings(
   report: Omit<VerifyReport, "ok" | "findings" | "details">,
   details: readonly Finding[],

@@ -54,7 +54,7 @@ export class LmdbStore implements Store {
   readonly #path: string;
   #environment: Environment;
   readonly #key: KeyRef = { bytes: Buffer.alloc(0), start: 0, end: 0 };
-  /** The commit under way. */
+  /** The running commit. */
   #committing: Promise<unknown> | undefined;
   /** Nothing was written since the last `sync`. */
   #isDurable = false;
@@ -70,7 +70,7 @@ export class LmdbStore implements Store {
     this.#environment = environment;
   }
 
-  /** Throws `corrupt` for a file that is none of ours or damaged. */
+  /** Throws `corrupt` for a foreign or damaged file. */
   static async open(options: LmdbStoreOptions): Promise<LmdbStore> {
     await options.disk.makeDirectory(options.directory);
     const path = `${options.directory}/${fileName}`;
@@ -96,7 +96,7 @@ export class LmdbStore implements Store {
     } catch (error) {
       throw storeError(error, this.#path);
     }
-    // lmdb answers with one big buffer whose `length` is only a property: methods of Buffer would read beyond it.
+    // lmdb returns one large buffer whose `length` is only a property, so Buffer methods would read beyond it.
     return value === undefined ? undefined : Buffer.from(value.buffer, value.byteOffset, value.length);
   }
 
@@ -120,8 +120,8 @@ export class LmdbStore implements Store {
     } catch (error) {
       throw await this.#writeError(error);
     }
-    // A view of its own: with the properties that lmdb wants, the writer's buffer would be of another hidden class, and
-    // all code that writes and hashes bytes several times slower.
+    // Use a separate view. The properties that lmdb needs would change the hidden class of the writer's buffer, and
+    // make all code that writes and hashes bytes several times slower.
     const { buffer, byteOffset, byteLength } = batch.writer.buffer;
     const slab: Slab = Buffer.from(buffer, byteOffset, byteLength);
     const { rows } = batch;
@@ -163,7 +163,7 @@ export class LmdbStore implements Store {
     try {
       // The clean mark must not reach the disk before the data.
       await sync(root);
-      // What was committed meanwhile is not vouched for.
+      // Later commits are not covered by this sync.
       if (commits !== this.#commits) return;
       this.#noteBoot(true);
       await sync(root);
@@ -173,7 +173,7 @@ export class LmdbStore implements Store {
     this.#isDurable = commits === this.#commits;
   }
 
-  /** LMDB reports a write that was cut short, which is what a full disk does to it, as an input/output error. */
+  /** LMDB reports a short write, which a full disk causes, as an I/O error. */
   async #writeError(error: unknown): Promise<HeadpondError> {
     const known = storeError(error, this.#path);
     if (!isHeadpondError(known, "corrupt") || !/Input\/output error|EIO/.test(known.message)) return known;
@@ -200,8 +200,8 @@ export class LmdbStore implements Store {
   }
 
   /**
-   * LMDB never writes over a page that an open read transaction can reach. So its pages can be copied at leisure, and are
-   * one commit's together with the meta pages as they were when the transaction began.
+   * LMDB never overwrites a page that an open read transaction can reach. So those pages can be copied slowly, and form
+   * one commit together with the meta pages from the start of the transaction.
    */
   async #backupBy(copier: StoreCopier, path: string, signal: AbortSignal | undefined): Promise<FileChecksum> {
     const from = await this.#options.disk.open(this.#path, "write");
@@ -266,7 +266,7 @@ export class LmdbStore implements Store {
     const newPath = `${directory}/${newFileName}`;
     await disk.removeTree(newPath);
     if (path !== undefined) {
-      // Opened first: what is no state is found out before the old one goes.
+      // Open the copy first, so that an invalid file is detected before the old state is removed.
       const copy = await openEnvironment(path, disk, true);
       try {
         if (copier === undefined) await copy.root.backup(newPath, false);
@@ -329,7 +329,7 @@ export class LmdbStore implements Store {
   }
 }
 
-/** Fewer free pages in a row are copied with what is around them: many small writes cost more. */
+/** Shorter runs of free pages are copied with their neighbours, because many small writes cost more. */
 const freeRunPagesMin = 16;
 
 type TreeStats = { readonly [count in "treeBranchPageCount" | "treeLeafPageCount" | "overflowPages"]: number };
@@ -366,7 +366,8 @@ async function openEnvironment(path: string, disk: StoreDisk, readOnly: boolean)
       noMemInit: true,
       readOnly,
       encoding: "binary",
-      // With it, a failed commit rejects an internal promise of lmdb, and the unhandled rejection ends the process.
+      // With batching, a failed commit rejects an internal promise of lmdb, and the unhandled rejection ends the
+      // process.
       eventTurnBatching: false,
     } as RootDatabaseOptionsWithPath);
     try {
@@ -387,9 +388,9 @@ async function openEnvironment(path: string, disk: StoreDisk, readOnly: boolean)
 const advice = "move it away, the journal will rebuild it";
 
 /**
- * LMDB maps the file, and a read behind its end kills the process: so what its two meta pages say is compared with its length first
- * (layout: struct MDB_meta of LMDB 0.9.90 as lmdb-js builds it). A commit may leave out a few unused pages at the end; they
- * are filled up with zeros, which LMDB reads as an error should they matter.
+ * LMDB maps the file, and a read past its end kills the process. So the two meta pages are first compared with the
+ * file's length (layout: struct MDB_meta of LMDB 0.9.90, as lmdb-js builds it). A commit may leave out a few unused
+ * pages at the end. They are padded with zeros, which LMDB reports as an error if it needs them.
  */
 async function checkFile(path: string, disk: StoreDisk, mustExist: boolean): Promise<void> {
   const sizeBytes = await fileSizeBytes(path, disk);

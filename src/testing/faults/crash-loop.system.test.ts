@@ -72,7 +72,7 @@ test(`master, workers and clients are killed ${kills} times, and nothing acknowl
     assert.ok(oracle.done > 200 && reads > 5 && changingReads > 5, "the loop did next to nothing");
 
     await quiet(cluster);
-    // What a dead writer's bytes did in the store is taken in as any change by others.
+    // A dead writer's changes in the store are synced like any external change.
     for await (const _ of client.sync("/models/out", { recursive: true }));
     assert.deepEqual(oracle.check(await whatIsThere(client, oracle.values)), []);
     await assertStoreAgrees(oracle, store);
@@ -84,7 +84,7 @@ test(`master, workers and clients are killed ${kills} times, and nothing acknowl
   });
 });
 
-/** The file that never changes reads byte for byte, whole and in ranges, whoever dies meanwhile. */
+/** The file that never changes reads byte for byte, whole and in ranges, whichever process dies meanwhile. */
 async function readModel(
   client: HeadpondClient,
   digests: { readonly weights: string; readonly small: string },
@@ -105,7 +105,7 @@ async function readModel(
   return reads;
 }
 
-/** A file that is written again and again: whoever reads it gets one of its contents, whole. */
+/** A file that is rewritten repeatedly. Every reader must get one of its contents, complete. */
 async function readChanging(client: HeadpondClient, signal: AbortSignal): Promise<number> {
   const path = "/models/acme/changing.bin";
   const contents = new Set<string>();
@@ -133,7 +133,7 @@ async function readChanging(client: HeadpondClient, signal: AbortSignal): Promis
   return reads;
 }
 
-/** Of one load, whatever dies meanwhile. */
+/** Timeout of one load, whichever process dies meanwhile. */
 const loadMsMax = 20_000;
 
 async function loadAgainAndAgain(client: HeadpondClient, signal: AbortSignal): Promise<number> {
@@ -164,7 +164,7 @@ async function readWhole(client: HeadpondClient, path: string): Promise<Buffer |
   }
 }
 
-/** While processes die an operation may fail so, and in no other way. */
+/** Checks that an error is one of those allowed while processes die. */
 function mayFail(error: unknown): void {
   const codes = [
     "unavailable",
@@ -178,7 +178,7 @@ function mayFail(error: unknown): void {
   if (!isHeadpondError(error, ...codes)) throw error as Error;
 }
 
-/** Waits until no change is on its way any more and every worker is back. */
+/** Waits until no change is in flight and every worker is back. */
 async function quiet(cluster: TestCluster): Promise<void> {
   const http = cluster.master.ready.endpoints["http"] ?? "";
   for (let round = 0; round < 300; round++) {
@@ -198,7 +198,7 @@ async function whatIsThere(client: HeadpondClient, values: ReadonlySet<string>):
     if (kind === "file") present.set(path, attributes["v"] ?? "no value");
   }
   for await (const status of client.list("/models/out", { recursive: true })) {
-    // Not complete: begun by a writer that was killed, and given up when its session ends.
+    // Not complete: begun by a writer that was killed, and abandoned when its session ends.
     if (status.kind !== "file" || !status.complete) continue;
     await using file = await client.open(status.path);
     const parts: Buffer[] = [];
@@ -262,13 +262,16 @@ async function assertNothingLeaks(cluster: TestCluster, store: string): Promise<
     assert.deepEqual(data, indexes);
     assert.equal(held.length, data.length * 2, held.join(" "));
   }
-  // A killed writer may leave its temporary file (docs/reference/mount-options.md): one for each write on its way at most.
+  // A killed writer may leave its temporary file (docs/reference/mount-options.md): at most one per write in flight.
   const left = (await readdir(store, { recursive: true })).filter((name) => name.includes(".headpond-"));
   console.log(`${left.length} temporary files of killed workers in the store`);
   assert.ok(left.length <= kills * 4, `${left.length} temporary files`);
 }
 
-/** The state on disk is what the log says: its rows agree with each other, and the whole log applied anew gives the same digest. */
+/**
+ * Checks that the state on disk matches the log: its rows are consistent, and replaying the whole log gives the same
+ * digest.
+ */
 async function assertStateIsRight(cluster: TestCluster): Promise<void> {
   await cluster.master.process.stop();
   const directory = join(cluster.directory, "master");

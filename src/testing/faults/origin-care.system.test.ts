@@ -1,6 +1,6 @@
 /**
- * What an under store sees of a cluster of real processes: a budget that all workers share, and a complaint that all of them heed. The
- * loads go to one worker; the blocks come by all of them, as their owners.
+ * The load that an under store sees from a cluster of real processes: all workers share one rate limit, and all back
+ * off when one is throttled. The loads target one worker, and the blocks come through all of them as owners.
  */
 
 import assert from "node:assert/strict";
@@ -19,7 +19,7 @@ import { polling } from "../until.ts";
 const until = polling({ timeoutMs: 60_000, intervalMs: 100 });
 const blockBytes = 4 * MiB;
 const timerErrorMs = 100;
-/** A machine that runs much else stops processes for longer than an owner is waited for: so many blocks may get another one. */
+/** A busy machine may pause a process for longer than an owner is awaited, so this many blocks may change owner. */
 const startledBlocksMax = 2;
 
 test("all workers together keep to a mount's rate limit, and all pause when the store throttles one", {

@@ -10,7 +10,7 @@ after(() => console.log(`origin-fleet: seed ${seed}`));
 
 const MB = 1e6;
 const rate = 50 * MB;
-/** Bytes that may come sooner than the rate allows: what workers save up, and the piece that each of their reads has in hand. */
+/** Bytes that may arrive ahead of the rate: the workers' saved-up burst, and the chunk that each read has in hand. */
 function burstBytes(workers: number): number {
   return 0.4 * rate + workers * (64 * 1024 + 8 * chunkBytes);
 }
@@ -48,7 +48,7 @@ test("a rate limit is divided by demand, and again when the demand changes", asy
   await fleet.run(4000);
   fleet.resetCounts();
   await fleet.run(4000);
-  // The others' floors stay theirs.
+  // The other workers' fallback quotas stay reserved.
   assert.ok(first.bytes > 0.85 * 4 * rate, `alone it got ${first.bytes} bytes in 4 s`);
   first.wanted = 0;
   second.wanted = 8;
@@ -103,7 +103,7 @@ test("lost messages, partitions and leader changes never raise the total above t
     }
     const says = `seed ${seed}, round ${round}`;
     assert.ok(fleet.excessBytesMax <= burstBytes(workers), `${says}: ${fleet.excessBytesMax} bytes too soon`);
-    // A new leader does not know the floors of workers that it has not heard of.
+    // A new leader does not know the fallback quotas of workers that have not contacted it.
     const unknown = isLedByOne ? 0 : 1;
     const allowedBytes = rate * (1 + 0.1 * unknown);
     const floors = unknown * Math.max(Math.floor((requests * 0.1) / workers) * workers, workers);
@@ -117,7 +117,7 @@ test("lost messages, partitions and leader changes never raise the total above t
       `${says}: ${allowedMax.requests} of ${requests} requests allowed`,
     );
     assert.ok(fleet.activeMax <= requests + floors, `${says}: ${fleet.activeMax} reads of ${requests} at once`);
-    // When everything is well again, everybody gets on.
+    // After the faults end, every worker makes progress.
     if (fleet.leader === undefined) fleet.lead();
     for (const worker of fleet.workers) {
       worker.isCutOff = false;
@@ -187,7 +187,7 @@ test("when a store throttles one worker all slow down, and speed up again when i
   await fleet.run(20_000);
   const share = fleet.throttled / fleet.requestsAtMs.length;
   assert.ok(share < 0.1, `${fleet.throttled} of ${fleet.requestsAtMs.length} requests were too many`);
-  // A read takes 0.1 s: half of what the store bears would be 60 a second.
+  // A read takes 0.1 s: half of the store's capacity would be 60 a second.
   assert.ok(fleet.requestsAtMs.length > 20 * 40, `only ${fleet.requestsAtMs.length} requests in 20 s`);
   assert.ok(Math.min(...fleet.workers.map(({ bytes }) => bytes)) > 0);
   fleet.bearsRequests = Number.POSITIVE_INFINITY;

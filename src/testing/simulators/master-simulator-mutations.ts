@@ -1,6 +1,7 @@
 /**
- * Known and likely bugs of what drives the consensus, planted in copies of the product's sources: the simulator of whole masters must
- * find each. A mutation is an edit of the text, so the product has no switch for it; one that no longer applies is an error.
+ * Known and likely bugs in the code that drives consensus, planted in copies of the product's sources. The master
+ * simulator must find each. A mutation is a text edit, so the product needs no switch for it. One that no longer
+ * applies is an error.
  */
 
 import type { MasterParts } from "./master-simulator-machine.ts";
@@ -8,17 +9,17 @@ import type { Profile } from "./master-simulator-profile.ts";
 import { type Edit, edit, plantCopy } from "./planted-copy.ts";
 
 export type MasterMutation = {
-  /** What is wrong. */
+  /** A description of the bug. */
   readonly name: string;
   readonly edits: readonly Edit[];
-  /** Where it shows sooner than in histories of all kinds. */
+  /** A profile that exposes the bug sooner than random histories do. */
   readonly profile?: Partial<Profile>;
   /** The seed that last found the bug, if earlier ones do not. The search starts there. */
   readonly firstSeed?: number;
 };
 
 const never = Number.POSITIVE_INFINITY;
-/** Nothing goes wrong but what is said beside it. */
+/** No faults, except those that a mutation's profile adds. */
 const calm: Partial<Profile> = {
   ...{
     size: 3,
@@ -53,7 +54,7 @@ const calm: Partial<Profile> = {
 };
 const powerFails: Partial<Profile> = { ...calm, powerMs: 400, downMs: 50 };
 const leadersAreCutOff: Partial<Profile> = { ...calm, cutMs: 700, pauseMs: 900, timeoutMs: 1500 };
-/** Those who come back find the log cut. */
+/** Returning members find the log compacted. */
 const checkpointsAreSent: Partial<Profile> = {
   ...{ ...calm, powerMs: 500, downMs: 1000, checkpointEveryEntries: 20, logKeepBytes: 0 },
   ...{ segmentBytes: 8192, fillerBytes: 1500, thinkMs: 10, wipeMs: 2000 },
@@ -100,7 +101,7 @@ export const masterMutations: readonly MasterMutation[] = [
     profile: calm,
   },
   {
-    name: "a standby reads before it has applied what the leader said",
+    name: "a standby reads before it has applied the leader's read index",
     edits: [
       edit(
         "journal/state/barriers",
@@ -111,7 +112,7 @@ export const masterMutations: readonly MasterMutation[] = [
     profile: { ...calm, delayMs: 10 },
   },
   {
-    name: "what may have happened is answered as refused",
+    name: "a command that may have happened is reported as refused",
     edits: [
       edit(
         "journal/state/refusals",
@@ -134,7 +135,7 @@ export const masterMutations: readonly MasterMutation[] = [
     profile: leadersAreCutOff,
   },
   {
-    name: "a request that comes again is applied again",
+    name: "a repeated request is applied again",
     edits: [edit("namespace/apply/apply", "if (stored !== undefined) {", "if (stored === null) {")],
     profile: { ...calm, resetMs: 150 },
   },
@@ -204,7 +205,7 @@ export const masterMutations: readonly MasterMutation[] = [
     profile: checkpointsAreSent,
   },
   {
-    name: "a disk under the name of another one is let in, and votes",
+    name: "a disk under the name of another one is admitted, and votes",
     edits: [
       edit(
         "journal/raft/identity",

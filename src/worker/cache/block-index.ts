@@ -144,7 +144,7 @@ export type DecodedIndex = {
   /** Length of the valid prefix, where appending continues. */
   readonly validBytes: number;
   readonly chain: number;
-  /** What is wrong, for the log. */
+  /** The defect, for the log. */
   readonly finding: string | undefined;
 };
 

@@ -1,7 +1,7 @@
 /**
  * Unencrypted block transfer inside a zone (`tls.blocksInZone: plain`), which more than halves the CPU time of a load.
  * A worker gets a short-lived token from its peer over TLS, and shows it on plain connections that can request blocks
- * and nothing else. The token keeps strangers out, but not someone who can read or change traffic on the network.
+ * and nothing else. The token keeps other clients out, but not anyone who can read or change traffic on the network.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
