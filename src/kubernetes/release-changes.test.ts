@@ -62,8 +62,8 @@ test("a restore is requested once, after its backup is checked and the last pod 
     read: async () => stored,
     write: async (_: string, entries: Entries) => void (stored = entries),
   };
-  const restore = (id: string, { parts }: ReturnType<typeof world>, isSound = true) =>
-    requestRestore(id, async () => (isSound ? () => ({ id }) : assert.fail("damaged")), configMaps, parts);
+  const restore = (id: string, { parts }: ReturnType<typeof world>, isValid = true) =>
+    requestRestore(id, async () => (isValid ? () => ({ id }) : assert.fail("damaged")), configMaps, parts);
   const running = world(3, 30_000);
   await assert.rejects(restore("a", running, false), /damaged/);
   await assert.rejects(restore("a", world(3, 3_600_000)), /still there/);

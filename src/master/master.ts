@@ -48,14 +48,14 @@ export class Master {
     this.#logger = options.logger.child({ part: "master" });
     this.#rpcAddress = options.rpcAddress;
     this.#httpAddress = options.httpAddress;
-    const life = {
+    const lifecycle = {
       isLeading: () => this.#leading,
       notReady: () => this.notReady,
       trouble: () => this.#trouble(),
       addresses: () => this.addresses,
       closing: this.#closing.signal,
     };
-    this.#parts = makeMaster({ ...options, limits: this.#limits, logger: this.#logger, life });
+    this.#parts = makeMaster({ ...options, limits: this.#limits, logger: this.#logger, lifecycle });
     options.journal.onRoleChange((role) => this.#roleChanged(role));
   }
 

@@ -9,7 +9,7 @@ const loadBuckets = [1, 5, 15, 60, 300, 900, 3600];
 const states: readonly WorkerState[] = ["registering", "live", "draining", "lost"];
 
 export function addMasterMetrics(context: MasterContext, parts: Components): void {
-  const { metrics, namespace, journal, life } = context;
+  const { metrics, namespace, journal, lifecycle: life } = context;
   const { jobs, automation, originLimits } = parts;
   const { events, leaderClock, clocks } = parts.state;
   const { sync, intents } = parts.leader;
@@ -195,7 +195,7 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
 }
 
 /** Only the leader has these values. */
-function addEgressMetrics({ metrics, life }: MasterContext, { egress }: Components): void {
+function addEgressMetrics({ metrics, lifecycle: life }: MasterContext, { egress }: Components): void {
   const labels = ["mount", "from", "to", "way"];
   metrics.totalVector(
     "headpond_master_egress_bytes_total",

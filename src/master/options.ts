@@ -120,4 +120,4 @@ export type MasterLifecycle = {
   readonly closing: AbortSignal;
 };
 
-export type MasterContext = MasterOptions & { readonly limits: MasterLimits; readonly life: MasterLifecycle };
+export type MasterContext = MasterOptions & { readonly limits: MasterLimits; readonly lifecycle: MasterLifecycle };

@@ -41,7 +41,7 @@ import { makeWorkers } from "./workers/make-workers.ts";
 export type MasterParts = ReturnType<typeof makeMaster>;
 
 export function makeMaster(context: MasterContext) {
-  const { id, clusterId, version, namespace, network, hubRoot, clock, logger, metrics, limits, life } = context;
+  const { id, clusterId, version, namespace, network, hubRoot, clock, logger, metrics, limits, lifecycle } = context;
   const state = makeState(context);
   const { proposer, slices, events, clocks, leaderClock, stores, secrets, secretKeys, notices } = state;
   const leader = makeLeadership(context, state);
@@ -190,7 +190,7 @@ export function makeMaster(context: MasterContext) {
     handlers: (): Handlers<MasterMethods> => services.unguarded,
     settled: () => orders.settled,
     leads: () => leadership.leads,
-    closing: life.closing,
+    closing: lifecycle.closing,
     limits: limits.follow,
   });
   const parts = {
@@ -240,8 +240,8 @@ export function makeMaster(context: MasterContext) {
     metrics,
     clock,
     version,
-    notReady: life.notReady,
-    rpcAddress: () => life.addresses().rpc,
+    notReady: lifecycle.notReady,
+    rpcAddress: () => lifecycle.addresses().rpc,
     tls: network.tls,
     stateAgeMs: () => leadership.readInfo({ consistency: "local" })?.staleMs,
   });

@@ -73,7 +73,7 @@ export function makeRuntime(config: Config): Runtime {
     sharedSpace: new SharedSpace(disk, config["worker.reserve"]),
     privateDisk: new NodeDisk({ isPrivate: true }),
     network: new TcpNetwork({ tls: tls === undefined ? undefined : new MutualTls({ ...tls, clock, logger }) }),
-    partToken: readPartToken(config["access.tokenFile"]),
+    partToken: readNodeToken(config["access.tokenFile"]),
     logger,
     logs,
     storeGuard: config["cluster.linkLocalStores"] === "refused" ? new AddressGuard() : undefined,
@@ -86,7 +86,7 @@ export function makeRuntime(config: Config): Runtime {
   };
 }
 
-function readPartToken(file: string | undefined): string | undefined {
+function readNodeToken(file: string | undefined): string | undefined {
   if (file === undefined) return undefined;
   let token: string;
   try {

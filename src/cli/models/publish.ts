@@ -38,7 +38,7 @@ export function addPublish({ program, signal }: Commands): void {
     .run(signal, async (context, flags, word: string, model: string) => {
       const directory = localPath(word);
       const files = await filesOf(directory);
-      if (flags["force"] !== true) await requireSound(directory, files, context.signal);
+      if (flags["force"] !== true) await requireValid(directory, files, context.signal);
       const bytes = files.reduce((total, { sizeBytes }) => total + sizeBytes, 0);
       const published = await upload(context, { directory, files, bytes }, model);
       const document = { ...published, files: files.length, bytes };
@@ -104,7 +104,7 @@ async function filesOf(directory: string): Promise<LocalFile[]> {
 }
 
 /** The checks that a policy makes before a rollout, since `main` moves without one. Code and tokenizers need no weights. */
-async function requireSound(directory: string, files: readonly LocalFile[], signal: AbortSignal): Promise<void> {
+async function requireValid(directory: string, files: readonly LocalFile[], signal: AbortSignal): Promise<void> {
   const names = files.map(({ name }) => name);
   const inspected = files.map(({ name, path, sizeBytes }) => ({ path: parsePath(`/${name}`), id: path, sizeBytes }));
   const inspection = new Inspection<(typeof inspected)[number]>({

@@ -43,13 +43,13 @@ test("traceparent is read as the standard says, and anything malformed begins a 
     assert.equal(parseTraceparent(text), undefined, text);
   }
   const damaged = fc.tuple(fc.nat(55), fc.nat(3), fc.string({ maxLength: 3 }));
-  const isSound = ([at, cut, added]: [number, number, string]): void => {
+  const isValid = ([at, cut, added]: [number, number, string]): void => {
     const context = parseTraceparent(header.slice(0, at) + added + header.slice(at + cut));
     if (context === undefined) return;
     assert.match(formatTraceparent(context), /^00-[\da-f]{32}-[\da-f]{16}-0[01]$/);
     assert.deepEqual(parseTraceparent(formatTraceparent(context)), context);
   };
-  fc.assert(fc.property(damaged, isSound), { seed, numRuns: 500 });
+  fc.assert(fc.property(damaged, isValid), { seed, numRuns: 500 });
 });
 
 test("a wait for each of 100,000 blocks makes a bounded number of spans, and none of the time is lost", () => {

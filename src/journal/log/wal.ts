@@ -204,7 +204,7 @@ export class Wal {
   }
 
   /** Approximate size of the log after the entry `index`. */
-  bytesBehind(index: number): number {
+  bytesAfter(index: number): number {
     const behind = this.#segments.filter((segment) => segment.header.firstIndex > index);
     const whole = behind.reduce((sum, { header }) => sum + header.segmentBytes, 0);
     return behind.length === 0 ? 0 : whole - this.#current().header.segmentBytes + this.#offset;

@@ -122,8 +122,8 @@ export class SharedState {
     const { index, term, digest, bytes, xxh64, state } = record;
     const own = checkpoints.known.find((known) => known.index === index);
     if (own !== undefined) {
-      const isSound = own.xxh64 === xxh64 && (await isWhole(checkpoints, own));
-      if (isSound) return own;
+      const isValid = own.xxh64 === xxh64 && (await isWhole(checkpoints, own));
+      if (isValid) return own;
       await checkpoints.forget(index);
     }
     const path = place.incomingPath;

@@ -53,7 +53,7 @@ export class Checkpointer {
     const { wal, checkpoints } = options;
     const behind = checkpoints.newest?.index ?? 0;
     this.#entries = wal.lastIndex - behind;
-    this.#bytes = wal.bytesBehind(behind);
+    this.#bytes = wal.bytesAfter(behind);
   }
 
   /** The newest that could be sent. */
@@ -74,7 +74,7 @@ export class Checkpointer {
     this.#bytes += bytes;
     if (!this.#mutex.isIdle) return false;
     if (this.#bytes >= everyBytes || this.#entries >= everyEntries) return true;
-    return wal.bytes > logMaxBytes && wal.bytesBehind(checkpoints.newest?.index ?? 0) > logMaxBytes / 2;
+    return wal.bytes > logMaxBytes && wal.bytesAfter(checkpoints.newest?.index ?? 0) > logMaxBytes / 2;
   }
 
   /**

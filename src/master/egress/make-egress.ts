@@ -14,7 +14,7 @@ import { EgressTotals } from "./totals.ts";
 export type EgressParts = ReturnType<typeof makeEgress>;
 
 export function makeEgress(
-  { namespace, metrics, life, clock, logger }: MasterContext,
+  { namespace, metrics, lifecycle, clock, logger }: MasterContext,
   { proposer, notices, stores }: StateParts,
   { registry }: WorkerParts,
   modelOf: (directory: Path) => Promise<{ model: Path; version: string }>,
@@ -27,7 +27,7 @@ export function makeEgress(
     notices,
     logger,
   });
-  addBudgetMetrics(metrics, () => (life.isLeading() ? budgets.statuses() : []));
+  addBudgetMetrics(metrics, () => (lifecycle.isLeading() ? budgets.statuses() : []));
   const totals = new EgressTotals();
   const recorder = new EgressRecorder({
     namespace,
@@ -43,7 +43,7 @@ export function makeEgress(
   const masterReads = new MasterReads({
     ...{ namespace, recorder, registry, prices, logger },
     nowMs: () => proposer.nowMs(),
-    leads: () => life.isLeading() && !life.closing.aborted,
+    leads: () => lifecycle.isLeading() && !lifecycle.closing.aborted,
   });
   stores.onRangeRead((mount, file, bytes) => masterReads.count(mount, file, bytes));
   return { prices, budgets, totals, recorder };

@@ -80,11 +80,11 @@ export class SiteTracker {
     if (versions === undefined && versionsTag !== tracked.versionsTag) return tracked.versionsTag;
     const isShared = ({ path }: { readonly path: Path }): boolean => covers(site, path) && path === reportedPath(path);
     const { egress, findings, waits, ...counts } = health;
-    const isSound = egress !== undefined && Object.values(egress).every(Number.isFinite);
+    const isValid = egress !== undefined && Object.values(egress).every(Number.isFinite);
     tracked.atMs = this.#deps.clock.monotonicMs();
     tracked.health = {
       ...counts,
-      ...(isSound && { egress }),
+      ...(isValid && { egress }),
       findings: findings.map(withCleanTexts),
       waits: waits.filter(isShared).map(withCleanTexts),
     };

@@ -12,7 +12,7 @@ import { Leadership } from "./leadership.ts";
 export type LeaderParts = ReturnType<typeof makeLeadership>;
 
 export function makeLeadership(context: MasterContext, { proposer, stores, slices }: StateParts) {
-  const { id, namespace, journal, alarm, clock, logger, limits, life } = context;
+  const { id, namespace, journal, alarm, clock, logger, limits, lifecycle } = context;
   const sync = new WorkerStorageSync({
     view: new NamespaceSyncView(namespace),
     wasKnown: (mountId, relative) => namespace.wasKnown(mountId, relative),
@@ -33,7 +33,7 @@ export function makeLeadership(context: MasterContext, { proposer, stores, slice
     sync,
     intents,
     clock,
-    takesOver: () => !life.isLeading(),
+    takesOver: () => !lifecycle.isLeading(),
     alarm: alarm ?? (() => undefined),
   });
   return { sync, intents, leadership };

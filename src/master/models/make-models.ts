@@ -15,7 +15,7 @@ import { TreeFiles } from "./tree-files.ts";
 export type ModelParts = ReturnType<typeof makeModels>;
 
 export function makeModels(
-  { namespace, hubRoot, clock, logger, limits, life }: MasterContext,
+  { namespace, hubRoot, clock, logger, limits, lifecycle }: MasterContext,
   { proposer, stores, slices, events }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
@@ -42,7 +42,7 @@ export function makeModels(
     logger,
     held,
     blockSizeBytes: blockSizeBytesDefault,
-    closing: life.closing,
+    closing: lifecycle.closing,
   });
   return {
     held,

@@ -63,7 +63,7 @@ export class AliasService {
     }
     const to = await this.#version(series, request, context.signal);
     this.#requirePermission(to, context);
-    if (request.check === true) await this.#requireSound(path, to, context.signal);
+    if (request.check === true) await this.#requireValid(path, to, context.signal);
     const by = this.#deps.access.nameOf(context);
     const now = aliases.get(path);
     if (request.whenReady === true && now !== undefined && !isSameVersion(now.target, to, series)) {
@@ -103,7 +103,7 @@ export class AliasService {
     return { path, commit: found.commit };
   }
 
-  async #requireSound(alias: Path, { path, commit }: ModelVersion, signal: AbortSignal): Promise<void> {
+  async #requireValid(alias: Path, { path, commit }: ModelVersion, signal: AbortSignal): Promise<void> {
     const { files, revisions, defectOf, leadership } = this.#deps;
     const remedy = "choose another version, or skip the check with headpond rollback --force";
     let defect: string | undefined;

@@ -168,7 +168,7 @@ export class Automation implements PolicyDemands {
   /** The version that an alias would follow, computed now: the last pass may be stale or another leader's. */
   async newestFor(alias: Path, signal: AbortSignal): Promise<ModelVersion | undefined> {
     const { series } = splitAlias(alias);
-    const decisions = await this.decide(this.#deps.policies.rules(), signal, { assumeSound: true });
+    const decisions = await this.decide(this.#deps.policies.rules(), signal, { assumeValid: true });
     const newest = newestFor(
       alias,
       decisions.filter((decision) => decision.series === series),
@@ -179,7 +179,7 @@ export class Automation implements PolicyDemands {
   /** Why the alias's policy would refuse this version; undefined if it would accept it. */
   async defectOf(alias: Path, revision: Revision, signal: AbortSignal): Promise<string | undefined> {
     const { series, name } = splitAlias(alias);
-    const decisions = await this.decide(this.#deps.policies.rules(), signal, { assumeSound: true });
+    const decisions = await this.decide(this.#deps.policies.rules(), signal, { assumeValid: true });
     const own = decisions.find((each) => each.series === series && each.governing?.rule.policy.alias === name);
     return this.#deps.check.defectOf({ series, revision, marker: own?.governing?.rule.policy.marker }, signal);
   }
@@ -230,7 +230,7 @@ export class Automation implements PolicyDemands {
   async decide(
     rules: readonly Rule[],
     signal: AbortSignal,
-    { assumeSound = false, isBinding = false } = {},
+    { assumeValid = false, isBinding = false } = {},
   ): Promise<Decision[]> {
     const { aliases, lines, publishing, proposer, slices } = this.#deps;
     const waits: Parameters<ModelLines["lines"]>[2] = (model, series, rule) => publishing.waits(model, series, rule);
@@ -238,7 +238,7 @@ export class Automation implements PolicyDemands {
     const inputs = {
       nowMs: proposer.nowMs(),
       lacksSpace: (version: Version): boolean => this.reports.lacksSpace(version),
-      isChecked: (version: Version): boolean => assumeSound || this.#isChecked(version),
+      isChecked: (version: Version): boolean => assumeValid || this.#isChecked(version),
     };
     const decisions: Decision[] = [];
     const visit = (line: Line): void => {

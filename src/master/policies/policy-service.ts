@@ -125,7 +125,7 @@ export class PolicyService {
           if (!isHeadpondError(error, "not-found")) throw error;
         });
     }
-    const decisions = await automation.decide(rules, signal, { assumeSound: true });
+    const decisions = await automation.decide(rules, signal, { assumeValid: true });
     const tasks = replication.plan(automation.demandsOf(decisions));
     const tasksOf = Map.groupBy(tasks, ({ demand }) => demand.name ?? "");
     const steps: PlannedStep[] = [];

@@ -97,7 +97,8 @@ export type Components = {
 };
 
 export function makeServices(context: MasterContext, parts: Components) {
-  const { id, clusterId, namespace, partToken, issuers, recovery, storeNames, clock, logger, limits, life } = context;
+  const { id, clusterId, namespace, partToken, issuers, recovery, storeNames, clock, logger, limits, lifecycle } =
+    context;
   const { orders, pauses, originLimits, jobs, aliases, selections, automation, hooks } = parts;
   const { proposer, stores, events, clocks, secrets, secretKeys } = parts.state;
   const { leadership, sync, intents } = parts.leader;
@@ -137,7 +138,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     files,
     notices: parts.state.notices,
     clock,
-    closing: life.closing,
+    closing: lifecycle.closing,
   });
   const hubMonitor = new HubMonitor({
     access: hubAccess,
@@ -181,8 +182,8 @@ export function makeServices(context: MasterContext, parts: Components) {
     leadership,
     clock,
     clocks,
-    addresses: life.addresses,
-    trouble: life.trouble,
+    addresses: lifecycle.addresses,
+    trouble: lifecycle.trouble,
     tls: context.network.tls,
     workerStorageProblem: () => (leadership.leads ? kept.problem : undefined),
   });
@@ -192,8 +193,8 @@ export function makeServices(context: MasterContext, parts: Components) {
     unpinSelected: (path) => selections.unpinWithin(path, files),
     onPinned: (path, pinned) => {
       replication.pinsChanged();
-      data.pinned(path, pinned, life.closing).catch((error: unknown) => {
-        if (!life.closing.aborted) logger.warn("failed to send a pin change to the workers", { path, error });
+      data.pinned(path, pinned, lifecycle.closing).catch((error: unknown) => {
+        if (!lifecycle.closing.aborted) logger.warn("failed to send a pin change to the workers", { path, error });
       });
     },
     onRemoved: () => housekeeping.removed(),
@@ -226,7 +227,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     hasCaughtUp: () => leadership.leads || leadership.journal.cluster?.freshnessMs() !== undefined,
     asLeader: () => {
       leadership.requireLeader();
-      return `${id} at ${life.addresses().rpc}`;
+      return `${id} at ${lifecycle.addresses().rpc}`;
     },
   });
   addAccessMetrics(context.metrics, access);

@@ -41,7 +41,7 @@ export class StatusService {
 
   clusterStatus(): ClusterStatus {
     const { leadership, registry, members, clocks, upgrade, orders } = this.#deps;
-    const { id, version, clusterId, clusterName, life } = this.#deps.master;
+    const { id, version, clusterId, clusterName, lifecycle: life } = this.#deps.master;
     const { type, role, term } = leadership.journal.status();
     const { files, directories } = leadership.namespace.counters;
     const hubWarnings = this.#deps.hubWarnings();
@@ -102,7 +102,7 @@ export class StatusService {
   }
 
   async serverInfo(): Promise<Reply<"serverInfo">> {
-    const { version, nodeVersion, directory, disk, clock, life, hub, network } = this.#deps.master;
+    const { version, nodeVersion, directory, disk, clock, lifecycle: life, hub, network } = this.#deps.master;
     const { freeBytes } = await disk.space(directory);
     return {
       version,

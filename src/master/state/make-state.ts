@@ -18,14 +18,14 @@ import { UnderStores } from "./under-stores.ts";
 export type StateParts = ReturnType<typeof makeState>;
 
 export function makeState(context: MasterContext) {
-  const { id, namespace, journal, openUnderStore, clock, logger, limits, life } = context;
+  const { id, namespace, journal, openUnderStore, clock, logger, limits, lifecycle } = context;
   const secretKeys = context.secrets ?? new SecretKeys();
   const secrets = new MountSecrets(secretKeys);
   const events = new EventLog({ namespace, limits: limits.events });
   const hostOf = (address: string): string => parseAddress(address).host;
   const clocks = new MachineClocks({
     clock,
-    host: () => hostOf(life.addresses().rpc),
+    host: () => hostOf(lifecycle.addresses().rpc),
     masters: () =>
       (journal.cluster?.members() ?? []).flatMap(({ id: other, rpc, clockEpochMs: epochMs, reachable }) =>
         other === id || rpc === undefined || epochMs === undefined || !reachable

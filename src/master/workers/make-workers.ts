@@ -12,11 +12,11 @@ import { WorkerRegistry } from "./worker-registry.ts";
 export type WorkerParts = ReturnType<typeof makeWorkers>;
 
 export function makeWorkers(context: MasterContext, { proposer }: StateParts, leads: () => boolean) {
-  const { id, namespace, journal, clock, logger, limits, life, workerTimeoutMs } = context;
+  const { id, namespace, journal, clock, logger, limits, lifecycle, workerTimeoutMs } = context;
   const blockMap = new BlockMap({ isKnown: (inodeId) => inodeId < namespace.nextInodeId });
   const lossTimeoutMs = workerTimeoutMs === undefined ? {} : { lossTimeoutMs: workerTimeoutMs };
   const registry = new WorkerRegistry({ blockMap, clock, logger, limits: { ...lossTimeoutMs, ...limits.workers } });
-  const lists = new MasterLists({ journal, id, leads, rpc: () => life.addresses().rpc });
+  const lists = new MasterLists({ journal, id, leads, rpc: () => lifecycle.addresses().rpc });
   const known = new KnownWorkers({ stored: () => storedJobs(namespace), proposer, registry, clock, logger });
   return { blockMap, registry, lists, known, lastHolders: new LastHolders({ blockMap }) };
 }

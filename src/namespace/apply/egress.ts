@@ -81,12 +81,12 @@ function problemOf({ reports, rows, aside = [] }: CommandOf<"record-egress">): F
   if (reports.length > egressReportsMax || rows.length > egressRowsMax || aside.length > egressAsideMax) {
     return fail("invalid", `${reports.length} reports with ${rows.length} rows are more than one command takes`);
   }
-  const isSound =
+  const isValid =
     reports.every(([meter, sequence]) => isShort(meter) && sequence > 0 && isAmount(sequence)) &&
     rows.every((row) => isAmount(row.hourMs) && egressAmountNames.every((name) => isAmount(row[name]))) &&
     rows.every((row) => encodingAmountNames.every((name) => isAmount(row[name] ?? 0))) &&
     aside.every(({ budget, meter, amount }) => isShort(budget) && isShort(meter) && isAmount(amount));
-  return isSound ? undefined : fail("invalid", "an egress report contains invalid numbers");
+  return isValid ? undefined : fail("invalid", "an egress report contains invalid numbers");
 }
 
 function isAmount(value: unknown): boolean {

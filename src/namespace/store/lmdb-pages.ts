@@ -44,8 +44,8 @@ export type ReadPages = (buffer: Uint8Array, position: number) => Promise<number
 export async function readFreePages(read: ReadPages, meta: Meta): Promise<PageSet | undefined> {
   const free = new PageSet(meta.pageCount);
   if (meta.freeRoot === undefined) return free;
-  const isSound = await walk(meta.freeRoot, 0);
-  return isSound ? free : undefined;
+  const isValid = await walk(meta.freeRoot, 0);
+  return isValid ? free : undefined;
 
   async function walk(pageNumber: number, depth: number): Promise<boolean> {
     const page = await readPages(pageNumber, meta.pageSizeBytes);
@@ -130,8 +130,8 @@ export function eraser(
           headerFrom = page + view.getUint32(at + 20, true);
         } else if (flags === leafFlag || flags === branchFlag) {
           const [lower, upper] = [view.getUint16(at + 20, true), view.getUint16(at + 22, true)];
-          const isSound = lower <= upper && headerBytes + upper <= pageSizeBytes;
-          if (isSound) bytes.fill(0, at + headerBytes + lower, at + headerBytes + upper);
+          const isValid = lower <= upper && headerBytes + upper <= pageSizeBytes;
+          if (isValid) bytes.fill(0, at + headerBytes + lower, at + headerBytes + upper);
         }
       }
     }

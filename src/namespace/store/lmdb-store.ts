@@ -216,10 +216,10 @@ export class LmdbStore implements Store {
         const usedPages = countPages(tables) + 2;
         const free = await readFreePages((buffer, at) => from.read(buffer, at), meta);
         // LMDB may lose a free page now and then, and can never have one more than it does not use.
-        const isSound = free !== undefined && free.size + usedPages <= meta.pageCount;
-        const runs = (isSound ? free : new PageSet(meta.pageCount)).complementRuns(freeRunPagesMin);
+        const isValid = free !== undefined && free.size + usedPages <= meta.pageCount;
+        const runs = (isValid ? free : new PageSet(meta.pageCount)).complementRuns(freeRunPagesMin);
         const { pageSizeBytes, pageCount } = meta;
-        const isExact = isSound && free.size + usedPages === pageCount;
+        const isExact = isValid && free.size + usedPages === pageCount;
         return await copier.copy({
           from,
           to: path,
@@ -227,7 +227,7 @@ export class LmdbStore implements Store {
           head,
           runs: inBytes(runs, pageSizeBytes),
           // Deleted or overwritten data, such as a secret, must not end up in a backup.
-          ...(isSound ? { amend: eraser(free, meta, isExact) } : {}),
+          ...(isValid ? { amend: eraser(free, meta, isExact) } : {}),
           ...(signal === undefined ? {} : { signal }),
         });
       } finally {
