@@ -4,7 +4,6 @@
  */
 
 import type http from "node:http";
-import type https from "node:https";
 import type { Duplex } from "node:stream";
 import { callbackify } from "node:util";
 import { formatAddress } from "../../base/address.ts";
