@@ -105,7 +105,7 @@ async function checkpointUnderLoad(context: BenchmarkContext, address: string, i
   let stopped = false;
   let latencies: number[] = [];
   let next = 0;
-  const lane = async (): Promise<void> => {
+  const loop = async (): Promise<void> => {
     while (!stopped) {
       const began = performance.now();
       const i = next++;
@@ -113,7 +113,7 @@ async function checkpointUnderLoad(context: BenchmarkContext, address: string, i
       latencies.push(performance.now() - began);
     }
   };
-  const lanes = Array.from({ length: 32 }, lane);
+  const loops = Array.from({ length: 32 }, loop);
   await new Promise((done) => setTimeout(done, quietMs / 2));
   latencies = [];
   await new Promise((done) => setTimeout(done, quietMs));
@@ -122,7 +122,7 @@ async function checkpointUnderLoad(context: BenchmarkContext, address: string, i
   const { durationMs } = await client.journalCheckpoint({ timeoutMs: 120_000 });
   const during = percentile(latencies, 0.99);
   stopped = true;
-  await Promise.all(lanes);
+  await Promise.all(loops);
   await client.close();
   emit({
     system: "headpond",

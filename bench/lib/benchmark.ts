@@ -94,10 +94,10 @@ export async function runOutstanding(
 ): Promise<number> {
   const began = performance.now();
   let next = 0;
-  const lane = async (): Promise<void> => {
+  const loop = async (): Promise<void> => {
     while (next < count) await task(next++);
   };
-  await Promise.all(Array.from({ length: Math.min(outstanding, count) }, lane));
+  await Promise.all(Array.from({ length: Math.min(outstanding, count) }, loop));
   return (performance.now() - began) / 1000;
 }
 
@@ -109,8 +109,8 @@ export async function runFor(
 ): Promise<void> {
   const endMs = performance.now() + seconds * 1000;
   let next = 0;
-  const lane = async (): Promise<void> => {
+  const loop = async (): Promise<void> => {
     while (performance.now() < endMs) await task(next++);
   };
-  await Promise.all(Array.from({ length: outstanding }, lane));
+  await Promise.all(Array.from({ length: outstanding }, loop));
 }

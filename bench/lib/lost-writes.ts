@@ -16,7 +16,7 @@ export type LostWrites = {
   readonly lost: number;
 };
 
-const lanes = concurrencyOf(8);
+const loops = concurrencyOf(8);
 const pinnedLoops = concurrencyOf(50);
 const pinnedTimeoutMs = 20_000;
 const refusedPauseMs = 10;
@@ -27,7 +27,7 @@ export class LostWriteProbe {
   readonly #pinned: HeadpondClient;
   readonly #directory: string;
   readonly #acknowledged: string[] = [];
-  readonly #lanes: Promise<void>[] = [];
+  readonly #loops: Promise<void>[] = [];
   #acknowledgedPinned = 0;
   #refusedPinned = 0;
   #counter = 0;
@@ -45,15 +45,15 @@ export class LostWriteProbe {
     const own = connect({ masters: [pinned], follow: false, timeoutMs: pinnedTimeoutMs });
     await own.stat(directory);
     const probe = new LostWriteProbe(client, own, directory);
-    for (let i = 0; i < lanes; i++) probe.#lanes.push(probe.#write(client, false));
-    for (let i = 0; i < pinnedLoops; i++) probe.#lanes.push(probe.#write(own, true));
+    for (let i = 0; i < loops; i++) probe.#loops.push(probe.#write(client, false));
+    for (let i = 0; i < pinnedLoops; i++) probe.#loops.push(probe.#write(own, true));
     return probe;
   }
 
   /** Resolves when every write has been answered, and every acknowledged one has been looked up. */
   async stop(): Promise<LostWrites> {
     this.#stopped = true;
-    await Promise.all(this.#lanes);
+    await Promise.all(this.#loops);
     await this.#pinned.close();
     let lost = 0;
     await runOutstanding(this.#acknowledged.length, lookupsAtOnce, async (i) => {

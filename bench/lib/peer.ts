@@ -48,7 +48,7 @@ export async function measureLoad(options: {
   const clientBegan = process.cpuUsage();
   const began = performance.now();
   const endMs = began + seconds * 1000;
-  const lane = async (): Promise<void> => {
+  const loop = async (): Promise<void> => {
     for (;;) {
       const askedMs = performance.now();
       if (askedMs >= endMs) return;
@@ -56,7 +56,7 @@ export async function measureLoad(options: {
       latencies.push((performance.now() - askedMs) * 1000);
     }
   };
-  await Promise.all(Array.from({ length: outstanding }, lane));
+  await Promise.all(Array.from({ length: outstanding }, loop));
   const count = latencies.length;
   const client = process.cpuUsage(clientBegan);
   return {
@@ -76,7 +76,7 @@ export async function measureLoad(options: {
 export type FailoverLoad = {
   /** Rejects when the write was not acknowledged. */
   readonly write: () => Promise<unknown>;
-  readonly lanes: number;
+  readonly loops: number;
   readonly everyMs: number;
   readonly settleMs: number;
   readonly timeoutMs: number;
@@ -87,7 +87,7 @@ const pacedMax = 4000;
 const failedPauseMs = 20;
 
 export const usualFailoverLoad = {
-  lanes: concurrencyOf(16),
+  loops: concurrencyOf(16),
   everyMs: isSmoke ? 50 : 5,
   settleMs: 700,
   timeoutMs: 90_000,
@@ -135,11 +135,11 @@ export async function measureGap(load: FailoverLoad, act: () => Promise<unknown>
   let lastMs = Number.POSITIVE_INFINITY;
   let gapMs = 0;
   let actedMs = Number.POSITIVE_INFINITY;
-  const goesOn = Promise.withResolvers<void>();
+  const resumed = Promise.withResolvers<void>();
   const running = new RunningLoad(load, (beganMs, endedMs) => {
     gapMs = Math.max(gapMs, endedMs - lastMs);
     lastMs = endedMs;
-    if (beganMs > actedMs) goesOn.resolve();
+    if (beganMs > actedMs) resumed.resolve();
   });
   let timer: NodeJS.Timeout | undefined;
   try {
@@ -149,8 +149,8 @@ export async function measureGap(load: FailoverLoad, act: () => Promise<unknown>
     await act();
     actedMs = performance.now();
     const late = new Error(`no write was acknowledged within ${load.timeoutMs} ms afterwards`);
-    timer = setTimeout(() => goesOn.reject(late), load.timeoutMs);
-    await goesOn.promise;
+    timer = setTimeout(() => resumed.reject(late), load.timeoutMs);
+    await resumed.promise;
     await pause(load.settleMs);
     return { ms: gapMs, failed: running.failed - failedBefore };
   } finally {
@@ -163,7 +163,7 @@ export async function measureGap(load: FailoverLoad, act: () => Promise<unknown>
 class RunningLoad {
   readonly #load: FailoverLoad;
   readonly #onAcknowledged: (beganMs: number, endedMs: number) => void;
-  readonly #lanes: Promise<void>[];
+  readonly #loops: Promise<void>[];
   readonly #paced = new Set<Promise<unknown>>();
   readonly #timer: NodeJS.Timeout;
   #ended = false;
@@ -172,7 +172,7 @@ class RunningLoad {
   constructor(load: FailoverLoad, onAcknowledged: (beganMs: number, endedMs: number) => void) {
     this.#load = load;
     this.#onAcknowledged = onAcknowledged;
-    this.#lanes = Array.from({ length: load.lanes }, () => this.#lane());
+    this.#loops = Array.from({ length: load.loops }, () => this.#loop());
     this.#timer = setInterval(() => {
       if (this.#paced.size >= pacedMax) return;
       const attempt = this.#attempt().finally(() => this.#paced.delete(attempt));
@@ -184,10 +184,10 @@ class RunningLoad {
   async stop(): Promise<void> {
     this.#ended = true;
     clearInterval(this.#timer);
-    await Promise.all([...this.#lanes, ...this.#paced]);
+    await Promise.all([...this.#loops, ...this.#paced]);
   }
 
-  async #lane(): Promise<void> {
+  async #loop(): Promise<void> {
     while (!this.#ended) {
       if (!(await this.#attempt())) await pause(failedPauseMs);
       await breathe();

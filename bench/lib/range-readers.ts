@@ -38,12 +38,12 @@ export function rangeRequests(head: MakeHead, count: number, bytes: number, file
 /** Over that many connections. */
 export async function readRanges(port: number, connections: number, requests: readonly RangeRequest[]): Promise<void> {
   const left = requests.values();
-  const lane = async (): Promise<void> => {
+  const loop = async (): Promise<void> => {
     const reader = await RangeReader.open(port);
     for (const { head, lengthBytes } of left) await reader.read(head, lengthBytes);
     reader.close();
   };
-  await Promise.all(Array.from({ length: Math.min(connections, requests.length) }, lane));
+  await Promise.all(Array.from({ length: Math.min(connections, requests.length) }, loop));
 }
 
 /** A keep-alive connection that discards responses, using one buffer. */

@@ -34,7 +34,7 @@ export class StaleReadProbe {
   #answeredFollowing = 0;
   #refused = 0;
   #stale = 0;
-  readonly #lanes: Promise<void>[] = [];
+  readonly #loops: Promise<void>[] = [];
 
   private constructor(writer: HeadpondClient, pinned: HeadpondClient, path: string) {
     this.#writer = writer;
@@ -49,16 +49,16 @@ export class StaleReadProbe {
     // The connection stands before anything happens to the master.
     await client.stat(path);
     const probe = new StaleReadProbe(writer, client, path);
-    probe.#lanes.push(probe.#countUp());
-    for (let i = 0; i < readers; i++) probe.#lanes.push(probe.#read(client));
-    for (let i = 0; i < followers; i++) probe.#lanes.push(probe.#read(writer));
+    probe.#loops.push(probe.#countUp());
+    for (let i = 0; i < readers; i++) probe.#loops.push(probe.#read(client));
+    for (let i = 0; i < followers; i++) probe.#loops.push(probe.#read(writer));
     return probe;
   }
 
   /** Resolves when every request has been answered or refused. */
   async stop(): Promise<StaleReads> {
     this.#stopped = true;
-    await Promise.all(this.#lanes);
+    await Promise.all(this.#loops);
     await this.#pinned.close();
     return {
       answered: this.#answered,

@@ -14,7 +14,7 @@ import { withCluster } from "../testing/processes/cluster.ts";
 
 const { methods } = masterService;
 const clock = new NodeClock();
-const lanes = 24;
+const loops = 24;
 
 describe("a master that is killed", () => {
   it("loses nothing acknowledged and applies nothing twice, over kills at random moments", {
@@ -59,8 +59,8 @@ describe("a master that is killed", () => {
         }
       };
 
-      const lane = async (number: number): Promise<void> => {
-        const directory = `/lane-${number}`;
+      const loop = async (number: number): Promise<void> => {
+        const directory = `/loop-${number}`;
         await change((origin) => client.call(methods.mkdir, { path: directory, recursive: true, origin }, retried));
         for (let n = 0; !isOver; n++) {
           const path = `${directory}/${n}`;
@@ -89,7 +89,7 @@ describe("a master that is killed", () => {
           changes++;
         }
       };
-      const working = Promise.all(Array.from({ length: lanes }, (_, number) => lane(number)));
+      const working = Promise.all(Array.from({ length: loops }, (_, number) => loop(number)));
       working.catch(() => {});
       const kills = 4;
       for (let kill = 0; kill < kills; kill++) {
@@ -117,8 +117,8 @@ describe("a master that is killed", () => {
         const { status } = await client.call(methods.stat, { path: directory }, { ...retried, readOnly: true });
         assert.equal(status.childCount, names.length, `${directory} had ${count} children at its last look`);
       }
-      assert.ok(changes > lanes, `${changes} rounds were made`);
-      console.log(`${changes} rounds of ${lanes} lanes over ${kills + 1} kills`);
+      assert.ok(changes > loops, `${changes} rounds were made`);
+      console.log(`${changes} rounds of ${loops} loops over ${kills + 1} kills`);
       await client.close();
     });
   });

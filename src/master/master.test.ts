@@ -20,7 +20,7 @@ describe("a master in one process", () => {
     const { status } = await test.client.call(methods.stat, { path: "/m/org/model/config.json" });
     assert.equal(status.sizeBytes, 10);
     assert.equal(status.mount, "/m");
-    assert.equal(test.store.requests("head"), 1, "a name that nobody asked for costs one head");
+    assert.equal(test.store.requests("head"), 1, "a name that was never looked up costs one head");
     const names: string[] = [];
     for await (const { entries } of test.client.openStream(methods.list, { path: "/m", recursive: true })) {
       names.push(...entries.map(({ path }) => path));

@@ -269,7 +269,7 @@ test("requests beyond a connection's limit are not read until others are done, a
   const releasing = setInterval(() => release.shift()?.(), 1);
   await until(() => client.frames.length === 101, "all are answered");
   clearInterval(releasing);
-  assert(most <= 9, `${most} were under way`);
+  assert(most <= 9, `${most} were in flight`);
   assert.deepEqual(new Set(client.frames.slice(1).map(({ id }) => id)).size, 100);
   client.connection.destroy();
 });

@@ -16,14 +16,14 @@ const all = [0, 1, 2];
 async function statefulSet(context: TestContext) {
   const home = await mkdtemp(join(tmpdir(), "headpond-auto-join-"));
   const ports = await freePorts(9);
-  const at = (seat: number, port: number): string => `127.0.0.1:${ports[seat * 3 + port]}`;
-  const masters = all.map((seat) => at(seat, 0));
-  const directory = (seat: number): string => join(home, `m${seat}`);
+  const at = (ordinal: number, port: number): string => `127.0.0.1:${ports[ordinal * 3 + port]}`;
+  const masters = all.map((ordinal) => at(ordinal, 0));
+  const directory = (ordinal: number): string => join(home, `m${ordinal}`);
   const running = new Map<number, ServerProcess>();
   const replaced: string[] = [];
   let client = connect({ masters, timeoutMs: 60_000, onClusterReplaced: ({ message }) => replaced.push(message) });
-  const kill = async (...seats: readonly number[]): Promise<void> => {
-    for (const seat of seats) await running.get(seat)?.stop("SIGKILL");
+  const kill = async (...ordinals: readonly number[]): Promise<void> => {
+    for (const ordinal of ordinals) await running.get(ordinal)?.stop("SIGKILL");
   };
   context.after(async () => {
     await client.close();
@@ -45,17 +45,17 @@ async function statefulSet(context: TestContext) {
       await client.close();
       client = connect({ masters, timeoutMs: 60_000 });
     },
-    start: (seats: readonly number[], more: NodeJS.ProcessEnv = {}): void => {
-      for (const seat of seats) {
+    start: (ordinals: readonly number[], more: NodeJS.ProcessEnv = {}): void => {
+      for (const ordinal of ordinals) {
         const environment = {
           ...process.env,
           HEADPOND_JOURNAL_TYPE: "raft",
           HEADPOND_JOURNAL_RAFT_MEMBERS: all.map((each) => `m${each}=${at(each, 2)}`).join(","),
-          HEADPOND_JOURNAL_RAFT_LISTEN: at(seat, 2),
-          HEADPOND_MASTER_ID: `m${seat}`,
-          HEADPOND_MASTER_DIR: directory(seat),
-          HEADPOND_MASTER_RPC: at(seat, 0),
-          HEADPOND_MASTER_HTTP: at(seat, 1),
+          HEADPOND_JOURNAL_RAFT_LISTEN: at(ordinal, 2),
+          HEADPOND_MASTER_ID: `m${ordinal}`,
+          HEADPOND_MASTER_DIR: directory(ordinal),
+          HEADPOND_MASTER_RPC: at(ordinal, 0),
+          HEADPOND_MASTER_HTTP: at(ordinal, 1),
           ...more,
         };
         const args = [
@@ -67,16 +67,16 @@ async function statefulSet(context: TestContext) {
           "--restore-request",
           join(home, "request"),
         ];
-        running.set(seat, new ServerProcess(`m${seat}`, process.execPath, args, environment));
+        running.set(ordinal, new ServerProcess(`m${ordinal}`, process.execPath, args, environment));
       }
     },
-    wipe: async (...seats: readonly number[]): Promise<void> => {
-      await kill(...seats);
-      for (const seat of seats) await rm(directory(seat), { recursive: true });
+    wipe: async (...ordinals: readonly number[]): Promise<void> => {
+      await kill(...ordinals);
+      for (const ordinal of ordinals) await rm(directory(ordinal), { recursive: true });
     },
-    logged: (seat: number, pattern: RegExp) =>
-      until(`m${seat} logs ${pattern}`, () => pattern.test(running.get(seat)?.log ?? "")),
-    isFormatted: (seat: number): boolean => existsSync(join(directory(seat), "journal")),
+    logged: (ordinal: number, pattern: RegExp) =>
+      until(`m${ordinal} logs ${pattern}`, () => pattern.test(running.get(ordinal)?.log ?? "")),
+    isFormatted: (ordinal: number): boolean => existsSync(join(directory(ordinal), "journal")),
     /** Waits until the members are exactly three reachable voters whose ids match, and returns the ids. */
     voters: async (pattern: RegExp): Promise<string> => {
       let ids = "";

@@ -11,7 +11,7 @@ import { startMemoryGateways } from "./memory/gateways.ts";
 
 const testTimeoutMs = 60_000;
 /** Concurrent loops, each with its own buckets, because the suite always uses the same bucket names. */
-const lanes = 2;
+const loops = 2;
 
 /** `quick`: the part that every run of the tests has time for. */
 export function conformanceTests(which: "quick" | "all"): readonly string[] {
@@ -24,7 +24,7 @@ export function conformanceTests(which: "quick" | "all"): readonly string[] {
 export async function runConformanceTests(binary: string, names: readonly string[]): Promise<readonly string[]> {
   const failures: string[] = [];
   const left = [...names];
-  const lane = async (): Promise<void> => {
+  const loop = async (): Promise<void> => {
     const { s3, client, close } = await startMemoryGateways({ s3Root: "/models" });
     try {
       for (let name = left.shift(); name !== undefined; name = left.shift()) {
@@ -37,7 +37,7 @@ export async function runConformanceTests(binary: string, names: readonly string
       await close();
     }
   };
-  await Promise.all(Array.from({ length: lanes }, lane));
+  await Promise.all(Array.from({ length: loops }, loop));
   return failures;
 }
 

@@ -138,7 +138,7 @@ test("a file that is removed leaves the blocks to others with the same bytes, an
     await load(client, "/a/three");
     await client.remove("/a/three", { recursive: true });
     const held = (): number => [...(cluster.workers[0]?.worker.cache.list() ?? [])].length;
-    await cluster.until("what nobody has any more is freed", () => held() === 1);
+    await cluster.until("the unreferenced content is freed", () => held() === 1);
     assert.equal((await client.stat("/a/two/w.safetensors")).cachedBytes, weights.length);
     await client.remove("/a/two", { recursive: true });
     await cluster.until("and the last copy", () => held() === 0);

@@ -17,19 +17,19 @@ const random = new Random(seed);
 console.log(`seed ${seed}`);
 const sizeBytes = 9 * MiB + 5;
 
-function door({ workers }: TestCluster, index: number, kind = "s3"): string {
+function gatewayOf({ workers }: TestCluster, index: number, kind = "s3"): string {
   const address = workers[index]?.ready.endpoints[kind] ?? assert.fail(`worker ${index} has no ${kind}`);
   return `http://${address.replace(/^http:\/\//, "").replace(/\/$/, "")}`;
 }
 
 async function put(cluster: TestCluster, index: number, target: string, body: Uint8Array): Promise<void> {
-  const answer = await sendSigned(door(cluster, index), "PUT", target, { body });
+  const answer = await sendSigned(gatewayOf(cluster, index), "PUT", target, { body });
   assert.equal(answer.status, 200, String(answer.body));
 }
 
 /** Bytes that a worker has got from others. */
 async function receivedBytes(cluster: TestCluster, index: number): Promise<number> {
-  const response = await fetch(`${door(cluster, index, "http")}/v1/status`);
+  const response = await fetch(`${gatewayOf(cluster, index, "http")}/v1/status`);
   return ((await response.json()) as { readonly peerReceivedBytes: number }).peerReceivedBytes;
 }
 
@@ -80,7 +80,7 @@ test("a workers:// file survives the loss of all but one of its replicas", {
           await cluster.workers[index]?.process.stop("SIGKILL");
           written.note(`/runs/step-${index}/weights.bin`, bytes);
           await written.check(client);
-          const other = await sendSigned(door(cluster, 3), "GET", `/runs/step-${index}/weights.bin`);
+          const other = await sendSigned(gatewayOf(cluster, 3), "GET", `/runs/step-${index}/weights.bin`);
           assert.ok(other.body.equals(bytes));
           await cluster.restartWorker(index);
         }
@@ -115,7 +115,7 @@ test("a workers:// file survives the loss of all but one of its replicas", {
         let killed = -1;
         const body = async function* (): AsyncGenerator<Uint8Array> {
           yield bytes.subarray(0, 3 * sizeBytes);
-          await until("somebody copies it", async () => {
+          await until("a worker copies it", async () => {
             const now = await Promise.all([0, 1, 2, 3].map(receiving));
             killed = now.findIndex((count, i) => count - (before[i] ?? 0) > sizeBytes);
             return killed >= 0;

@@ -416,7 +416,7 @@ test("many concurrent requests for one revision share a few recent lookups", asy
   const first = await Promise.all(Array.from({ length: 100 }, () => head("acme/crowd")));
   assert.equal(new Set(first).size, 1);
   const requestCount = (await cluster.asked("revision")) - asked;
-  assert.ok(requestCount > 0 && requestCount <= 20, `${requestCount} questions`);
+  assert.ok(requestCount > 0 && requestCount <= 20, `${requestCount} requests`);
   quicken();
   // A lookup that began before a change must not answer one that began after it.
   for (let round = 0; round < 20; round++) {

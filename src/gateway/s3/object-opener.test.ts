@@ -35,7 +35,7 @@ test("requests that arrive during an open share the next one, and never get an o
   answers[0]?.();
   assert.equal((await first).stored.etag, "a-1");
   await new Promise((resolve) => setImmediate(resolve));
-  assert.equal(answers.length, 2, "one question for all the others");
+  assert.equal(answers.length, 2, "one request for all the others");
   answers[1]?.();
   for (const file of await Promise.all(others)) assert.equal(file.stored.etag, "b-2");
 });

@@ -80,7 +80,7 @@ test("exactly one is first in every mixture of four candidacies, a leader and a 
         const { order } = rank(nodes, leader === undefined ? undefined : leads(leader, successor));
         assert.equal(order.length, nodes.length);
         const watched = nodes.map(({ mark }) => nodeBefore(order, mark)?.mark);
-        assert.equal(watched.filter((mark) => mark === undefined).length, 1, "one has nobody before it");
+        assert.equal(watched.filter((mark) => mark === undefined).length, 1, "one has no predecessor");
         assert.equal(new Set(watched).size, nodes.length, "nobody is watched by two");
         cases++;
       }

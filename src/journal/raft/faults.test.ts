@@ -120,7 +120,7 @@ test("a full disk: the master refuses with no-space, and resumes when there is s
       assert.ok(codes.has("no-space"), [...codes].join());
       disk.capacityBytes = Number.MAX_SAFE_INTEGER;
       const again = await group.leader();
-      await group.until("room", 5000, () => again.journal.role === "leader");
+      await group.until("there is space", 5000, () => again.journal.role === "leader");
       await retry(group, () => propose(again, "room again"));
       await group.settled();
       assert.ok(texts(again).includes("room again"));

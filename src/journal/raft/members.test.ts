@@ -87,7 +87,7 @@ test("a removed master's id cannot be reused by another disk, unless that master
     assert.deepEqual(group.master("m4").journal.cluster.removed?.(), [gone]);
     await group.format(gone);
     const wiped = await group.open(gone);
-    await group.until("told", 5000, () => wiped.refusals.length > 0);
+    await group.until("it is refused", 5000, () => wiped.refusals.length > 0);
     for (const reason of wiped.refusals) assert.match(reason, /was removed .* new master.id and --join HOST:PORT$/);
   });
 });
@@ -176,7 +176,7 @@ test("a transfer to a stalled master ends soon, and a master that is removed the
     await propose(leader, "it leads on");
     await leader.journal.cluster.changeMembers({ kind: "remove", id: hung.id });
     const back = await group.open(hung.id);
-    await group.until("told", 5000, () => back.refusals.some((reason) => /it was removed/.test(reason)));
+    await group.until("it is refused", 5000, () => back.refusals.some((reason) => /it was removed/.test(reason)));
   });
 });
 
@@ -223,7 +223,7 @@ test("a master with another cluster's data, or under another's name, is refused 
     await group.kill(standby.id);
     await group.format(standby.id);
     const stranger = await group.open(standby.id);
-    await group.until("told", 2000, () => stranger.refusals.some((reason) => /another disk/.test(reason)));
+    await group.until("it is refused", 2000, () => stranger.refusals.some((reason) => /another disk/.test(reason)));
     await propose(leader, "without it");
     assert.equal(stranger.machine.list.length, 0);
   });
@@ -282,7 +282,7 @@ test("a master that was removed while it was away is notified on its return, by 
     await leader.journal.cluster.changeMembers({ kind: "remove", id: gone.id });
     await propose(leader, "without it");
     const back = await group.open(gone.id);
-    await group.until("told", 5000, () => back.refusals.length > 0);
+    await group.until("it is refused", 5000, () => back.refusals.length > 0);
     assert.deepEqual(back.refusals, [
       `${gone.id} is no member of this cluster any more, it was removed: stop it, and erase its directory`,
     ]);

@@ -126,7 +126,7 @@ class World {
   }
 
   leader(): Promise<Life & { readonly id: string }> {
-    return this.until("somebody leads", () => {
+    return this.until("a master leads", () => {
       const [id, life] = [...this.lives].find(([, { journal }]) => journal.role === "leader") ?? [];
       return id !== undefined && life !== undefined && { id, ...life };
     });
@@ -158,7 +158,7 @@ describe(`Raft journals with the real peers (SEED=${seed})`, () => {
     await world.cluster(["m1", "m2", "m3"]);
     const first = await world.leader();
     const foundMs = world.clock.monotonicMs() - startedMs;
-    assert.ok(foundMs < 1_000, `founding took ${foundMs} ms of the simulated clock`);
+    assert.ok(foundMs < 1_000, `the bootstrap took ${foundMs} ms of the simulated clock`);
     await Promise.all(Array.from({ length: 300 }, (_, n) => first.journal.propose(command(`first ${n}`))));
     await world.settled();
     await first.kill();

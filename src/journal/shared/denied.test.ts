@@ -89,7 +89,7 @@ test("an elected master that finds the store full reports it, and leads when the
     assert.match(first.journal.status().election?.problem ?? "", /the store is full/);
     await group.kill(first.id);
     const problem = (): string | undefined => second.journal.status().election?.problem;
-    await group.until("it says why nobody leads", 5000, () => /the store is full/.test(problem() ?? ""));
+    await group.until("it says why no master leads", 5000, () => /the store is full/.test(problem() ?? ""));
     isFull = false;
     await group.until("it leads", 5000, () => second.journal.role === "leader");
     assert.equal(problem(), undefined);

@@ -204,7 +204,7 @@ test("a full store refuses unwritten commands without a trace, and writes resume
       }
       await master.journal.readBarrier();
       isFull = false;
-      await group.until("room is found", 5000, async () => {
+      await group.until("space is found", 5000, async () => {
         await group.clock.sleep(5);
         return master.journal.propose(encode("b")).then(
           () => true,
@@ -535,7 +535,7 @@ test("a master that does not know yet that its state differs publishes no checkp
       third.machine.list[0] = { index: 1, term: 1, text: "not a" };
       await Promise.all(Array.from({ length: 15 }, (_, n) => first.journal.propose(encode(`n${n}`))));
       await group.settled();
-      await group.until("its question", 10_000, () => asked > 0);
+      await group.until("its request", 10_000, () => asked > 0);
       await assert.rejects(third.journal.checkpoint(), (error) => isHeadpondError(error, "unavailable"));
       assert.deepEqual(group.store.names(checkpointsPrefix), []);
       // Of the others' it is.

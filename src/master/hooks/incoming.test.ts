@@ -52,7 +52,7 @@ describe("a store that sends change notifications", () => {
     assert.equal((await postToHook(test, "bucket", s3Records(keys.map((key) => `prod/${key}`)))).status, 200);
     assert.equal(test.namespace.list("/models/acme/many" as never, { limit: 2000 }).length, 1000);
     const asked = test.store.requests("head") + test.store.requests("list") - before;
-    assert.ok(asked <= 3, `${asked} questions`);
+    assert.ok(asked <= 3, `${asked} requests`);
   });
 
   it("causes no work for other buckets, or for keys outside the mount or the webhook", async () => {

@@ -275,7 +275,7 @@ const claims: readonly Claim[] = [
         for (const [name, bytes] of known) sameBytes(await after.read(name), bytes, `${name} after the crash, ${hint}`);
         for (const [name, bytes] of under) {
           const found = await after.read(name);
-          if (found !== undefined) sameBytes(found, bytes, `${name} that was under way, ${hint}`);
+          if (found !== undefined) sameBytes(found, bytes, `${name} that was in flight, ${hint}`);
         }
         created.clear();
         for (const [name, bytes] of known) created.set(name, bytes);

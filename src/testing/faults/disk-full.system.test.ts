@@ -117,7 +117,9 @@ test("a worker reserves no more than its disk has, evicts when others fill it, a
           const { workers } = await cluster.json<ClusterStatus>("cluster", "status");
           return workers[0]?.problems.join("; ") ?? "";
         };
-        await until("the problem is told", async () => /has room for .* of a capacity of 1 GiB/.test(await problems()));
+        await until("the problem is reported", async () =>
+          /has room for .* of a capacity of 1 GiB/.test(await problems()),
+        );
         assert.equal(sha256((await cluster.run("fs", "cat", "/m/held.bin")).bytes), sha256(held));
         // A file that does not fit is still read completely, or refused with an error. It is never silently truncated.
         const read = await cluster.run("fs", "cat", "/m/other.bin");
@@ -128,7 +130,7 @@ test("a worker reserves no more than its disk has, evicts when others fill it, a
         const { bavail, bsize } = await statfs(disk);
         const ballast = join(disk, "ballast");
         await writeFile(ballast, Buffer.alloc(bavail * bsize));
-        await until("there is room again", async () => {
+        await until("there is space again", async () => {
           const space = await statfs(disk);
           return space.bavail * space.bsize > 2 * MiB;
         });

@@ -72,7 +72,7 @@ test("limits on concurrency and request rate hold, also when they are below the 
     await fleet.run(4000);
     fleet.resetCounts();
     await fleet.run(12_000);
-    assert.ok(fleet.activeMax <= requests, `${fleet.activeMax} under way, ${requests} may be`);
+    assert.ok(fleet.activeMax <= requests, `${fleet.activeMax} in flight, ${requests} are allowed`);
     assert.ok(fleet.requestsAtMs.length <= 50 * 12 * 1.1 + 20, `${fleet.requestsAtMs.length} requests in 12 s`);
     const each = fleet.workers.map(({ bytes }) => bytes);
     const says = `${requests} requests: ${each.join(", ")}`;

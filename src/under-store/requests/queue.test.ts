@@ -42,7 +42,7 @@ test("stores at one endpoint share a concurrency limit, and the lowest one appli
   );
   prod.close();
   await clock.advance(1);
-  assert.equal(all.allowance, 8, "who has gone limits nobody");
+  assert.equal(all.allowance, 8, "a closed store limits no other");
   assert.equal(requests[1]?.begun(), 3);
   for (const { end } of requests) await end();
 });

@@ -45,7 +45,7 @@ test("a load reserves space for all its files first: a later one fails with no-s
     cluster.master.push({ kind: "cancel-load", jobId: second });
     cluster.master.loadReports.length = 0;
     cluster.master.push({ kind: "load", jobId: second, priority: 5, files: [theirs] });
-    await cluster.until("the second has room", () => reportsOf(cluster, second).get(theirs.id) === "ok");
+    await cluster.until("the second has space", () => reportsOf(cluster, second).get(theirs.id) === "ok");
   });
 });
 

@@ -49,7 +49,7 @@ test("a pass-through file with the wrong digest withholds its last block", async
       }),
     );
     assert.ok(received <= 4 * testBlockBytes, `${received} bytes were given away`);
-    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes), "the second time it comes anew");
+    assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes), "the second read fetches it again");
   });
 });
 

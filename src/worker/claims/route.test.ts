@@ -21,7 +21,7 @@ test("every source is nearer to the claimant than its requester, in one ring and
           let hops = 0;
           while (at !== claimant) {
             const [next] = claimRoute(plan, at, claimant, 7);
-            assert.ok(next !== undefined, `${at} has nobody to ask`);
+            assert.ok(next !== undefined, `${at} has no source`);
             at = next;
             assert.ok(
               ++hops <= count + 1,

@@ -50,7 +50,7 @@ test("small files of a load leave the under store once, and no master is asked a
       added.reduce((sum, { bytes }) => sum + bytes.length, 0),
     );
     assert.equal(cluster.origin.requests("read"), added.length);
-    assert.ok(cluster.master.describes < 10, `${cluster.master.describes} questions`);
+    assert.ok(cluster.master.describes < 10, `${cluster.master.describes} requests`);
     await cluster.until("every file is reported by every worker", () => {
       const reported = cluster.master.loadReports.flatMap(({ files, workerId }) =>
         files.filter(({ ok }) => ok).map(({ id }) => `${workerId} ${id}`),

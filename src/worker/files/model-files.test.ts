@@ -138,7 +138,7 @@ test("space that foreign hard links hold does not count as reclaimable", async (
     const ids = [...model.files.values()].map(({ id }) => id);
     assert.equal(await worker.cache.free(ids), 0);
     assert.match(worker.status().problems.join(), /linked from elsewhere/);
-    await cluster.until("nobody counts on its space", () => worker.cache.keptBytes() >= sizeBytes);
+    await cluster.until("its space does not count as reclaimable", () => worker.cache.keptBytes() >= sizeBytes);
     catalogue.models.pop();
     await rm(foreign);
     await cluster.until("it has gone", () => ids.every((id) => worker.cache.get(id) === undefined));

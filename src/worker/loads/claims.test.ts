@@ -73,7 +73,7 @@ test("a worker that joins a load late gets everything from the others", async ()
     const { file, bytes } = cluster.addFile(60 * testBlockBytes);
     cluster.origin.inject({ operation: "read", fault: { kind: "delay", durationMs: 20 } });
     load(cluster, [file]);
-    await cluster.until("it is under way", () => cluster.origin.originBytes() > file.sizeBytes / 4);
+    await cluster.until("it is running", () => cluster.origin.originBytes() > file.sizeBytes / 4);
     await cluster.addWorker("late", { limits });
     load(cluster, [file]);
     await untilLoaded(cluster, cluster.workers, file);
@@ -89,7 +89,7 @@ for (const who of ["a worker", "the coordinator"] as const) {
       const { file, bytes } = cluster.addFile(100 * testBlockBytes);
       cluster.origin.inject({ operation: "read", fault: { kind: "delay", durationMs: 20 } });
       load(cluster, [file]);
-      await cluster.until("it is under way", () => cluster.origin.originBytes() > file.sizeBytes / 3);
+      await cluster.until("it is running", () => cluster.origin.originBytes() > file.sizeBytes / 3);
       const coordinator = workers[0]?.members.order(file.id, 0 as never)[0];
       const victim = workers.find(({ id }) => (id === coordinator) === (who === "the coordinator")) ?? assert.fail();
       await Promise.all([victim.fetcher.close(), victim.close()]);

@@ -35,7 +35,7 @@ test("an owner that was paused queries the holders of its blocks again", async (
     assert.deepEqual(await find(block), []);
     await clock.advance(500);
   }
-  assert.equal(requests, 1, "one question while it goes on");
+  assert.equal(requests, 1, "concurrent callers share one request");
   held.add(4 as BlockIndex);
   await clock.advance(10_000);
   assert.deepEqual(await find(4), [peer]);

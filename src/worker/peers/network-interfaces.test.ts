@@ -17,10 +17,10 @@ test("blocks use all network interfaces of a worker in rotation, and skip a fail
   members.setList(ListedWorkers.none.with(listed.contents(), 1));
   const used = (): unknown[] => [0, 1, 2, 3].map((block) => members.blockAddress(other, block as BlockIndex));
   assert.deepEqual(used(), ["a:1", "b:1", "c:1", "a:1"]);
-  assert.equal(members.address(other), "a:1", "questions go to one address");
+  assert.equal(members.address(other), "a:1", "control requests go to one address");
   assert.ok(members.skipInterface(other, "b:1"));
   assert.deepEqual(used(), ["a:1", "c:1", "a:1", "c:1"]);
-  assert.ok(!members.skipInterface(other, "a:1"), "who does not answer questions is gone");
+  assert.ok(!members.skipInterface(other, "a:1"), "the control address is never skipped");
   clock.advanceSync(31_000);
   assert.deepEqual(used(), ["a:1", "b:1", "c:1", "a:1"]);
   const one = ListedWorkers.of(1, [{ id: other, place, data: "a:1" }]);

@@ -165,12 +165,12 @@ test("a writer that dies leaves nothing, and one that never completes its file l
     const url = `http://${host}:${port}/v1/objects/${mountId}?key=${key}&file=${id}`;
     const headers = { "content-length": String(sizeBytes) };
     await assert.rejects(cluster.http.request({ method: "PUT", url, headers, body: dying() }));
-    await cluster.until("its room is given back", () => worker.cache.directories[0]?.reservedBytes === 0);
+    await cluster.until("its space is released", () => worker.cache.directories[0]?.reservedBytes === 0);
     assert.equal(cluster.memory.peek(key), undefined);
     assert.deepEqual(await versionsOf(cluster, "w1"), []);
     await put(cluster, worker, bytes);
     assert.equal(worker.cache.directories[0]?.reservedBytes, sizeBytes);
-    await cluster.until("its room is given back, too", () => worker.cache.directories[0]?.reservedBytes === 0);
+    await cluster.until("its space is released, too", () => worker.cache.directories[0]?.reservedBytes === 0);
     await cluster.until("the masters know it", () => !isHeld(cluster, worker));
     assert.deepEqual(await versionsOf(cluster, "w1"), []);
   });

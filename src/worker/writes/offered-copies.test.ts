@@ -131,7 +131,7 @@ function isHeld({ master }: TestCluster, worker: Worker): boolean {
 
 async function leavesNothing(cluster: TestCluster, workers: readonly Worker[] = cluster.workers): Promise<void> {
   const reserved = (worker: Worker): number => worker.cache.directories[0]?.reservedBytes ?? 0;
-  await cluster.until("all room is given back", () => workers.every((worker) => reserved(worker) === 0));
+  await cluster.until("all space is released", () => workers.every((worker) => reserved(worker) === 0));
   for (const worker of workers) {
     assert.deepEqual(await new NodeDisk().list(`${cluster.directory}/${worker.id}/versions`), []);
     assert.equal(cluster.master.holdings.get(worker.id)?.has(id) ?? false, false);
@@ -286,7 +286,7 @@ test("invalid, oversized and interrupted offers leave nothing, and the worker ke
       assert.equal(await ask(none), "400 invalid", JSON.stringify(none));
     }
     assert.match(await ask({ ...offer, sizeBytes: Number.MAX_SAFE_INTEGER }, content), /no-space/);
-    assert.equal(await ask(offer), "400 invalid", "nobody says that the store has it");
+    assert.equal(await ask(offer), "400 invalid", "the store's copy is never confirmed");
     assert.equal(await ask(offer, { ...content, sha256: "x" }), "400 invalid");
     assert.equal(await ask(offer, content), "204 ok", "nothing came, and it is forgotten");
     await leavesNothing(cluster);

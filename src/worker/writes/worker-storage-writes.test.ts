@@ -207,7 +207,7 @@ test("a write with too few replicas fails, names the workers, and releases all s
       /2 copies are wanted, and 1 could be made \(small: .* needs 1.3 MiB.*; failing: .*; gone: /s,
     );
     for (const worker of [writer, small, failing])
-      await cluster.until("all room is free", () => reservedBytes(worker) === 0);
+      await cluster.until("all space is free", () => reservedBytes(worker) === 0);
   });
 });
 
@@ -243,7 +243,7 @@ test("a worker whose own disk is full keeps nothing, and says so", async () => {
     const answer = await put(cluster, writer, bytes, { file: "901-1" });
     assert.equal(answer.code, "no-space");
     await writer.cache.free([id]);
-    assert.deepEqual(keptBy(cluster), ["w1", "w2"], "neither room for others nor a wish takes it away");
+    assert.deepEqual(keptBy(cluster), ["w1", "w2"], "neither eviction nor a free removes it");
   });
 });
 
