@@ -1,7 +1,7 @@
 /** Opens the under store for a mount's URI and options. Each store's folder has its own part in `scheme.ts`. */
 
-import { nearestName } from "../base/config.ts";
 import { HeadpondError } from "../base/errors.ts";
+import { nearestName } from "../base/nearest-name.ts";
 import { Random } from "../base/random.ts";
 import { copiesDefault, copiesMax, workersUri } from "../base/worker-storage.ts";
 import { azureScheme } from "./azure/scheme.ts";

@@ -5,8 +5,8 @@
  */
 
 import { isSealed } from "../base/auth/sealed.ts";
-import { nearestName } from "../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { nearestName } from "../base/nearest-name.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { parseDurationMs, parseSizeBytes } from "../base/units.ts";
 import type { Disk } from "../io/disk/disk.ts";

@@ -6,8 +6,9 @@
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, resolve } from "node:path";
-import { type Config, loadConfig, nearestName, settings } from "../../base/config.ts";
+import { type Config, loadConfig, settings } from "../../base/config.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { nearestName } from "../../base/nearest-name.ts";
 import { decodeTextFile } from "../../base/text-file.ts";
 import { parseDurationMs } from "../../base/units.ts";
 import type { TlsOptions } from "../../client/connect.ts";

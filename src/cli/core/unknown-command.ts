@@ -4,7 +4,7 @@
  */
 
 import type { Command } from "commander";
-import { nearestName } from "../../base/config.ts";
+import { nearestName } from "../../base/nearest-name.ts";
 
 const meantMax = 3;
 

@@ -1,7 +1,6 @@
 /** `egress prices`: the cost per GB and the bandwidth between locations. Defaults to the large clouds' list prices. */
 
 import type { Command } from "commander";
-import { nearestName } from "../../base/config.ts";
 import { defined } from "../../base/defined.ts";
 import { defaultPrices, natSource, priceLists, zonesSource } from "../../base/egress/default-prices.ts";
 import { formatDollars, parseDollarsPerGb, parseRate } from "../../base/egress/price-input.ts";
@@ -14,6 +13,7 @@ import {
   Prices,
 } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { nearestName } from "../../base/nearest-name.ts";
 import type { PriceState } from "../../client/connect.ts";
 import { leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";

@@ -3,8 +3,8 @@
  * `s3://bucket/prefix` with the same options, secret references and environment variables as a mount.
  */
 
-import { nearestName } from "../../base/config.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { nearestName } from "../../base/nearest-name.ts";
 import { Random } from "../../base/random.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
