@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeadpondError } from "../base/errors.ts";
-import { NodeClock } from "../io/node-clock.ts";
+import { PausingClock } from "../testing/memory/pausing-clock.ts";
 import { FileSource, type FileSourceParts } from "./file-source.ts";
 
 test("a read that times out on a replaced version is not taken for a missing path", async () => {
@@ -14,7 +14,7 @@ test("a read that times out on a replaced version is not taken for a missing pat
     gone: async () => {},
     dataPort: { read: () => Promise.reject(new HeadpondError("not-found", "1-1 is not held here")) },
     health: { isAvoided: () => false },
-    clock: new NodeClock(),
+    clock: new PausingClock(),
   } as unknown as FileSourceParts);
   await assert.rejects(source.read({ position: 0, length: 1, patienceMs: 1 }), { code: "compacted" });
 });

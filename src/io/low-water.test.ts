@@ -5,16 +5,16 @@ import net from "node:net";
 import { type TestContext, test } from "node:test";
 import { isHeadpondError } from "../base/errors.ts";
 import { KiB, MiB } from "../base/units.ts";
+import { PausingClock } from "../testing/memory/pausing-clock.ts";
 import { polling } from "../testing/until.ts";
 import { HttpClient } from "./http/client.ts";
 import { LowWater } from "./low-water.ts";
-import { NodeClock } from "./node-clock.ts";
 import { plainDescriptor } from "./system/node-internals.ts";
 import { type SystemCalls, systemCalls } from "./system/system-calls.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 5 });
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const calls = await systemCalls();
 const skip = calls === undefined && "this machine has no koffi, or is no Linux";
 

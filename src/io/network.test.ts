@@ -5,14 +5,14 @@ import { describe, test } from "node:test";
 import type { Address } from "../base/address.ts";
 import { ManualClock } from "../testing/memory/manual-clock.ts";
 import { MemoryNetwork } from "../testing/memory/memory-network.ts";
+import { PausingClock } from "../testing/memory/pausing-clock.ts";
 import { polling } from "../testing/until.ts";
 import type { Connection, Listener, Network } from "./network.ts";
-import { NodeClock } from "./node-clock.ts";
 import { TcpNetwork } from "./tcp-network.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 1 });
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const anyPort: Address = { host: "127.0.0.1", port: 0 };
 
 /** A connection with everything that happens to it written down. */

@@ -6,16 +6,16 @@ import { Random } from "../base/random.ts";
 import { KiB } from "../base/units.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
-import { NodeClock } from "../io/node-clock.ts";
 import { ListMachine } from "../testing/contracts/list-machine.ts";
 import { FaultyDisk } from "../testing/memory/faulty-disk.ts";
 import { MemoryDisk } from "../testing/memory/memory-disk.ts";
+import { PausingClock } from "../testing/memory/pausing-clock.ts";
 import { LocalJournal, type LocalJournalLimits } from "./local-journal.ts";
 import { defaultWalLimits } from "./log/wal.ts";
 import { formatJournal } from "./raft/format.ts";
 import { verifyJournal } from "./tools/inspect.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const directory = "/data/journal";
 const clusterId = "local" as ClusterId;
 const segmentBytes = 16 * KiB;

@@ -17,15 +17,15 @@ import { NodeLinks } from "../io/disk/links.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { digestHex } from "../io/hash/hash.ts";
 import { silentLogger as logger } from "../io/logger.ts";
-import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { workerService } from "../rpc/worker-service.ts";
 import { eventually, partToken } from "./fixtures/master.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
+import { PausingClock } from "./memory/pausing-clock.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const { prepareLease } = masterService.methods;
 const worker = "w1" as WorkerId;
 const modelBytes = MiB + 1;

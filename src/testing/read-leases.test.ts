@@ -135,7 +135,7 @@ test("a new leader changes nothing until the holders of the old one have reconne
   let isChanged = false;
   const change = master.client.call(methods.setAttributes, { path, set: { a: "b" } }).then(() => (isChanged = true));
   await master.client.call(methods.mkdir, { path: "/unaffected" });
-  await sleep(100);
+  await master.clock.sleep(100);
   assert.equal(isChanged, false);
   const again = master.connect(partToken);
   t.after(() => again.close());

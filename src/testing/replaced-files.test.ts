@@ -70,7 +70,7 @@ describe("a read that has sent nothing opens the new version", () => {
     });
     // Longer than the gateway waits before it sends the headers.
     context.mock.method(client, "sync", async function* (...call: Parameters<typeof sync>) {
-      await sleep(600);
+      await cluster.master.clock.sleep(600);
       yield* sync(...call);
     });
     assert.equal(await (await fetch(world.s3 + path)).text(), "newer");

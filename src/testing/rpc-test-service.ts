@@ -5,7 +5,6 @@ import { Type } from "../base/schema.ts";
 import type { Clock } from "../io/clock.ts";
 import { type LogFields, type Logger, silentLogger } from "../io/logger.ts";
 import type { Connection, Listener, Network } from "../io/network.ts";
-import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { type ClientLimits, RpcClient, type TokenSource } from "../rpc/client.ts";
 import { type FrameKind, FrameParser, frameKinds } from "../rpc/frame.ts";
@@ -13,6 +12,7 @@ import { type ClientHello, type PeerInfo, preface, writeHello } from "../rpc/hel
 import { bytes, service, stream, unary } from "../rpc/method.ts";
 import { Outbox } from "../rpc/outbox.ts";
 import { type Handlers, RpcServer, type ServerLimits } from "../rpc/server.ts";
+import { PausingClock } from "./memory/pausing-clock.ts";
 
 const Text = Type.Object({ text: Type.String({ maxLength: 100_000 }) });
 const Count = Type.Object({ count: Type.Integer({ minimum: 0 }) });
@@ -29,7 +29,7 @@ export type TestHandlers = Handlers<TestMethods>;
 
 export const loopback: Address = { host: "127.0.0.1", port: 0 };
 export const network = new TcpNetwork();
-export const clock: Clock = new NodeClock();
+export const clock: Clock = new PausingClock();
 export const serverSelf: PeerInfo = { software: "1.0.0", role: "master", name: "m1" };
 export const clientSelf: PeerInfo = { software: "1.0.0", role: "client", name: "c1" };
 

@@ -8,10 +8,10 @@ import { UploadStore } from "../gateway/s3/uploads/store.ts";
 import { HttpClient } from "../io/http/client.ts";
 import { HttpServer } from "../io/http/server.ts";
 import { silentLogger as logger } from "../io/logger.ts";
-import { NodeClock } from "../io/node-clock.ts";
 import type { Worker } from "../worker/worker.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
 import { MemoryDisk } from "./memory/memory-disk.ts";
+import { PausingClock } from "./memory/pausing-clock.ts";
 
 export type S3Worker = {
   readonly worker: Worker;
@@ -28,7 +28,7 @@ export type S3Workers = AsyncDisposable & {
   readonly workers: readonly S3Worker[];
 };
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 
 /** Starts one worker per cache capacity, and an under store at `/models`. */
 export async function startS3Workers(capacities: readonly number[]): Promise<S3Workers> {

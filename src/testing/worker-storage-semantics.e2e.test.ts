@@ -10,9 +10,6 @@ import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { withCluster } from "./processes/cluster.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
-import { polling } from "./until.ts";
-
-const until = polling({ timeoutMs: 30_000, intervalMs: 20 });
 
 type Step = { readonly name: string; readonly run: () => Promise<unknown> };
 
@@ -166,8 +163,6 @@ test("a mount that cannot be served says what to do", { timeout: 120_000 }, asyn
       await assert.rejects(client.mount("/runs", uri, { options }), why);
     }
     await client.mount("/runs", "workers://");
-    // A worker is ready a moment before it has registered.
-    await until(async () => (await client.workers()).workers.length === 1);
     const refused = client.write("/runs/x", bytesOf("a"));
     await assert.rejects(refused, /2 copies are wanted, and 1 worker has room.*start another worker.*copies=1/);
     await assert.rejects(client.stat("/runs/x"), /not-found|no /);

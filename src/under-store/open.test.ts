@@ -7,12 +7,12 @@ import { foreignCallLimits } from "../io/disk/foreign-calls.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
-import { NodeClock } from "../io/node-clock.ts";
 import { rejectsWith } from "../testing/contracts/under-store.ts";
+import { PausingClock } from "../testing/memory/pausing-clock.ts";
 import { normaliseUnderStoreUri, openUnderStore, redactUnderStoreOptions, type UnderStoreOptions } from "./open.ts";
 import type { UnderStore } from "./under-store.ts";
 
-const dependencies = { disk: new NodeDisk(), clock: new NodeClock(), logger: silentLogger, metrics: new Metrics() };
+const dependencies = { disk: new NodeDisk(), clock: new PausingClock(), logger: silentLogger, metrics: new Metrics() };
 
 async function open(
   uri: string,

@@ -6,8 +6,8 @@ import net from "node:net";
 import { type TestContext, test } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { silentLogger } from "../logger.ts";
-import { NodeClock } from "../node-clock.ts";
 import { BufferPool } from "../system/aligned-buffer.ts";
 import type { HttpLimits } from "./limits.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
@@ -15,7 +15,7 @@ import { type HttpHandler, HttpServer } from "./server.ts";
 type Started = { readonly server: HttpServer; readonly url: string; readonly port: number };
 
 async function start(context: TestContext, handler: HttpHandler, limits: Partial<HttpLimits> = {}): Promise<Started> {
-  const server = new HttpServer({ handler, clock: new NodeClock(), logger: silentLogger, limits });
+  const server = new HttpServer({ handler, clock: new PausingClock(), logger: silentLogger, limits });
   const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
   context.after(() => server.close(0));
   return { server, port, url: `http://127.0.0.1:${port}` };
@@ -200,7 +200,7 @@ test("a source that ends early, and a client that leaves, give all buffers back"
   socket.write("GET /endless HTTP/1.1\r\nhost: a\r\n\r\n");
   await once(socket, "data");
   socket.destroy();
-  while (failures.length < 2) await new NodeClock().sleep(5);
+  while (failures.length < 2) await new PausingClock().sleep(5);
   assert.deepEqual(
     failures.map((error) => (error as HeadpondError).code),
     ["corrupt", "cancelled"],
@@ -271,13 +271,13 @@ test("close lets a running request finish, refuses new connections and cuts what
 
   const stuck = await start(context, () => new Promise(() => {}));
   const hanging = assert.rejects(fetch(stuck.url));
-  while (stuck.server.connectionCount === 0) await new NodeClock().sleep(2);
+  while (stuck.server.connectionCount === 0) await new PausingClock().sleep(2);
   await stuck.server.close(10);
   await hanging;
 });
 
 test("what a client has asked for ahead is not begun when it has left", async (context) => {
-  const clock = new NodeClock();
+  const clock = new PausingClock();
   const seen: string[] = [];
   const { server, port } = await start(context, async (request, response) => {
     seen.push(request.path);
@@ -300,7 +300,7 @@ test("a port that people open in browsers lets no served file act as its page", 
     response.text(200, "<script>", { "content-type": "text/html" });
   };
   const headersOf = async (admits: "anyone" | "parts"): Promise<Headers> => {
-    const server = new HttpServer({ handler, clock: new NodeClock(), logger: silentLogger, admits });
+    const server = new HttpServer({ handler, clock: new PausingClock(), logger: silentLogger, admits });
     context.after(() => server.close(0));
     const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
     return (await fetch(`http://127.0.0.1:${port}/`)).headers;
@@ -331,7 +331,7 @@ test("a client that reads only after it has sent its whole body gets the error, 
 
 test("pipelined requests are answered in order, and a body that is not read is skipped", async (context) => {
   const { port } = await start(context, async ({ path }, response) => {
-    if (path === "/1") await new NodeClock().sleep(5);
+    if (path === "/1") await new PausingClock().sleep(5);
     response.text(200, `<${path}>`);
   });
   const hidden = `GET /hidden HTTP/1.1\r\nhost: x\r\n\r\n${"x".repeat(2_000_000)}`;
@@ -383,10 +383,10 @@ test("a body is received only as fast as it is read, and a malformed chunk fails
   const socket = net.connect(port, "127.0.0.1");
   socket.write(`PUT / HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n${body.length.toString(16)}\r\n`);
   socket.write(body);
-  await new NodeClock().sleep(100);
+  await new PausingClock().sleep(100);
   assert.ok(socket.writableLength > 0, "the server has stopped reading");
   mayRead.resolve();
-  while (count < body.length) await new NodeClock().sleep(5);
+  while (count < body.length) await new PausingClock().sleep(5);
   socket.write("\r\nnot a size\r\n");
   assert.match(String(Buffer.concat(await socket.toArray())), /^HTTP\/1\.1 400 /);
   assert.equal(((await failed.promise) as HeadpondError).code, "cancelled");
@@ -415,7 +415,7 @@ test("many small writes arrive complete and in order at a client that reads late
     response.end();
   });
   const response = await fetch(url);
-  await new NodeClock().sleep(50);
+  await new PausingClock().sleep(50);
   assert.ok(Buffer.from(await response.arrayBuffer()).equals(content));
 });
 
@@ -475,7 +475,7 @@ test("a response that closes the connection arrives whole at a client that pipel
 test("a client that half-closes after its last request gets a response that takes time", async (context) => {
   const { port } = await start(context, async (request, response) => {
     const body = await request.text();
-    await new NodeClock().sleep(50);
+    await new PausingClock().sleep(50);
     response.text(200, `late ${body}`);
   });
   for (const version of ["HTTP/1.0", "HTTP/1.1\r\nhost: x\r\nconnection: close"]) {

@@ -4,13 +4,13 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { type TestContext, test } from "node:test";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { silentLogger } from "../logger.ts";
-import { NodeClock } from "../node-clock.ts";
 import type { HttpLimits } from "./limits.ts";
 import { HttpServer } from "./server.ts";
 import { listenShared } from "./shared-port.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 
 type SharedOptions = { readonly firstByteTimeoutMs?: number; readonly limits?: Partial<HttpLimits> };
 

@@ -9,13 +9,13 @@ import { type TestContext, test } from "node:test";
 import { type ErrorCode, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { polling } from "../../testing/until.ts";
 import { NodeDisk } from "../disk/node-disk.ts";
 import { HttpClient } from "../http/client.ts";
 import { type HttpHandler, type HttpLimits, HttpServer } from "../http/server.ts";
 import { IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
-import { NodeClock } from "../node-clock.ts";
 import { Ring } from "../ring/ring.ts";
 import { alignedBuffer } from "../system/aligned-buffer.ts";
 import { refOf, sharedBuffer } from "../system/shared-buffers.ts";
@@ -24,7 +24,7 @@ import { FileSender } from "./file-sender.ts";
 
 const until = polling({ timeoutMs: 30_000, intervalMs: 5 });
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const probe = await FileSender.open(IoThreads.none);
 const skip = probe === undefined && "this machine has no koffi, or is no Linux";
 

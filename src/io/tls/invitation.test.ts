@@ -6,14 +6,14 @@ import { once } from "node:events";
 import net from "node:net";
 import { type TestContext, test } from "node:test";
 import tls from "node:tls";
-import { NodeClock } from "../node-clock.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { boundAddress, listenOn } from "../tcp-network.ts";
 import { issueTo, makeAuthority } from "./authority.ts";
 import { applyFor, Invitation, isToken, readToken } from "./invitation.ts";
 import { newKeyPair } from "./key-pair.ts";
 import { MutualTls } from "./mutual-tls.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const nowMs = clock.wallMs();
 const authority = await makeAuthority("ours", nowMs, 10);
 const stranger = await makeAuthority("stranger", nowMs, 10);

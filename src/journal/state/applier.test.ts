@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { NodeClock } from "../../io/node-clock.ts";
 import { ListMachine } from "../../testing/contracts/list-machine.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { polling } from "../../testing/until.ts";
 import type { Entry } from "../journal.ts";
 import { Applier } from "./applier.ts";
 
 const until = polling({ timeoutMs: 60_000, intervalMs: 1 });
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 
 /** Its own disk takes what is applied only when the test says so. */
 class SlowMachine extends ListMachine {

@@ -5,8 +5,8 @@ import { test } from "node:test";
 import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { AccessTokens } from "../../under-store/object/access-tokens.ts";
 import { SharedGoogleBucket } from "./google-bucket.ts";
 import type { SharedStore } from "./shared-store.ts";
@@ -58,7 +58,7 @@ async function withAnswers<T>(
       requestsMax: 16,
     },
     disk: new MemoryDisk(),
-    clock: new NodeClock(),
+    clock: new PausingClock(),
     metrics: new Metrics(),
     random: new Random(1),
     limits: { backoffMinMs: 1, backoffMaxMs: 5, callTimeoutMs: 120_000, pauseMaxMs },
@@ -113,7 +113,7 @@ test("shared google bucket: a token that the store refuses is replaced once", as
     const token = `token-${++count}`;
     return async () => token;
   };
-  const tokens = { tokens: new AccessTokens({ clock: new NodeClock(), open }) };
+  const tokens = { tokens: new AccessTokens({ clock: new PausingClock(), open }) };
   const expired: Answer = { status: 401, body: json("authError", "Invalid Credentials") };
   assert.equal(
     await withAnswers([expired, created], (store) => store.create("log/1/1", bytes), 100, tokens),
@@ -155,7 +155,7 @@ test("shared google bucket: one that takes a second object under one name is ref
   const store = new SharedGoogleBucket({
     settings: { ...settings, endpoint: `http://127.0.0.1:${(server.address() as AddressInfo).port}` },
     disk: new MemoryDisk(),
-    clock: new NodeClock(),
+    clock: new PausingClock(),
     metrics: new Metrics(),
     random: new Random(1),
   });

@@ -4,8 +4,8 @@ import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
 import type { SharedBucketLimits } from "./bucket-requests.ts";
 import { SharedS3Bucket } from "./s3-bucket.ts";
@@ -39,7 +39,7 @@ function claim(
         requestsMax: 16,
       },
       disk: new MemoryDisk(),
-      clock: new NodeClock(),
+      clock: new PausingClock(),
       logger: silentLogger,
       metrics: new Metrics(),
       random: new Random(seed),
@@ -48,7 +48,7 @@ function claim(
     try {
       // So that the probe of the store is out of the way.
       assert.equal(await store.create("log/1/1", bytes), "created");
-      while (!server.requests.some(({ method }) => method === "DELETE")) await new NodeClock().sleep(1);
+      while (!server.requests.some(({ method }) => method === "DELETE")) await new PausingClock().sleep(1);
       server.requests.length = 0;
       await body({ server, store });
     } finally {
@@ -210,7 +210,7 @@ test("shared bucket: a store that ignores the condition is refused before anythi
       requestsMax: 4,
     },
     disk: new MemoryDisk(),
-    clock: new NodeClock(),
+    clock: new PausingClock(),
     logger: silentLogger,
     metrics: new Metrics(),
     random: new Random(seed),

@@ -7,7 +7,6 @@ import { getOrCreate } from "../../base/maps.ts";
 import type { Path } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
@@ -15,6 +14,7 @@ import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/maste
 import { RaftMasters } from "../../testing/fixtures/raft-masters.ts";
 import { safetensors } from "../../testing/fixtures/weight-files.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { MemoryUnderStore } from "../../testing/under-stores/memory.ts";
 import { openUnderStore } from "../../under-store/open.ts";
 import type { OpenUnderStore } from "../state/under-stores.ts";
@@ -23,7 +23,7 @@ import type { SiteLinks } from "./make-follow.ts";
 type Cluster = Pick<TestMaster, "connect">;
 
 const { methods } = masterService;
-const clock = new NodeClock();
+const clock = new PausingClock();
 const chat = "/models/acme/chat";
 const limits = {
   jobs: { tickMs: 50 },
@@ -152,7 +152,7 @@ test("a rollout survives a Raft failover at home and at the site, and switches t
 
 test("of 15 sites, a silent one holds the alias only for the policy's time, and catches up later", async (t) => {
   let skippedMs = 0;
-  const homeClock = new NodeClock();
+  const homeClock = new PausingClock();
   homeClock.monotonicMs = () => clock.monotonicMs() + skippedMs;
   const names = Array.from({ length: 15 }, (_, i) => `site-${i}`);
   const home = await TestMaster.start({ clock: homeClock, clusterId: "home", limits, siteLinks: homeOf(names) });

@@ -7,7 +7,7 @@
  * removed, so commits that were fetched with a token never become public.
  */
 
-import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
@@ -50,6 +50,9 @@ export class HubAccess {
     if (repository === undefined) return {};
     const visible = await untilAborted(this.check(mount, repository), signal);
     if (visible !== undefined && (visible["gated"] === undefined || access.to === "names")) return visible;
+    // The record answered because the Hub is silent. Without a token, a longer wait could end only in a refusal.
+    const isAnonymous = access.token === undefined && access.orMount !== true;
+    if (visible !== undefined && isAnonymous && this.#checks.has(repository.path)) throw silentHubError(path);
     const { records } = this.#deps;
     const isKept = records.get(repository)?.missingSinceMs !== undefined && (await this.isPinned(path));
     try {
@@ -184,6 +187,11 @@ export function missingWarning({ path, notes, missingSinceMs = 0 }: HubRecord): 
     `${notes["id"] ?? path} was deleted from the Hub or made private (first noticed ${since}). Its pinned files are still ` +
     `served from the cache, but cannot be fetched again: copy ${path} to your own store, or unpin it`
   );
+}
+
+function silentHubError(path: Path): HeadpondError {
+  const message = `${path} is gated, and the Hub, which grants access to it, does not respond: retry later with a Hub token`;
+  return new HeadpondError("under-store", message, { retryable: true });
 }
 
 /** Undefined for the root of a mount of the whole Hub. */

@@ -4,13 +4,7 @@ import type { JobStatus } from "../../base/cluster.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import {
-  eventually,
-  FakeWorker,
-  type FakeWorkerOptions,
-  TestMaster,
-  type Verdict,
-} from "../../testing/fixtures/master.ts";
+import { FakeWorker, type FakeWorkerOptions, TestMaster, type Verdict } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -26,7 +20,10 @@ describe("load jobs", () => {
   });
 
   const begin = async (jobRuns = {}, jobs = {}): Promise<void> => {
-    test = await TestMaster.start({ limits: { jobs: { tickMs: 20, markIntervalMs: 20, ...jobs }, jobRuns } });
+    test = await TestMaster.start({
+      virtual: true,
+      limits: { jobs: { tickMs: 20, markIntervalMs: 20, ...jobs }, jobRuns },
+    });
     for (const name of ["a", "b", "c.safetensors"]) test.memory.put(`model/${name}`, bytes(100));
     await test.mount();
   };
@@ -39,7 +36,7 @@ describe("load jobs", () => {
     (await test.client.call(methods.load, { path: "/m/model", to })).job.id;
   const job = (id: JobId): Promise<JobStatus> => test.client.call(methods.job, { id });
   const ended = (id: JobId): Promise<JobStatus> =>
-    eventually(`job ${id} ends`, async () => {
+    test.until(`job ${id} ends`, async () => {
       const status = await job(id);
       return status.state === "running" || status.state === "planning" ? undefined : status;
     });
@@ -52,11 +49,11 @@ describe("load jobs", () => {
     const domainsOf = (worker: FakeWorker): unknown =>
       worker.orders.flatMap((order) => (order.kind === "load" ? [order.domains] : [])).at(-1);
     await load("worker=w1");
-    await eventually("it loads", () => east.orders.some(({ kind }) => kind === "load") || undefined);
+    await test.until("it loads", () => east.orders.some(({ kind }) => kind === "load") || undefined);
     assert.equal(domainsOf(east), undefined);
     await load("worker=w2");
     const both = JSON.stringify(["aws/east", "aws/west"]);
-    await eventually("both know", () =>
+    await test.until("both know", () =>
       [east, west].every((worker) => JSON.stringify(domainsOf(worker)) === both) ? true : undefined,
     );
   });
@@ -130,7 +127,7 @@ describe("load jobs", () => {
     await begin();
     const worker = await attach({ id: "w1", onLoad: ({ path }) => (path.endsWith("b") ? never : { ok: true }) });
     const id = await load();
-    await eventually("one file is there", async () => ((await job(id)).bytesDone >= 100 ? true : undefined));
+    await test.until("one file is there", async () => ((await job(id)).bytesDone >= 100 ? true : undefined));
     // Its stream breaks in the middle of an order that never returns; it comes back within its life.
     workers = [];
     const again = await FakeWorker.attach(test, { id: "w1" });
@@ -191,7 +188,7 @@ describe("load jobs", () => {
     };
     const worker = await attach({ id: "w1", onLoad });
     const id = await load();
-    await eventually("two files are there and marked", async () =>
+    await test.until("two files are there and marked", async () =>
       (await job(id)).originBytes === 200 ? true : undefined,
     );
     await test.clock.sleep(100);
@@ -256,7 +253,7 @@ describe("load jobs", () => {
     const id = await load();
     const status = await test.client.call(methods.cancelJob, { id });
     assert.equal(status.state, "cancelled");
-    await eventually("the order", () => worker.orders.some(({ kind }) => kind === "cancel-load") || undefined);
+    await test.until("the order", () => worker.orders.some(({ kind }) => kind === "cancel-load") || undefined);
     workers = [];
     void worker.close();
   });
@@ -267,12 +264,12 @@ describe("load jobs", () => {
       await begin();
       const worker = await attach({ id: "w1", onLoad: () => never });
       const id = await load();
-      await eventually("it loads", () => worker.orders.some(({ kind }) => kind === "load") || undefined);
+      await test.until("it loads", () => worker.orders.some(({ kind }) => kind === "load") || undefined);
       await worker.detach();
       await test.client.call(methods.cancelJob, { id });
       if (!isLed) await test.restart();
       await worker.reattach();
-      await eventually("it is told", () => worker.orders.some(({ kind }) => kind === "cancel-load") || undefined);
+      await test.until("it is told", () => worker.orders.some(({ kind }) => kind === "cancel-load") || undefined);
     });
   }
 
@@ -282,7 +279,7 @@ describe("load jobs", () => {
     const removeFault = test.store.inject({ operation: "list", fault: { kind: "hang" } });
     const asked = test.client.call(methods.load, { path: "/m/model", to: "all" });
     const refused = assert.rejects(asked, { code: "cancelled" });
-    const { id } = await eventually("it is planned", async () => (await test.client.call(methods.jobs, {})).jobs[0]);
+    const { id } = await test.until("it is planned", async () => (await test.client.call(methods.jobs, {})).jobs[0]);
     assert.equal((await test.client.call(methods.retryJob, { id })).state, "planning", "a retry changes nothing");
     assert.equal((await test.client.call(methods.cancelJob, { id })).state, "cancelled");
     await refused;
@@ -321,7 +318,7 @@ describe("load jobs", () => {
     await test.client.call(methods.pin, { path: "/m/model", pinned: true });
     gate.resolve({ ok: true });
     await ended(id);
-    await eventually("the job is over there", () => worker.orders.at(-1)?.kind === "cancel-load" || undefined);
+    await test.until("the job is over there", () => worker.orders.at(-1)?.kind === "cancel-load" || undefined);
     const order = worker.orders.at(-2);
     assert.deepEqual(order?.kind === "pin" && [order.pinned, order.versions.length], [true, 3]);
   });
@@ -403,7 +400,7 @@ describe("load jobs", () => {
       skippedInUse: 0,
       skippedLeased: 0,
     });
-    await eventually("one file is left", () => worker.held.size === 1 || undefined);
+    await test.until("one file is left", () => worker.held.size === 1 || undefined);
     assert.ok(worker.orders.some((order) => order.kind === "pin" && order.pinned));
     const { status } = await test.client.call(methods.stat, { path: "/m/model/b" });
     assert.equal(status.cachedBytes, 0);
@@ -416,7 +413,7 @@ describe("load jobs", () => {
     const { file } = await test.client.call(methods.open, { path: "/m/model/a" });
     await other.have(file);
     const id = await load("worker=w1");
-    await eventually("two files are there", async () => (await job(id)).workers[0]?.filesDone === 2 || undefined);
+    await test.until("two files are there", async () => (await job(id)).workers[0]?.filesDone === 2 || undefined);
     const free = () => test.client.call(methods.free, { path: "/m/model" });
     assert.deepEqual(await free(), {
       files: 1,
@@ -426,7 +423,7 @@ describe("load jobs", () => {
       skippedInUse: 0,
       skippedLeased: 0,
     });
-    await eventually("the other copy is gone", () => other.held.size === 0 || undefined);
+    await test.until("the other copy is gone", () => other.held.size === 0 || undefined);
     await test.client.call(methods.cancelJob, { id });
     assert.deepEqual(await free(), {
       files: 2,

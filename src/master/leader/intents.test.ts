@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import { HeadpondError } from "../../base/errors.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, TestMaster } from "../../testing/fixtures/master.ts";
+import { TestMaster } from "../../testing/fixtures/master.ts";
 import type { UnderStoreOperation } from "../../testing/under-stores/faulty.ts";
 
 const { methods } = masterService;
@@ -72,7 +72,7 @@ describe("changes under a mount", () => {
   afterEach(() => test.close());
 
   const begin = async (): Promise<void> => {
-    test = await TestMaster.start({ limits });
+    test = await TestMaster.start({ virtual: true, limits });
     test.memory.put("d/file", bytes(7));
     test.memory.put("d/e/deep", bytes(1));
     await test.mount({ sync: "never" });
@@ -92,10 +92,10 @@ describe("changes under a mount", () => {
       const restore = test.store.inject({ operation: change.operation, fault: { kind: "hang" } });
       await assert.rejects(change.make(test), { code: "unknown-outcome", outcome: "unknown" });
       assert.equal(test.namespace.counters.openIntents, 1);
-      await test.close();
+      await test.stop();
       restore();
       await test.open();
-      await eventually("the intent is driven", () => test.namespace.counters.openIntents === 0 || undefined);
+      await test.until("the intent is driven", () => test.namespace.counters.openIntents === 0 || undefined);
       assert.equal(await change.isDone(test), true);
     });
 
@@ -104,11 +104,11 @@ describe("changes under a mount", () => {
       const lost = test.store.inject({ operation: change.operation, times: 1, fault: { kind: "lost-answer" } });
       const hang = test.store.inject({ operation: change.operation, fault: { kind: "hang" } });
       await assert.rejects(change.make(test), { code: "unknown-outcome", outcome: "unknown" });
-      await test.close();
+      await test.stop();
       lost();
       hang();
       await test.open();
-      await eventually("the intent is driven", () => test.namespace.counters.openIntents === 0 || undefined);
+      await test.until("the intent is driven", () => test.namespace.counters.openIntents === 0 || undefined);
       assert.equal(await change.isDone(test), true);
     });
 
@@ -141,7 +141,7 @@ describe("changes under a mount", () => {
     const request = { path: "/m/made", origin: { sessionId, sequence: 1, acknowledged: 0 } };
     const restore = test.store.inject({ operation: "makeDirectory", fault: { kind: "hang" } });
     await assert.rejects(test.client.call(methods.mkdir, request), { code: "unknown-outcome" });
-    await test.close();
+    await test.stop();
     restore();
     await test.open();
     const ref = await test.client.call(methods.mkdir, request);

@@ -1,14 +1,14 @@
 import assert from "node:assert/strict";
 import { afterEach, beforeEach, describe, it } from "node:test";
-import { NodeClock } from "../../io/node-clock.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, TestMaster } from "../../testing/fixtures/master.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 
 const { methods } = masterService;
 const hourMs = 3_600_000;
 
 /** Of a machine whose wall clock can be set. */
-class SettableClock extends NodeClock {
+class SettableClock extends PausingClock {
   offMs = 0;
 
   override wallMs(): number {

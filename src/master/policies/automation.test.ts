@@ -5,7 +5,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { Alias } from "../../base/models/aliases.ts";
 import type { Policy, VersionStatus } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
+import { FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const prod = "/m/chat@prod";
@@ -24,6 +24,7 @@ describe("policies", () => {
     const jobs = { tickMs: 10 };
     const publishing = { quietMs, retryMs: 50 };
     test = await TestMaster.start({
+      virtual: true,
       limits: { jobs, jobRuns: { workerReturnMs: 100 }, replication, publishing, settleMaxMs: 50 },
     });
     await test.mount({ sync });
@@ -43,7 +44,7 @@ describe("policies", () => {
   const alias = async (path = prod): Promise<Alias | undefined> =>
     (await test.client.call(methods.aliases, {})).aliases.find((candidate) => candidate.path === path);
   const leadsTo = (version: string): Promise<Alias> =>
-    eventually(`prod leads to ${version}`, async () => {
+    test.until(`prod leads to ${version}`, async () => {
       const now = await alias();
       return now?.target.path.endsWith(version) === true ? now : undefined;
     });
@@ -74,7 +75,7 @@ describe("policies", () => {
       "ready /m/chat/v2",
     ]);
     publish("v3");
-    await eventually("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
+    await test.until("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
   });
 
   it("keep as many versions as they say, and go back at once", async () => {
@@ -84,7 +85,7 @@ describe("policies", () => {
       publish(version);
       await leadsTo(version);
     }
-    await eventually("two are left", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
+    await test.until("two are left", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
     await test.client.call(methods.setAlias, { path: prod, target: "/m/chat/v2" });
     await test.clock.sleep(100);
     assert.match((await alias())?.target.path ?? "", /v2$/, "who goes back is not taken forth again");
@@ -102,7 +103,7 @@ describe("policies", () => {
     await set("chat", { match: ["/m/chat"], to: "all", alias: "prod" });
     await leadsTo("v1");
     publish("v2");
-    await eventually("it is being loaded", async () => (await jobOf("v2")) !== undefined || undefined);
+    await test.until("it is being loaded", async () => (await jobOf("v2")) !== undefined || undefined);
     publish("v3");
     await leadsTo("v3");
     assert.equal((await jobOf("v2"))?.state, "cancelled");
@@ -116,7 +117,7 @@ describe("policies", () => {
     const shard = (number: number): string => `chat/v1/model-0000${number}-of-00002.safetensors`;
     test.memory.put(shard(1), new Uint8Array(10).fill(1));
     const waiting = async (reason: RegExp): Promise<unknown> =>
-      eventually(`it waits: ${reason}`, async () => {
+      test.until(`it waits: ${reason}`, async () => {
         const [version] = await versions();
         return (version?.state === "waiting" && reason.test(version.reason ?? "")) || undefined;
       });
@@ -135,7 +136,7 @@ describe("policies", () => {
     await begin();
     await set("chat", { match: ["/m/chat"], to: "all", alias: "prod", marker: "_SUCCESS" });
     publish("v1");
-    await eventually(
+    await test.until(
       "it waits",
       async () => (await versions())[0]?.reason?.includes("_SUCCESS is not there") || undefined,
     );
@@ -151,16 +152,16 @@ describe("policies", () => {
     };
     write(1);
     await set("one", { match: ["/m/one"], to: "all", keep: 2, alias: "prod" });
-    const first = await eventually("prod leads to the first", () => alias("/m/one@prod"));
+    const first = await test.until("prod leads to the first", () => alias("/m/one@prod"));
     test.memory.put("one/model-00001-of-00002.safetensors", new Uint8Array(50).fill(2));
-    await eventually(
+    await test.until(
       "half of it is new",
       async () =>
         (await versions()).some(({ reason }) => reason?.includes("still from the previous version")) || undefined,
     );
     assert.deepEqual((await alias("/m/one@prod"))?.target, first.target);
     write(3);
-    const second = await eventually("prod leads to the second", async () => {
+    const second = await test.until("prod leads to the second", async () => {
       const now = await alias("/m/one@prod");
       return now?.target.commit === first.target.commit ? undefined : now;
     });
@@ -179,20 +180,20 @@ describe("policies", () => {
     const publish = async (etag: string): Promise<string> => {
       const before = (await versions()).at(-1)?.commit;
       test.memory.put("one/model.safetensors", new Uint8Array(50).fill(1), { etag });
-      return eventually(`${etag} is ready`, async () => {
+      return test.until(`${etag} is ready`, async () => {
         const now = (await versions()).at(-1);
         return now?.state === "ready" && now.commit !== before ? now.commit : undefined;
       });
     };
     const reaches = (commit: string) =>
-      eventually(
+      test.until(
         `prod leads to ${commit}`,
         async () => (await alias("/m/one@prod"))?.target.commit === commit || undefined,
       );
     test.memory.put("one/config.json", Buffer.from("{}"));
     test.memory.put("one/model.safetensors", new Uint8Array(50).fill(1), { etag: "1-1e-a.a" });
     await set("one", { match: ["/m/one"], to: "all", keep: 2, alias: "prod" });
-    const good = (await eventually("prod exists", () => alias("/m/one@prod"))).target.commit ?? "";
+    const good = (await test.until("prod exists", () => alias("/m/one@prod"))).target.commit ?? "";
     const bad = await publish("2-1e-b.b");
     await reaches(bad);
     await test.client.call(methods.setAlias, { path: "/m/one@prod", target: "/m/one", commit: good });
@@ -224,7 +225,7 @@ describe("policies", () => {
     await leadsTo("v1");
     await beat(152);
     publish("v2", 200);
-    const failed = await eventually("it is said", () =>
+    const failed = await test.until("it is said", () =>
       test.master.notices.newest.find(({ kind }) => kind === "failed"),
     );
     assert.match(JSON.stringify(failed), /no worker has room for a copy of .*v2/);
@@ -234,7 +235,7 @@ describe("policies", () => {
       /no worker has room/,
     );
     await set("chat", { ...policy, makeRoom: true });
-    await eventually("the first has gone", () => !heldOn(worker).includes("v1") || undefined);
+    await test.until("the first has gone", () => !heldOn(worker).includes("v1") || undefined);
     await beat(0);
     await leadsTo("v2");
   });
@@ -245,7 +246,7 @@ describe("policies", () => {
     const worker = await attach({ id: "w1", onLoad: () => gate.promise.then(() => ({ ok: true })) });
     publish("v1");
     await set("chat", { match: ["/m/chat"], to: "all", alias: "prod" });
-    await eventually("it is being loaded", async () => (await jobOf("v1")) !== undefined || undefined);
+    await test.until("it is being loaded", async () => (await jobOf("v1")) !== undefined || undefined);
     await test.restart();
     await worker.reattach();
     gate.resolve();
@@ -273,7 +274,7 @@ describe("policies", () => {
     await test.clock.sleep(100);
     assert.equal(await alias(), undefined);
     repair();
-    await eventually("it is being loaded", async () => (await jobOf("v1")) !== undefined || undefined);
+    await test.until("it is being loaded", async () => (await jobOf("v1")) !== undefined || undefined);
     workers = workers.filter((worker) => worker !== lost);
     await lost.close();
     await leadsTo("v1");
@@ -286,7 +287,7 @@ describe("policies", () => {
     await attach({ id: "w1", onLoad });
     publish("v1");
     await set("chat", { match: ["/m/chat"], to: "all" });
-    await eventually("it was tried again and again", async () => {
+    await test.until("it was tried again and again", async () => {
       const [version] = await versions();
       return Number(/attempt (\d+)/.exec(version?.reason ?? "")?.[1]) > 4;
     });
@@ -302,9 +303,9 @@ describe("policies", () => {
     });
     publish("v1");
     await set("chat", { match: ["/m/chat"], to: "all" });
-    await eventually("a part is there", () => worker.held.size === 1 || undefined);
+    await test.until("a part is there", () => worker.held.size === 1 || undefined);
     await test.client.call(methods.removePolicy, { name: "chat" });
-    await eventually("the load is cancelled", async () => (await jobOf("v1"))?.state === "cancelled" || undefined);
+    await test.until("the load is cancelled", async () => (await jobOf("v1"))?.state === "cancelled" || undefined);
     assert.equal(worker.held.size, 1);
   });
 
@@ -312,7 +313,7 @@ describe("policies", () => {
     await begin();
     for (const version of ["v1", "v2"]) publish(version);
     await test.client.call(methods.load, { path: "/m/chat/v1", to: "worker=w1" });
-    await eventually("v1 is there", () => workers[0]?.held.size === 2 || undefined);
+    await test.until("v1 is there", () => workers[0]?.held.size === 2 || undefined);
     await test.client.call(methods.setAlias, { path: prod, target: "/m/chat/v1" });
     const waiting = await test.client.call(methods.setAlias, { path: prod, target: "/m/chat/v2", whenReady: true });
     assert.deepEqual([waiting.target.path, waiting.next?.path], ["/m/chat/v1", "/m/chat/v2"]);
@@ -325,7 +326,7 @@ describe("policies", () => {
     await begin();
     for (const version of ["v1", "v2"]) publish(version);
     await test.client.call(methods.load, { path: "/m/chat/v1", to: "all" });
-    await eventually("v1 is there", () => workers.every(({ held }) => held.size === 2) || undefined);
+    await test.until("v1 is there", () => workers.every(({ held }) => held.size === 2) || undefined);
     const policy = { name: "chat", match: ["/m/chat"], to: "1", freeAfterMs: 0 };
     const plan = await test.client.call(methods.planPolicies, { policy });
     assert.deepEqual(
@@ -358,7 +359,7 @@ describe("policies", () => {
     );
     await set("a", { match: ["/m/*at"], to: "1" });
     await set("everything", { match: ["/**"], to: "all" });
-    const policies = await eventually("the model is known", async () => {
+    const policies = await test.until("the model is known", async () => {
       const { policies: now } = await test.client.call(methods.policies, {});
       return now.some(({ models }) => models > 0) ? now : undefined;
     });
@@ -379,7 +380,7 @@ describe("policies", () => {
   it("poll a remounted store at once, regardless of the previous mount's interval", async () => {
     await begin({ sync: "1h" });
     await set("chat", { match: ["/m/chat"], to: "all", alias: "prod" });
-    await eventually("its store was looked at", () => test.store.requests("head") > 0 || undefined);
+    await test.until("its store was looked at", () => test.store.requests("head") > 0 || undefined);
     publish("v1");
     await test.client.call(methods.unmount, { path: "/m" });
     await test.mount({ sync: "1h" });
@@ -393,7 +394,7 @@ describe("policies", () => {
       publish(version);
       await leadsTo(version);
     }
-    await eventually("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
+    await test.until("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
     await test.client.call(methods.setAlias, { path: prod, target: "/m/chat/v1", whenReady: true });
     await leadsTo("v1");
     assert.ok(workers.every((worker) => heldOn(worker).includes("v1")));

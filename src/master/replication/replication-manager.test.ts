@@ -4,7 +4,7 @@ import type { DrainStatus } from "../../base/cluster.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
+import { FakeWorker, type FakeWorkerOptions, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 
@@ -20,7 +20,10 @@ describe("replication manager", () => {
   const begin = async ({ healAfterMs = 150, endedKeptMax = 200, sync = "5m" } = {}): Promise<void> => {
     const replication = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
     const jobs = { tickMs: 10, endedKeptMax, endedKeptMs: 0 };
-    test = await TestMaster.start({ limits: { jobs, jobRuns: { workerReturnMs: 100 }, replication, settleMaxMs: 50 } });
+    test = await TestMaster.start({
+      virtual: true,
+      limits: { jobs, jobRuns: { workerReturnMs: 100 }, replication, settleMaxMs: 50 },
+    });
     for (const name of ["a.safetensors", "b"]) test.memory.put(`model/${name}`, new Uint8Array(100));
     await test.mount({ sync });
   };
@@ -31,7 +34,7 @@ describe("replication manager", () => {
   };
   const load = async (to: string): Promise<void> => {
     const { job } = await test.client.call(methods.load, { path: "/m/model", to });
-    await eventually("the load ends", async () => {
+    await test.until("the load ends", async () => {
       const { state } = await test.client.call(methods.job, { id: job.id });
       return state === "succeeded" ? true : undefined;
     });
@@ -39,7 +42,7 @@ describe("replication manager", () => {
   const drain = (worker: string, cancel = false): Promise<DrainStatus> =>
     test.client.call(methods.drain, { worker: worker as WorkerId, cancel });
   const drained = (): Promise<DrainStatus> =>
-    eventually("the worker is drained", async () => {
+    test.until("the worker is drained", async () => {
       const { drains } = await test.client.call(methods.drains, {});
       return drains.find(({ state }) => state === "drained");
     });
@@ -98,12 +101,12 @@ describe("replication manager", () => {
     await going.detach();
     await test.restart();
     await going.restart();
-    await eventually("it is known again", async () => ((await states()).includes("w1 draining") ? true : undefined));
+    await test.until("it is known again", async () => ((await states()).includes("w1 draining") ? true : undefined));
     const staying = await attach({ id: "w2" });
     await drained();
     assert.equal(staying.held.size, 2);
     await going.restart();
-    await eventually("another life is drained, too", async () =>
+    await test.until("another life is drained, too", async () =>
       (await states()).includes("w1 draining") ? true : undefined,
     );
     assert.equal((await drain("w1", true)).state, "live");
@@ -118,7 +121,7 @@ describe("replication manager", () => {
     await load("worker=w1");
     await drain("w1");
     await going.detach();
-    const away = await eventually("it is away", async () => {
+    const away = await test.until("it is away", async () => {
       const { drains } = await test.client.call(methods.drains, {});
       return drains.find(({ state }) => state === "away");
     });
@@ -136,7 +139,7 @@ describe("replication manager", () => {
     assert.equal(third.held.size, 0);
     workers = workers.filter((worker) => worker !== first);
     await first.close();
-    await eventually("the copies are there again", () => (third.held.size === 2 ? true : undefined));
+    await test.until("the copies are there again", () => (third.held.size === 2 ? true : undefined));
     assert.equal(second.held.size, 2);
     const { jobs } = await test.client.call(methods.jobs, {});
     assert.deepEqual([jobs[0]?.to, jobs[0]?.priority, jobs[0]?.path], ["worker=w3", 3, "/m/model"]);
@@ -146,13 +149,13 @@ describe("replication manager", () => {
     await begin({ endedKeptMax: 0 });
     const [first, second] = [await attach({ id: "w1" }), await attach({ id: "w2" })];
     await test.client.call(methods.load, { path: "/m/model", to: "all" });
-    await eventually("two copies", () => first.held.size + second.held.size === 4 || undefined);
+    await test.until("two copies", () => first.held.size + second.held.size === 4 || undefined);
     await test.client.call(methods.replicas, { path: "/m/model", min: 2, max: 2 });
     for (const lost of [first, second]) {
       workers = workers.filter((worker) => worker !== lost);
       await lost.close();
       const next = await attach({ id: `after-${lost.id}` });
-      await eventually("there are two again", () => next.held.size === 2 || undefined);
+      await test.until("there are two again", () => next.held.size === 2 || undefined);
     }
   });
 
@@ -179,7 +182,7 @@ describe("replication manager", () => {
     await test.client.call(methods.pin, { path: "/m/model/b", pinned: true });
     await test.client.call(methods.replicas, { path: "/m/model", min: 1, max: 2 });
     const counts = (): number[] => all.map(({ held }) => held.size).toSorted((a, b) => a - b);
-    await eventually("one copy is gone", () => (counts().join() === "1,2,2" ? true : undefined));
+    await test.until("one copy is gone", () => (counts().join() === "1,2,2" ? true : undefined));
     for (const worker of all) assert.ok([...worker.held.values()].some(({ file }) => file.path === "/m/model/b"));
   });
 
@@ -191,7 +194,7 @@ describe("replication manager", () => {
     await test.client.call(methods.pin, { path: "/m/model/b", pinned: true });
     const reported = worker.orders.length;
     await worker.attach();
-    const order = await eventually("it is told", () =>
+    const order = await test.until("it is told", () =>
       worker.orders.slice(reported).find((candidate) => candidate.kind === "pin" && candidate.pinned),
     );
     const pinned = order.kind === "pin" ? order.versions.map((id) => worker.held.get(id)?.file.path) : [];
@@ -202,9 +205,9 @@ describe("replication manager", () => {
     await begin({ sync: "20ms" });
     const both = [await attach({ id: "w1" }), await attach({ id: "w2" })];
     await test.client.call(methods.replicas, { path: "/m/model", min: 2, max: 2 });
-    await eventually("all is there", async () => both.every(({ held }) => held.size === 2) || undefined);
+    await test.until("all is there", async () => both.every(({ held }) => held.size === 2) || undefined);
     test.memory.put("model/c.safetensors", new Uint8Array(100));
-    await eventually("what is new, too", async () => both.every(({ held }) => held.size === 3) || undefined);
+    await test.until("what is new, too", async () => both.every(({ held }) => held.size === 3) || undefined);
   });
 
   it("copies what was published last, and not what it has replaced meanwhile", async () => {
@@ -217,14 +220,14 @@ describe("replication manager", () => {
         : Promise.resolve({ ok: true });
     const both = [await attach({ id: "w1", onLoad }), await attach({ id: "w2", onLoad })];
     await test.client.call(methods.replicas, { path: "/m/model", min: 2, max: 2 });
-    await eventually("all is there", () => both.every(({ held }) => held.size === 2) || undefined);
+    await test.until("all is there", () => both.every(({ held }) => held.size === 2) || undefined);
     test.memory.put("model/latest", first);
     const loads = (worker: FakeWorker): number =>
       worker.orders.filter((order) => order.kind === "load" && order.files[0]?.path === "/m/model/latest").length;
-    await eventually("it is being copied", () => both.every((worker) => loads(worker) === 1) || undefined);
+    await test.until("it is being copied", () => both.every((worker) => loads(worker) === 1) || undefined);
     test.memory.put("model/latest", new Uint8Array(200));
-    await eventually("the second is there", () => both.every(({ held }) => held.size === 3) || undefined);
-    await eventually("the first load was given up, the second ended", async () => {
+    await test.until("the second is there", () => both.every(({ held }) => held.size === 3) || undefined);
+    await test.until("the first load was given up, the second ended", async () => {
       const { jobs } = await test.client.call(methods.jobs, {});
       const states = jobs.slice(0, 2).map(({ path, state }) => `${path} ${state}`);
       return states.join() === "/m/model/latest succeeded,/m/model/latest cancelled" || undefined;

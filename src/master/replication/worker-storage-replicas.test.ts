@@ -6,13 +6,7 @@ import { fileVersionId, type WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { workersUri } from "../../base/worker-storage.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import {
-  eventually,
-  FakeWorker,
-  type FakeWorkerOptions,
-  partToken,
-  TestMaster,
-} from "../../testing/fixtures/master.ts";
+import { FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 
@@ -28,7 +22,7 @@ describe("files that are nowhere but on workers", () => {
   const begin = async (copies = 2, healAfterMs = 150): Promise<void> => {
     const replication = { intervalMs: 10, healAfterMs, retryAfterMs: 200 };
     const limits = { jobs: { tickMs: 10 }, replication, settleMaxMs: 50, deadVersions: { graceMs: 50 } };
-    test = await TestMaster.start({ limits: { ...limits, housekeeping: { intervalMs: 20 } } });
+    test = await TestMaster.start({ virtual: true, limits: { ...limits, housekeeping: { intervalMs: 20 } } });
     const options = { copies: String(copies) };
     await test.client.call(methods.mount, { path: "/runs", uri: workersUri, options });
   };
@@ -65,7 +59,7 @@ describe("files that are nowhere but on workers", () => {
     }
   };
   const isKeptBy = (file: FileDescriptor, ...names: readonly string[]): Promise<unknown> =>
-    eventually(`${names} keep it`, () => {
+    test.until(`${names} keep it`, () => {
       const keeping = workers
         .filter(({ held, pinned }) => held.has(file.id) && pinned.has(file.id))
         .map(({ id }) => id);
@@ -80,7 +74,7 @@ describe("files that are nowhere but on workers", () => {
     const file = await write("/runs/a", [w1]);
     w1.labels = { "headpond.dev/leaving": "true" };
     await w1.reattach();
-    await eventually("w2 has it", () => workers[1]?.held.has(file.id));
+    await test.until("w2 has it", () => workers[1]?.held.has(file.id));
   });
 
   it("are kept by workers with space, on other machines first, and on none of an older release", async () => {
@@ -112,7 +106,7 @@ describe("files that are nowhere but on workers", () => {
     await first.detach();
     await isKeptBy(file, "w1", "w2", "w3");
     await first.restart();
-    await eventually("one worker releases it", () =>
+    await test.until("one worker releases it", () =>
       workers.filter(({ pinned }) => pinned.has(file.id)).length === 2 ? true : undefined,
     );
     assert.equal(workers.filter(({ held }) => held.has(file.id)).length, 3, "its bytes stay as long as there is room");
@@ -145,7 +139,7 @@ describe("files that are nowhere but on workers", () => {
     assert.ok(!isLetGo, "no worker is ever ordered to release it");
     await isKeptBy(file, "w1", "w2");
     await test.client.call(methods.remove, { path: "/runs/a" });
-    await eventually("nobody has it any more", () => (first.held.size + second.held.size === 0 ? true : undefined));
+    await test.until("nobody has it any more", () => (first.held.size + second.held.size === 0 ? true : undefined));
   });
 
   it("that a writer gives up are dropped, and what was there before stays", async () => {
@@ -160,7 +154,7 @@ describe("files that are nowhere but on workers", () => {
     await test.clock.sleep(300);
     assert.ok(first.held.has(id), "its writer may still complete it");
     await test.client.call(methods.abandon, { inodeId, contentVersion });
-    await eventually("it is dropped", () => (first.held.has(id) ? undefined : true));
+    await test.until("it is dropped", () => (first.held.has(id) ? undefined : true));
     await isKeptBy(file, "w1", "w2");
   });
 
@@ -174,7 +168,7 @@ describe("files that are nowhere but on workers", () => {
     assert.deepEqual([(await drain()).state, (await drain()).files], ["draining", 1]);
     await attach("w3");
     await isKeptBy(file, "w1", "w2", "w3");
-    await eventually("it is drained", async () => ((await drain()).state === "drained" ? true : undefined));
+    await test.until("it is drained", async () => ((await drain()).state === "drained" ? true : undefined));
   });
 
   it("are listed with their former workers when no worker has them, and return with one of them", async () => {
@@ -184,7 +178,7 @@ describe("files that are nowhere but on workers", () => {
     await only.detach();
     const problem = async (): Promise<string> =>
       ((await test.client.call(methods.clusterStatus, {})).masters[0]?.problems ?? []).join();
-    await eventually("it is said", async () =>
+    await test.until("it is said", async () =>
       /^\/runs\/a \(100 B\) is on no live worker.*start w1/.test(await problem()) ? true : undefined,
     );
     await assert.rejects(
@@ -194,7 +188,7 @@ describe("files that are nowhere but on workers", () => {
     await test.clock.sleep(200);
     assert.equal((await test.client.call(methods.stat, { path: "/runs/a" })).status.sizeBytes, 100);
     await only.restart();
-    await eventually("all is well", async () => ((await problem()) === "" ? true : undefined));
+    await test.until("all is well", async () => ((await problem()) === "" ? true : undefined));
     assert.deepEqual((await test.client.call(methods.open, { path: "/runs/a" })).holders, ["w1"]);
     assert.equal(file.path, "/runs/a");
   });

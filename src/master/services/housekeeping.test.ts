@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -18,6 +18,7 @@ describe("what a master does beside requests, and what it keeps", () => {
 
   const begin = async (limits: ConstructorParameters<typeof TestMaster>[0] = {}): Promise<void> => {
     test = await TestMaster.start({
+      virtual: true,
       ...limits,
       limits: {
         housekeeping: { intervalMs: 10, sweepIntervalMs: 20 },
@@ -46,7 +47,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     await syncAll();
     const current = await open("/m/d/file");
     await worker.have(current);
-    await eventually("the old content is freed", () => !worker?.held.has(old.id) || undefined);
+    await test.until("the old content is freed", () => !worker?.held.has(old.id) || undefined);
     await test.clock.sleep(100);
     assert.deepEqual([...worker.held.keys()], [current.id]);
   });
@@ -156,7 +157,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     }
     await test.client.call(methods.create, { path: "/outside" });
     await test.client.call(methods.ttl, { path: "/outside", ttlMs: 50, action: "delete" });
-    await eventually(
+    await test.until(
       "both are over",
       () => (worker?.held.size === 0 && test.memory.peek("d/delete") === undefined) || undefined,
     );
@@ -172,7 +173,7 @@ describe("what a master does beside requests, and what it keeps", () => {
       await test.client.call(methods.create, { path: `/tree/${n % 5}/${n}`, recursive: true });
     }
     await test.client.call(methods.remove, { path: "/tree", recursive: true });
-    await eventually("all files are gone", () => test.namespace.counters.files === 0 || undefined);
+    await test.until("all files are gone", () => test.namespace.counters.files === 0 || undefined);
     assert.equal(test.namespace.counters.directories, 1);
   });
 
@@ -183,7 +184,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     await test.restart();
     const origin = { sessionId, sequence: 1, acknowledged: 0 };
     await test.client.call(methods.mkdir, { path: "/made", origin });
-    await eventually("it has expired", () => test.namespace.counters.sessions === 0 || undefined);
+    await test.until("it has expired", () => test.namespace.counters.sessions === 0 || undefined);
     await assert.rejects(test.client.call(methods.keepSession, { sessionId, acknowledged: 0 }), { code: "not-found" });
     const late = { path: "/late", origin: { ...origin, sequence: 2 } };
     await assert.rejects(test.client.call(methods.mkdir, late), { code: "unknown-outcome" });
@@ -208,7 +209,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     // A sync need not wait for that: the content that the store shows is what can be read.
     for await (const _ of test.client.openStream(methods.sync, { path: "/m/d/put" }));
     assert.equal((await open("/m/d/put")).sizeBytes, 7);
-    await eventually("its files are given up", () => test.namespace.counters.openIntents === 0 || undefined);
+    await test.until("its files are given up", () => test.namespace.counters.openIntents === 0 || undefined);
     assert.equal((await open("/m/d/over")).sizeBytes, 3);
     assert.equal((await open("/m/d/put")).sizeBytes, 7);
     await assert.rejects(open("/m/d/new"), { code: "not-found" });

@@ -16,7 +16,7 @@ describe("digests that an under store does not list", () => {
   afterEach(() => test.close());
 
   const start = async (): Promise<void> => {
-    test = await TestMaster.start({ digestsByHead: true, limits: { sync: { digestTimeoutMs: 100 } } });
+    test = await TestMaster.start({ virtual: true, digestsByHead: true, limits: { sync: { digestTimeoutMs: 100 } } });
     test.memory.put("org/tiny/model.safetensors", weights);
     test.memory.put("org/tiny/config.json", Buffer.from("{}"));
     await test.mount();
@@ -49,7 +49,7 @@ describe("digests that an under store does not list", () => {
     assert.equal(small.file.digest?.algorithm, "sha256");
     const worker = await FakeWorker.attach(test, { id: "1" });
     await test.client.call(methods.load, { path: "/m/org/tiny", to: "all", priority: 5, pin: false });
-    for (let tries = 0; tries < 200 && worker.held.size < 2; tries++) await test.clock.sleep(10);
+    await test.until("both files are loaded", () => worker.held.size === 2);
     assert.deepEqual(
       [...worker.held.values()].map((held) => held.file.digest?.algorithm),
       ["sha256", "sha256"],

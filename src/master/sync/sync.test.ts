@@ -4,7 +4,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { SyncProgress } from "../../rpc/master/namespace-reads.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, TestMaster } from "../../testing/fixtures/master.ts";
+import { TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
@@ -29,7 +29,7 @@ describe("metadata sync", () => {
   };
 
   it("a hundred thousand objects in one directory are taken in while stats and creates go on", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     const count = 100_000;
     for (let n = 0; n < count; n++) test.memory.put(`big/${String(n).padStart(6, "0")}`, bytes(1));
     await test.mount();
@@ -54,7 +54,7 @@ describe("metadata sync", () => {
   });
 
   it("what came, changed and went in the store comes, changes and goes with the next sync", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     for (const name of ["keep", "change", "go"]) test.memory.put(`d/${name}`, bytes(1));
     test.memory.put("gone/sub/file", bytes(1));
     await test.mount({ sync: "never" });
@@ -76,7 +76,7 @@ describe("metadata sync", () => {
   });
 
   it("a name is found while those beside it are removed", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     const names = Array.from({ length: 1500 }, (_, n) => `/m/d/${n}`);
     for (const name of names) test.memory.put(name.slice("/m/".length), bytes(1));
     await test.mount({ sync: "always" });
@@ -92,19 +92,19 @@ describe("metadata sync", () => {
   });
 
   it("where a rename that is under way leads to, nothing is there yet", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     test.memory.put("from/file", bytes(1));
     await test.mount({ sync: "always" });
     await stat("/m/from/file");
     test.store.inject({ operation: "rename", fault: { kind: "hang" } });
     test.client.call(methods.rename, { from: "/m/from", to: "/m/to" }).catch(() => {});
-    await eventually("the rename is under way", () => test.namespace.counters.openIntents === 1 || undefined);
+    await test.until("the rename is under way", () => test.namespace.counters.openIntents === 1 || undefined);
     test.memory.put("to/file", bytes(1));
     await assert.rejects(stat("/m/to/file"), { code: "not-found" });
   });
 
   it("names that a store does not list are found by asking for them, and stay when it is listed", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     for (const name of ["told", "silent"]) test.memory.put(`d/${name}`, bytes(1));
     const whole = test.memory.list.bind(test.memory);
     test.memory.list = async (key, options) => {
@@ -122,7 +122,7 @@ describe("metadata sync", () => {
   });
 
   it("a mount inside another one is synced, listed and shown from its own store", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     test.memory.put("file", bytes(1));
     await test.mount();
     const all = ["/m/file", "/m/in", "/m/in/deep", "/m/in/deep/file"];
@@ -137,18 +137,18 @@ describe("metadata sync", () => {
   });
 
   it("where a mount was, the directory of the store around it is seen again", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     test.memory.put("in/file", bytes(1));
     await test.mount();
     await test.client.call(methods.mount, { path: "/m/in", uri: "memory://test" });
     assert.deepEqual(await list("/m"), ["/m/in"]);
     await test.client.call(methods.unmount, { path: "/m/in" });
-    await eventually("the directory", async () => (await list("/m")).includes("/m/in") || undefined);
+    await test.until("the directory", async () => (await list("/m")).includes("/m/in") || undefined);
     assert.deepEqual(await list("/m", true), ["/m/in", "/m/in/file"]);
   });
 
   it("a missing name costs one HEAD for a while, not one for each request", async () => {
-    test = await TestMaster.start({ limits: { sync: { absentMs: 60_000 } } });
+    test = await TestMaster.start({ virtual: true, limits: { sync: { absentMs: 60_000 } } });
     await test.mount();
     for (let n = 0; n < 5; n++) await assert.rejects(stat("/m/nothing"), { code: "not-found" });
     assert.equal(test.store.requests("head"), 1);
@@ -159,7 +159,7 @@ describe("metadata sync", () => {
   });
 
   it("many concurrent requests for one unknown name cost one HEAD", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     test.memory.put("a/b/c/file", bytes(7));
     await test.mount();
     test.store.inject({ operation: "head", times: 1, fault: { kind: "delay", durationMs: 50 } });
@@ -169,7 +169,7 @@ describe("metadata sync", () => {
   });
 
   it("with the store down, what is known is served, and what is not says why", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     test.memory.put("d/known", bytes(5));
     await test.mount();
     await list("/m/d");
@@ -191,14 +191,14 @@ describe("metadata sync", () => {
       ["10ms", "soon"],
       ["never", "told"],
     ] as const) {
-      test = await TestMaster.start();
+      test = await TestMaster.start({ virtual: true });
       test.memory.put("d/file", bytes(1));
       await test.mount({ sync: policy });
       await list("/m/d");
       test.memory.put("d/file", bytes(2));
       if (sees === "at once") assert.equal((await stat("/m/d/file")).sizeBytes, 2);
       if (sees === "soon") {
-        await eventually("the new size", async () => ((await stat("/m/d/file")).sizeBytes === 2 ? true : undefined));
+        await test.until("the new size", async () => ((await stat("/m/d/file")).sizeBytes === 2 ? true : undefined));
       }
       if (sees === "told") {
         assert.equal((await stat("/m/d/file")).sizeBytes, 1);
@@ -210,7 +210,7 @@ describe("metadata sync", () => {
   });
 
   it("a sync whose callers have all left stops listing", async () => {
-    test = await TestMaster.start({ listPageMax: 10 });
+    test = await TestMaster.start({ virtual: true, listPageMax: 10 });
     for (let n = 0; n < 1000; n++) test.memory.put(`d/${n}`, bytes(1));
     await test.mount();
     test.store.inject({ operation: "list", fault: { kind: "delay", durationMs: 5 } });
@@ -218,7 +218,7 @@ describe("metadata sync", () => {
       if (progress.files > 0) break;
     }
     let seen = -1;
-    await eventually("the listing rests", async () => {
+    await test.until("the listing rests", async () => {
       const now = test.store.requests("list");
       const rests = now === seen;
       seen = now;
@@ -229,7 +229,7 @@ describe("metadata sync", () => {
   });
 
   it("a mount of a store that cannot be reached is refused with what to do, and leaves nothing", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     const error = new HeadpondError("not-found", "no bucket of that name");
     test.store.inject({ operation: "list", times: 1, fault: { kind: "error", error } });
     await assert.rejects(test.mount(), (thrown: HeadpondError) => {
@@ -242,7 +242,7 @@ describe("metadata sync", () => {
   });
 
   it("a bucket that has vanished does not look like an empty one", async () => {
-    test = await TestMaster.start();
+    test = await TestMaster.start({ virtual: true });
     test.memory.put("file", bytes(1));
     await test.mount();
     await sync("/m");

@@ -4,7 +4,7 @@ import type { JobId, WorkerId } from "../../base/ids.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
+import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { StoredJob } from "../state/job-document.ts";
 import { KnownWorkers, knownWorkersLimits, readWorkers } from "./known-workers.ts";
@@ -69,7 +69,7 @@ test("who stays is written down, who passes by is not, and who is gone for long 
 });
 
 test("a master that was restarted plans no load before the workers that it had are back", async () => {
-  const master = await TestMaster.start({ limits: { settleMs: 1, settleMaxMs: 60_000 } });
+  const master = await TestMaster.start({ virtual: true, limits: { settleMs: 1, settleMaxMs: 60_000 } });
   master.memory.put("model/a", new Uint8Array(100));
   await master.mount();
   const { load, planLoad } = masterService.methods;
@@ -78,7 +78,7 @@ test("a master that was restarted plans no load before the workers that it had a
   await master.journal.propose(encodeCommand({ kind: "put-job", document, timeMs: master.clock.wallMs() }));
   const first = await FakeWorker.attach(master, { id: "w1" });
   const second = await FakeWorker.attach(master, { id: "w2" });
-  await eventually("both are planned for", async () => {
+  await master.until("both are planned for", async () => {
     const { workers } = await master.client.call(planLoad, { path: "/m/model", to: "all" });
     return workers.length === 2 ? true : undefined;
   });

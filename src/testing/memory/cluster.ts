@@ -13,7 +13,6 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import type { SiteLinks } from "../../master/follow/make-follow.ts";
 import type { MasterLimits } from "../../master/limits.ts";
@@ -30,6 +29,7 @@ import { eventually, partToken, TestMaster } from "../fixtures/master.ts";
 import { FaultyUnderStore } from "../under-stores/faulty.ts";
 import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-stores/memory.ts";
 import { MemoryDisk } from "./memory-disk.ts";
+import { PausingClock } from "./pausing-clock.ts";
 import { Wire } from "./wire.ts";
 
 export type MemoryWorkerOptions = {
@@ -69,7 +69,7 @@ export type MemoryWorker = { readonly worker: Worker; readonly wire: Wire };
 
 type MountedStore = { readonly memory: MemoryUnderStore; readonly store: FaultyUnderStore };
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const cacheBytes = 4 * GiB;
 
 export class MemoryCluster {

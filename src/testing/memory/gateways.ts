@@ -12,9 +12,9 @@ import { type UploadSpace, UploadStore } from "../../gateway/s3/uploads/store.ts
 import { HttpClient } from "../../io/http/client.ts";
 import { type HttpHandler, HttpServer } from "../../io/http/server.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryCluster, type MemoryClusterOptions } from "./cluster.ts";
 import { MemoryDisk } from "./memory-disk.ts";
+import { PausingClock } from "./pausing-clock.ts";
 import type { MemoryPolicy } from "./policy.ts";
 
 const unlimitedSpace: UploadSpace = {
@@ -55,12 +55,13 @@ export async function startMemoryGateways(
     readonly token?: string;
   } = {},
 ): Promise<MemoryGateways> {
-  const clock = new NodeClock();
+  const clock = new PausingClock();
   const cluster = await MemoryCluster.start({ workers: [{}, {}], mounts: ["/models", "/datasets"], ...options });
   const { token } = options;
   const client = connect({
     masters: cluster.masters,
     immutableOnUnavailable: true,
+    clock,
     ...(token === undefined ? {} : { token }),
   });
   if (options.policy !== undefined) client.identify = options.policy.identify;

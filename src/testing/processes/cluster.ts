@@ -15,6 +15,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { formatMaster } from "../../server/master-directory.ts";
 import { type ClusterSecurity, makeClusterSecurity } from "./cluster-security.ts";
 import { MasterGroup, type MasterGroupOptions } from "./master-group.ts";
+import { untilRegistered } from "./registration.ts";
 import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "./role-process.ts";
 
 /** Each master writes two segments full of zeros before it begins: those of production are 64 MiB. */
@@ -38,7 +39,7 @@ export type TestCluster = {
   readonly run: (...args: readonly string[]) => Promise<CliResult>;
   /** As `run` with `--json`; the parsed document. */
   readonly json: <T = unknown>(...args: readonly string[]) => Promise<T>;
-  /** Kills and starts a role again, with the files and ports that it had. */
+  /** Kills and starts a role again, with the files and ports that it had. Does not wait for workers to register. */
   restartMaster(signal?: NodeJS.Signals): Promise<void>;
   restartWorker(index: number, signal?: NodeJS.Signals): Promise<void>;
 };
@@ -60,6 +61,7 @@ export type ClusterOptions = {
   readonly prefix?: () => readonly string[];
 };
 
+/** Calls `use` when all workers have registered. */
 export async function withCluster<T>(
   workerCount: number,
   use: (cluster: TestCluster) => Promise<T>,
@@ -123,6 +125,7 @@ export async function withCluster<T>(
       await formatSmall(join(directory, "master"));
     master = await startMaster();
     for (let index = 0; index < workerCount; index++) workers.push(await startWorker(index));
+    await untilRegistered([master], workers);
     const run = (...args: readonly string[]): Promise<CliResult> =>
       runCli([...args, "--masters", masterAddress], directory, undefined, security?.environment);
     return await use({
@@ -220,6 +223,10 @@ export async function withMasters<T>(
   try {
     await masters.found(count);
     for (let index = 0; index < (options.workers ?? 0); index++) await startWorker();
+    await untilRegistered(
+      masters.nodes.flatMap(({ role }) => role ?? []),
+      workers,
+    );
     const run = (...args: readonly string[]): Promise<CliResult> =>
       runCli([...args, "--masters", masters.addresses.join(",")], directory);
     const ok = async (...args: readonly string[]): Promise<string> => {

@@ -8,7 +8,6 @@ import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import type { AccessChange } from "../../rpc/access-schemas.ts";
 import { ticketHeader } from "../../rpc/access-updates.ts";
 import type { RpcClient } from "../../rpc/client.ts";
@@ -19,6 +18,7 @@ import { partToken } from "../fixtures/master.ts";
 import { Balancer } from "../memory/balancer.ts";
 import { MemoryCluster } from "../memory/cluster.ts";
 import { MemoryDisk } from "../memory/memory-disk.ts";
+import { PausingClock } from "../memory/pausing-clock.ts";
 
 const { methods } = masterService;
 const mountOptions = { token: "hp_site_site" };
@@ -64,7 +64,7 @@ async function change(request: AccessChange): Promise<void> {
 }
 
 function remoteAs(token: string) {
-  const parts = { clock: new NodeClock(), logger: silentLogger };
+  const parts = { clock: new PausingClock(), logger: silentLogger };
   return connectRemote({ addresses: [balancer.address], token: () => token, ...parts });
 }
 
@@ -175,7 +175,7 @@ test("a revoked token is refused on its open connection, and so is its earlier t
 test("a range that is not a whole block comes through the same address", async () => {
   const bytes = random.bytes(5 * MiB);
   const { etag } = home.put("/models/range", bytes);
-  const runtime = { disk: new MemoryDisk(), clock: new NodeClock(), logger: silentLogger, environment: {} };
+  const runtime = { disk: new MemoryDisk(), clock: new PausingClock(), logger: silentLogger, environment: {} };
   const uri = `headpond://${balancer.address}/models`;
   const store = await openUnderStore(uri, { token: "hp_site_site" }, { ...runtime, metrics: new Metrics() });
   try {

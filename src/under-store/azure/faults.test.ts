@@ -8,8 +8,8 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { bodyOf, listAll, readBytes, rejectsWith } from "../../testing/contracts/under-store.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import {
   type AnsweringServer,
   type ScriptedAnswer,
@@ -33,7 +33,7 @@ const sas: AzureCredentials = { kind: "sas", query: "sv=2021&sig=hidden" };
 
 /** Tokens are numbered. */
 function openStore(endpoint: string, given?: AzureCredentials, requestsMax = 64): UnderStore {
-  const clock = new NodeClock();
+  const clock = new PausingClock();
   const metrics = underStoreMetrics(new Metrics());
   let count = 0;
   const open = async (): Promise<() => Promise<string>> => {

@@ -6,9 +6,9 @@ import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { Wire } from "../../testing/memory/wire.ts";
 import type { UnderStore } from "../under-store.ts";
 import { HeadpondChain } from "./chain.ts";
@@ -156,7 +156,7 @@ test("an address that leads back to the cluster itself later ends each request w
 });
 
 test("a request that waits for itself is ended when the circle is found, and no other is", async () => {
-  const clock = new NodeClock();
+  const clock = new PausingClock();
   const circle = new HeadpondError("invalid", "a circle", { details: { clusters: "a → b → a" } });
   const failures: (Error | undefined)[] = [undefined, new HeadpondError("unavailable", "away"), circle];
   const ask = async (): Promise<void> => {

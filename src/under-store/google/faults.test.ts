@@ -7,8 +7,8 @@ import { Crc32c } from "../../io/hash/crc32c.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { bodyOf, fileAt, readBytes, rejectsWith } from "../../testing/contracts/under-store.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import {
   type AnsweringServer,
   type ScriptedAnswer,
@@ -33,7 +33,7 @@ function openStore(
   endpoint: string,
   requestsMax = 64,
 ): { readonly store: UnderStore; readonly tokensGiven: () => number } {
-  const clock = new NodeClock();
+  const clock = new PausingClock();
   const metrics = underStoreMetrics(new Metrics());
   let tokens = 0;
   const open = async (): Promise<() => Promise<string>> => {

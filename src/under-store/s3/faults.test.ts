@@ -5,8 +5,8 @@ import { digestHex } from "../../io/hash/hash.ts";
 import { HttpClient } from "../../io/http/client.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { bodyOf, readBytes, rejectsWith } from "../../testing/contracts/under-store.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { ScriptedHttpServer } from "../../testing/processes/scripted-http-server.ts";
 import { underStoreMetrics } from "../metrics.ts";
 import { RequestGate, type RequestLimits } from "../requests/gate.ts";
@@ -25,7 +25,7 @@ type Opened = {
   readonly waitsMs: readonly number[];
 };
 
-class RecordingClock extends NodeClock {
+class RecordingClock extends PausingClock {
   readonly waitsMs: number[] = [];
 
   override sleep(durationMs: number, signal?: AbortSignal): Promise<void> {

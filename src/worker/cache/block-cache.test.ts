@@ -10,19 +10,19 @@ import { MiB } from "../../base/units.ts";
 import { type Disk, replaceFile } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
 import { silentLogger } from "../../io/logger.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { describeFile } from "../../testing/fixtures/descriptors.ts";
 import { askNobody, RecordingLogger } from "../../testing/fixtures/workers.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { BlockCache } from "./block-cache.ts";
 import { CacheDirectory } from "./cache-directory.ts";
 import type { CachedFile } from "./cached-file.ts";
 
 const seed = Number(process.env["SEED"] ?? 11);
-const clock = new NodeClock();
+const clock = new PausingClock();
 const blockBytes = 8192;
 
 function describe(inode: number, blocks: number): FileDescriptor {

@@ -6,16 +6,16 @@ import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { xxh64 } from "../../io/hash/hash.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { describeFile } from "../../testing/fixtures/descriptors.ts";
 import { askNobody, RecordingLogger } from "../../testing/fixtures/workers.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
 
 const seed = Number(process.env["SEED"] ?? 5);
-const clock = new NodeClock();
+const clock = new PausingClock();
 const only = 0 as BlockIndex;
 const packPath = "/c/packs/1.pack";
 

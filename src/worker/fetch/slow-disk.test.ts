@@ -62,7 +62,7 @@ test("blocks that wait for the disk leave their slots to the next reads, within 
       const expected =
         (originReadsKept + peerReadsMax + testLimits.warmBlocksMax - 2 + surgeBlocksMax) * testBlockBytes;
       await cluster.until("slots and room are full", () => cluster.origin.originBytes() >= expected);
-      await new Promise((resolve) => setTimeout(resolve, 50));
+      await cluster.clock.sleep(50);
       assert.equal(cluster.origin.originBytes(), expected);
       gate.resolve();
       assert.ok((await reading).equals(bytes));
@@ -137,6 +137,8 @@ test("peers fetch the blocks of a worker whose disk hangs for long", async () =>
     try {
       const { file, bytes } = cluster.addFile(40 * testBlockBytes);
       assert.ok((await cluster.getBytes(other, file.id)).equals(bytes));
+      const holding = () => cluster.master.holdings.get(other.id)?.get(file.id);
+      await cluster.until("the master knows the other holder", () => holding()?.complete === true);
       assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
     } finally {
       gate.resolve();

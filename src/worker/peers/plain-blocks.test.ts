@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { Place } from "../../base/place.ts";
 import { HttpClient } from "../../io/http/client.ts";
-import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { type TestCluster, testBlockBytes, withCluster } from "../../testing/fixtures/workers.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import type { Worker } from "../worker.ts";
 import { PlainBlocks } from "./plain-blocks.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const authority = await makeAuthority("ours", clock.wallMs(), 10);
 const tlsOf = async (use: "part" | "client"): Promise<MutualTls> => {
   const issued = await issue(authority, { names: ["127.0.0.1"], use, nowMs: clock.wallMs(), days: 5 });
