@@ -4,10 +4,11 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ClusterStatus } from "../base/cluster.ts";
 import { connect } from "../client/connect.ts";
-import { withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
+import { reusedCli } from "../testing/processes/reused-cli.ts";
 import { polling } from "../testing/until.ts";
 
+const { withMasters } = reusedCli();
 const until = polling({ timeoutMs: 90_000, intervalMs: 100 });
 
 test("three masters form a cluster, survive the leader's kill -9, and say how they are", {

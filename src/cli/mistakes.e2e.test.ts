@@ -8,9 +8,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../base/units.ts";
-import { runCli, withCluster, withMasters, writeModel } from "../testing/processes/cluster.ts";
+import { writeModel } from "../testing/processes/cluster.ts";
+import { reusedCli } from "../testing/processes/reused-cli.ts";
 import { headpondBin } from "../testing/processes/role-process.ts";
 
+const { runCli, withCluster, withMasters } = reusedCli();
 const timeout = 120_000;
 
 test("a client that is given a master's HTTP or journal port is told which one it is", { timeout }, async () => {

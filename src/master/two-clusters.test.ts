@@ -2,11 +2,11 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { type Address, formatAddress } from "../base/address.ts";
 import { silentLogger } from "../io/logger.ts";
-import { NodeClock } from "../io/node-clock.ts";
 import { TcpNetwork } from "../io/tcp-network.ts";
 import { ClusterClient, type ClusterClientLimits } from "../rpc/cluster-client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { TestMaster } from "../testing/fixtures/master.ts";
+import { PausingClock } from "../testing/memory/pausing-clock.ts";
 
 const { methods } = masterService;
 let one: TestMaster;
@@ -29,7 +29,7 @@ async function withClient(
     service: masterService,
     mastersMethod: methods.masters,
     self: { software: "test", role: "client", name: "test" },
-    clock: new NodeClock(),
+    clock: new PausingClock(),
     logger: silentLogger,
     limits,
   });

@@ -9,8 +9,11 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import { connect } from "../client/connect.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
-import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { type TestCluster, writeModel } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { headpondBin } from "./processes/role-process.ts";
+
+const { withCluster } = reusedCli();
 
 type Reply = Readonly<Record<string, string>>;
 

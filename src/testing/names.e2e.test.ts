@@ -8,7 +8,9 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../base/errors.ts";
 import { connect } from "../client/connect.ts";
-import { withCluster } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
+
+const { withCluster } = reusedCli();
 
 /** A GET whose target is sent byte for byte: `fetch` would tidy it up. */
 async function rawGet(address: string, target: string | Uint8Array): Promise<{ status: number; body: Buffer }> {

@@ -9,10 +9,12 @@ import { test } from "node:test";
 import type { LoadPlan } from "../base/cluster.ts";
 import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
-import { runCli, type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { runCli, type TestCluster, writeModel } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { headpondBin } from "./processes/role-process.ts";
 import { polling } from "./until.ts";
 
+const { withCluster } = reusedCli();
 const until = polling({ timeoutMs: 90_000, intervalMs: 50 });
 
 /** One worker with space for three of the weights files. */

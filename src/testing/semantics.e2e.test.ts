@@ -5,8 +5,9 @@ import { mkdir, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
-import { withCluster } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 
+const { withCluster } = reusedCli();
 const page = fileURLToPath(new URL("../../docs/reference/semantics.md", import.meta.url));
 
 type Example = {

@@ -5,8 +5,10 @@ import { lstat, mkdir, readdir, readFile, readlink, rm } from "node:fs/promises"
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../client/connect.ts";
-import { withCluster } from "./processes/cluster.ts";
+import { reusedCli } from "./processes/reused-cli.ts";
 import { sendSigned } from "./signed-s3-requests.ts";
+
+const { withCluster } = reusedCli();
 
 test("symbolic links", { timeout: 300_000 }, async (t) => {
   await withCluster(

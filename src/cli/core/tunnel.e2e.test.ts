@@ -15,9 +15,11 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { formatMaster } from "../../server/master-directory.ts";
 import { eventually } from "../../testing/fixtures/master.ts";
-import { runCli, writeModel } from "../../testing/processes/cluster.ts";
+import { writeModel } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePorts, startConfiguredRole } from "../../testing/processes/role-process.ts";
 
+const { runCli } = reusedCli();
 const token = `hp_first_${"s".repeat(32)}`;
 
 test("one forwarded port and a token are enough for metadata and for data", async (t) => {

@@ -16,10 +16,12 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { TcpNetwork } from "../../io/tcp-network.ts";
 import { RpcClient } from "../../rpc/client.ts";
 import { workerService } from "../../rpc/worker-service.ts";
-import { type CliResult, runCli, writeModel } from "../../testing/processes/cluster.ts";
+import { type CliResult, writeModel } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePorts, type StartedRole, startConfiguredRole } from "../../testing/processes/role-process.ts";
 import type { Summary } from "./bundle.ts";
 
+const { runCli } = reusedCli();
 const options = { timeout: 240_000 };
 /** Part of every planted secret. */
 const planted = "PLANTED";

@@ -8,8 +8,11 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../../client/connect.ts";
 import { publishModel } from "../../client/models/publish.ts";
-import { runCli } from "../../testing/processes/cluster.ts";
+import { runCli as runCliAlone } from "../../testing/processes/cluster.ts";
+import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePortBlock, startRole } from "../../testing/processes/role-process.ts";
+
+const { runCli } = reusedCli();
 
 test("publish", { timeout: 300_000 }, async (context) => {
   const directory = await mkdtemp(join(tmpdir(), "headpond-publish-"));
@@ -159,7 +162,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.deepEqual(await client.resolveModel("library/llama3:8b"), { path, source: "cluster" });
     const flags = ["--masters", masters, "--dir", join(directory, "engines")];
     const engine = ["sh", "-c", 'echo "$0"; cat {model_dir}/*', "library/llama3:8b"];
-    const { stdout, stderr } = await runCli(["run", "library/llama3:8b", ...flags, "--", ...engine], directory);
+    const { stdout, stderr } = await runCliAlone(["run", "library/llama3:8b", ...flags, "--", ...engine], directory);
     assert.equal(stdout, "library/llama3:8b\nx", stderr);
   });
 

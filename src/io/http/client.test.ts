@@ -5,15 +5,15 @@ import net from "node:net";
 import { type TestContext, test } from "node:test";
 import { type ErrorCode, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { silentLogger } from "../logger.ts";
-import { NodeClock } from "../node-clock.ts";
 import { BufferPool } from "../system/aligned-buffer.ts";
 import { systemCalls } from "../system/system-calls.ts";
 import { HttpClient, type HttpClientLimits } from "./client.ts";
 import type { HttpClientResponse } from "./client-response.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 
 function makeClient(context: TestContext, limits: Partial<HttpClientLimits> = {}): HttpClient {
   const client = new HttpClient({ clock, limits });

@@ -5,10 +5,10 @@ import { after, type TestContext, test } from "node:test";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { xxh64 } from "../hash/hash.ts";
 import { type CallOptions, IoThreads } from "../io-threads.ts";
 import { silentLogger } from "../logger.ts";
-import { NodeClock } from "../node-clock.ts";
 import type { ReceiveOrder, ReceiveOutcome } from "../ring/receive-run.ts";
 import { Ring } from "../ring/ring.ts";
 import { sharedBuffer } from "../system/shared-buffers.ts";
@@ -17,7 +17,7 @@ import type { HttpClientResponse } from "./client-response.ts";
 import { receiveBody } from "./receive-body.ts";
 import { type HttpHandler, HttpServer } from "./server.ts";
 
-const clock = new NodeClock();
+const clock = new PausingClock();
 const seed = Date.now() >>> 0;
 const content = Buffer.from(new Random(seed).bytes(3 * MiB + 4321));
 

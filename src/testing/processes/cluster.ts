@@ -59,6 +59,8 @@ export type ClusterOptions = {
   readonly environment?: Readonly<Record<string, string>>;
   /** Returns a wrapper of each role's command, such as that of an earlier release. */
   readonly prefix?: () => readonly string[];
+  /** Runs the cluster's commands. Default: each in a process of its own. */
+  readonly runCli?: typeof runCli;
 };
 
 /** Calls `use` when all workers have registered. */
@@ -127,7 +129,7 @@ export async function withCluster<T>(
     for (let index = 0; index < workerCount; index++) workers.push(await startWorker(index));
     await untilRegistered([master], workers);
     const run = (...args: readonly string[]): Promise<CliResult> =>
-      runCli([...args, "--masters", masterAddress], directory, undefined, security?.environment);
+      (options.runCli ?? runCli)([...args, "--masters", masterAddress], directory, undefined, security?.environment);
     return await use({
       directory,
       get master() {
@@ -180,6 +182,7 @@ export type TestMasters = Pick<TestCluster, "directory" | "workers" | "run" | "j
 export type MastersOptions = Omit<MasterGroupOptions, "directory"> & {
   readonly workers?: number;
   readonly worker?: ClusterOptions["worker"];
+  readonly runCli?: typeof runCli;
   readonly s3?: boolean;
 };
 
@@ -228,7 +231,7 @@ export async function withMasters<T>(
       workers,
     );
     const run = (...args: readonly string[]): Promise<CliResult> =>
-      runCli([...args, "--masters", masters.addresses.join(",")], directory);
+      (options.runCli ?? runCli)([...args, "--masters", masters.addresses.join(",")], directory);
     const ok = async (...args: readonly string[]): Promise<string> => {
       const { code, stdout, stderr } = await run(...args);
       if (code !== 0) throw new Error(`headpond ${args.join(" ")} ended with ${code}: ${stdout}${stderr}`);
@@ -259,15 +262,7 @@ export async function runCli(
   const child = spawn(process.execPath, [headpondBin, ...args], {
     cwd: directory,
     stdio: ["pipe", "pipe", "pipe"],
-    // What a command keeps for its user is not this machine's.
-    env: {
-      ...process.env,
-      NO_COLOR: "1",
-      HEADPOND_MASTERS: undefined,
-      HEADPOND_CLUSTERS: undefined,
-      XDG_CONFIG_HOME: directory,
-      ...environment,
-    },
+    env: cliEnvironment(directory, environment),
   });
   child.stdin.on("error", () => {});
   child.stdin.end(input);
@@ -278,6 +273,18 @@ export async function runCli(
   const code = await new Promise<number>((done) => child.once("close", (status) => done(status ?? -1)));
   const bytes = Buffer.concat(out);
   return { code, bytes, stdout: bytes.toString(), stderr: Buffer.concat(err).toString() };
+}
+
+/** This process's environment, without the clusters and saved tokens of this machine's user. */
+export function cliEnvironment(directory: string, variables: Readonly<Record<string, string>> = {}): NodeJS.ProcessEnv {
+  return {
+    ...process.env,
+    NO_COLOR: "1",
+    HEADPOND_MASTERS: undefined,
+    HEADPOND_CLUSTERS: undefined,
+    XDG_CONFIG_HOME: directory,
+    ...variables,
+  };
 }
 
 /** A directory that looks like a model; the files by relative path. */
