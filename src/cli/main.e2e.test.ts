@@ -209,7 +209,7 @@ test("the command line does the main job, end to end, on a cluster of processes"
       );
     });
 
-    await t.test("an interrupted load says that its job goes on, and how to stop it", async () => {
+    await t.test("an interrupted load says that its job continues, and how to stop it", async () => {
       const origin = await FaultOrigin.start();
       try {
         origin.bytesPerSecond = 1_000_000;

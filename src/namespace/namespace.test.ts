@@ -236,7 +236,7 @@ claim("rename follows POSIX", (shell, { namespace }) => {
 });
 
 claim("a directory of a hundred thousand children is listed in pages, flushed or not", async (shell, harness) => {
-  // In memory a scan sorts all keys anew after each flush: fewer will do.
+  // In memory a scan sorts all keys again after each flush: fewer will do.
   const count = harness.kind === "lmdb" ? 100_000 : 10_000;
   ok(shell.mkdir("/big"));
   const name = (i: number): string => `f${String((i * 7919) % count).padStart(6, "0")}`;

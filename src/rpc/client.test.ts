@@ -219,7 +219,7 @@ test("when the connection breaks, sent requests have an unknown outcome, and uns
   await proxy.close();
 });
 
-test("a half-open connection is found by its silence, idle or with a call under way", async () => {
+test("a half-open connection is found by its silence, idle or with a call in flight", async () => {
   await using server = await startServer({ wait: () => new Promise(() => {}) });
   const network = new SilentableNetwork();
   const limits = { pingIntervalMs: 60, busyPingIntervalMs: 20, pingTimeoutMs: 40 };

@@ -84,7 +84,7 @@ test("a wrong service and a wrong cluster are refused by name, through the clien
   await right.call(echo, { text: "" });
 });
 
-test("a method that the server does not have is unsupported, and the connection goes on", async () => {
+test("a method that the server does not have is unsupported, and the connection stays open", async () => {
   await using server = await startServer();
   const client = await RawClient.connect(server.address);
   client.hello();
@@ -105,7 +105,7 @@ test("a method that the server does not have is unsupported, and the connection 
   client.connection.destroy();
 });
 
-test("a malformed message in a good frame is invalid, and the connection goes on", async () => {
+test("a malformed message in a good frame is invalid, and the connection stays open", async () => {
   await using server = await startServer();
   const client = await RawClient.connect(server.address);
   client.hello();

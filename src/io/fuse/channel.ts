@@ -156,7 +156,7 @@ export function listenOn(linux: Linux, path: string, onSocket: (socket: number) 
   fs.rmSync(path, { force: true });
   const listener = withSocket(linux, path, (socket, address) => {
     checked(linux.bind(socket, address), `bind ${path}`);
-    // Nobody can connect before `listen`.
+    // No client can connect before `listen`.
     fs.chmodSync(path, 0o600);
     checked(linux.listen(socket), `listen ${path}`);
   });

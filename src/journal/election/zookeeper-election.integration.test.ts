@@ -390,7 +390,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
         // It has not seen the 18 younger ones before.
         assert.ok(own <= 18 + 15, `${own} requests of the one that did`);
       },
-      // Nobody looks without an event meanwhile.
+      // No master polls without an event meanwhile.
       { limits: { pollEveryMs: 60_000 } },
     ));
 });

@@ -34,7 +34,7 @@ test("a bucket's checksums are known of what was only listed, and a byte that ch
       };
       assert.equal((await cluster.run("mount", "/first", "s3://models", ...options)).code, 0);
       for (const name of ["a/good.bin", "b/rotten.bin"]) await write(name);
-      // Nobody has seen these objects through this mount but in listings.
+      // This mount has seen these objects only in listings.
       assert.equal((await cluster.run("mount", "/m", "s3://models", ...options)).code, 0);
       assert.equal((await cluster.run("fs", "ls", "-R", "/m")).code, 0);
       assert.equal((await cluster.json<JobStatus>("load", "/m/a")).state, "succeeded");

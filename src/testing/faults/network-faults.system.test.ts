@@ -96,7 +96,7 @@ test("garbage, oversized frames, half-open and greedy connections harm no other 
       assert.ok(Buffer.from(await response.arrayBuffer()).equals(Buffer.from(weights)));
     };
 
-    await t.test("garbage on every port is closed, and the processes go on", async () => {
+    await t.test("garbage on every port is closed, and the processes keep running", async () => {
       for (const [name, port] of Object.entries(ports)) {
         for (const bytes of [
           Buffer.alloc(100),

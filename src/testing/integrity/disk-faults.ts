@@ -34,7 +34,7 @@ export async function damageCache(
     const file = catalog[found?.file ?? -1];
     if (handle === undefined || found === undefined || file === undefined || !mayHarm(file)) continue;
     const { at, offset, version, firstByte } = found;
-    // Nobody would read a replaced version.
+    // A replaced version would never be read.
     if (log.changes.findLast((each) => each.file === file.id && each.outcome === "done")?.version !== version) continue;
     const range = { start: offset, end: how === "truncation" ? Number.POSITIVE_INFINITY : offset + 1 };
     const damage = log.beginDamage({
