@@ -37,7 +37,7 @@ const lagEntriesMax = 100_000;
 export function addDoctor({ program, signal }: Commands): void {
   leaf(program, "doctor", "Check the cluster for common problems and suggest fixes", "headpond doctor", {
     details:
-      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, archives, policies, loads, pods, webhooks and budgets. Exits with code 1 if it finds a problem.",
+      "Checks the configuration, masters, clocks, disks, workers, certificates, secrets, archives, policies, loads, pods, sites, quotas, webhooks and budgets. Exits with code 1 if it finds a problem.",
   }).run(signal, async (context) => {
     const findings = await diagnose(context);
     context.output.list(findings, [

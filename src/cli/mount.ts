@@ -22,7 +22,7 @@ const storesHelp = `Under stores:
   az://container/prefix                Azure Blob Storage; also abfss://container@account...
   http://host/path/, https://...       A web server (read-only)
   hf://org/name[@revision]             A Hugging Face repository (read-only); hf:// alone mounts the whole Hub
-  headpond://host:port,host:port/path  Another Headpond cluster, by the addresses of its masters
+  headpond://host:port,host:port/path  Another Headpond cluster, by its masters or one worker
   workers://                           No under store: workers store the files, with --option copies=N (default: 2)
 
 Use workers:// for short-lived data, such as checkpoints that are replaced every few minutes:
