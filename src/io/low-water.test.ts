@@ -53,7 +53,7 @@ function makeClient(context: TestContext): HttpClient {
   return client;
 }
 
-test("a mark is half of what is left, within bounds, the whole of a short rest, and none when nothing is certain", async (context) => {
+test("the low-water mark is half of the remainder within bounds, all of a short remainder, and unset for an unknown one", async (context) => {
   const set: number[] = [];
   const counting = { setReceiveLowWater: (_: number, bytes: number) => set.push(bytes) } as unknown as SystemCalls;
   const socket = await connected(context, await listen(context, () => {}));
@@ -128,7 +128,7 @@ test("bytes of a sender that pauses are handed over, however many more were anno
   assert.equal(got, MiB);
 });
 
-test("a connection that ends below a mark gives what it gave, and says so", async (context) => {
+test("a connection that ends below the mark delivers its bytes and reports the end", async (context) => {
   for (const how of ["end", "destroy"] as const) {
     const port = await listen(
       context,

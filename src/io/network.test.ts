@@ -74,7 +74,7 @@ for (const [name, make] of Object.entries({
     });
 
     holds(
-      "what was written before the end arrives, then both sides close once, without error",
+      "bytes written before the end arrive, then both sides close once, without error",
       async ({ client, server }) => {
         client.send("last words");
         client.connection.end();
@@ -89,13 +89,16 @@ for (const [name, make] of Object.entries({
       },
     );
 
-    holds("destroy closes at once with its error here, and as an end there", async ({ client, server }) => {
-      client.connection.destroy(new Error("mine"));
-      assert.equal(client.closes.length, 0, "never within the call");
-      await until(() => client.closes.length > 0 && server.closes.length > 0);
-      assert.equal(client.closes[0]?.message, "mine");
-      assert.equal(client.send("x"), false);
-    });
+    holds(
+      "destroy closes the local side at once with its error, and the remote side with an end",
+      async ({ client, server }) => {
+        client.connection.destroy(new Error("mine"));
+        assert.equal(client.closes.length, 0, "never within the call");
+        await until(() => client.closes.length > 0 && server.closes.length > 0);
+        assert.equal(client.closes[0]?.message, "mine");
+        assert.equal(client.send("x"), false);
+      },
+    );
 
     holds("a paused reader slows the writer down, and nothing is lost", async ({ client, server }) => {
       server.connection.pause();

@@ -23,7 +23,7 @@ const walLimits = { ...defaultWalLimits, segmentBytes, reserveBytes: 0 };
 
 type Setup = {
   readonly disk?: MemoryDisk;
-  /** Around `disk`: what the journal sees. */
+  /** Wraps `disk` as the journal sees it. */
   readonly faulty?: FaultyDisk;
   readonly machine?: ListMachine;
   readonly bootId?: string;
@@ -134,7 +134,7 @@ test("proposals before the start are refused", async () => {
   await assert.rejects(journal.readBarrier(), coded("unavailable"));
 });
 
-test("what is proposed in one turn is flushed and applied as one batch", async () => {
+test("proposals of one event-loop tick are flushed and applied as one batch", async () => {
   const { journal, machine } = await started();
   let calls = 0;
   const apply = machine.apply.bind(machine);
@@ -173,7 +173,7 @@ test("the queue is also limited by bytes", async () => {
   await journal.close();
 });
 
-test("a full disk refuses with no-space and without a trace, and the journal goes on by itself when there is space", async () => {
+test("a full disk refuses with no-space and without a trace, and the journal resumes when there is space", async () => {
   const { journal, machine, disk, fatal } = await started();
   await fill(journal, 10);
   disk.capacityBytes = disk.usedBytes;
@@ -204,7 +204,7 @@ test("a full disk refuses with no-space and without a trace, and the journal goe
 });
 
 for (const isClean of [true, false]) {
-  test(`a journal that was left ${isClean ? "cleanly" : "by a kill"} starts where nothing can be written, and goes on when there is space`, async () => {
+  test(`a journal that was left ${isClean ? "cleanly" : "by a kill"} starts where nothing can be written, and resumes when there is space`, async () => {
     const made = await started();
     await fill(made.journal, 5);
     const { disk, machine } = made;
@@ -374,7 +374,7 @@ test("a checkpoint that cannot be written loses nothing, and the next one works"
   await again.journal.close();
 });
 
-test("a journal that is closed gives up the checkpoint that is being made, and leaves nothing of it", async () => {
+test("closing the journal aborts a running checkpoint, and removes its files", async () => {
   const { journal, machine, disk } = await started();
   await fill(journal, 20);
   let wasAsked = false;

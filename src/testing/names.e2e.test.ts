@@ -1,4 +1,4 @@
-/** Names of every kind through every door of a real cluster. */
+/** Names of every kind through every gateway of a real cluster. */
 
 import assert from "node:assert/strict";
 import { mkdir, writeFile } from "node:fs/promises";
@@ -79,7 +79,7 @@ test("names of every kind are kept as they are or refused by name, through every
     await t.test("a name that is not UTF-8 is left out, counted, and named in the log", async () => {
       const listed = await cluster.run("fs", "ls", "/models/org/odd", "--json");
       assert.equal(listed.stdout.trim().split("\n").length, names.length);
-      // What was listed a moment ago is not listed again.
+      // A recent listing is cached.
       await sleep(600);
       const synced = await cluster.run("fs", "sync", "/models/org/odd", "--json");
       assert.equal((JSON.parse(synced.stdout.trim().split("\n").at(-1) ?? "") as { skipped: number }).skipped, 1);

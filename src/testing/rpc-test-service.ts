@@ -1,4 +1,4 @@
-/** A small service, its two ends over real TCP, and a network that can go silent: for the tests of this folder only. */
+/** A small service, its two ends over real TCP, and a network that can go silent: for the RPC tests only. */
 
 import type { Address } from "../base/address.ts";
 import { Type } from "../base/schema.ts";
@@ -118,7 +118,7 @@ export const goodHello: ClientHello = {
 
 export type RawFrame = { readonly kind: number; readonly id: number; readonly payload: Buffer };
 
-/** A client that writes whatever it is told to, and keeps what comes. */
+/** A client that writes arbitrary bytes, and records what it receives. */
 export class RawClient {
   readonly connection: Connection;
   readonly outbox: Outbox;

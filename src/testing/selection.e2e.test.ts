@@ -145,7 +145,7 @@ test("run gives an offline engine the selected files by name, leases them for it
     assert.equal(withCode.stdout, "pass", withCode.stderr);
 
     await until("the leases end", async () => (await client.leases.list()).length === 0);
-    // It returns although the helper goes on, which has then seen the launcher's exit.
+    // It returns although the helper keeps running, which has then seen the launcher's exit.
     const server = Number((await run("sleep 300 </dev/null >/dev/null 2>&1 & echo $!")).stdout);
     try {
       assert.equal((await client.leases.list()).length, 1, "a server that outlives its launcher keeps the lease");

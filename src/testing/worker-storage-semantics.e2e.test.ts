@@ -1,4 +1,7 @@
-/** A mount without a store behaves as one with a store: the same steps against both, door by door, with the same outcome. */
+/**
+ * A mount without a store behaves as one with a store: the same steps against both, on every gateway, with the same
+ * outcome.
+ */
 
 import assert from "node:assert/strict";
 import { mkdir } from "node:fs/promises";
@@ -151,7 +154,7 @@ test("the same steps have the same outcome in a mount with a store and in one wi
   );
 });
 
-test("a mount that cannot be served says what to do", { timeout: 120_000 }, async () => {
+test("a mount that cannot be served gets a remedy", { timeout: 120_000 }, async () => {
   await withCluster(1, async (cluster) => {
     await using client = connect({ masters: cluster.masterAddress });
     for (const [uri, options, why] of [

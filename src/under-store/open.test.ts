@@ -24,7 +24,7 @@ async function open(
   return store;
 }
 
-test("a URI picks its store, and is written in one way", async () => {
+test("a URI selects its store, and is normalized", async () => {
   const directory = fs.mkdtempSync(path.join(os.tmpdir(), "headpond-open-"));
   assert.equal((await open(`file://${directory}/`)).uri, `file://${directory}`);
   assert.equal((await open("s3://bucket/a/b/")).uri, "s3://bucket/a/b");
@@ -53,7 +53,7 @@ test("an unknown scheme is unsupported, with those that work and the nearest", a
   await rejectsWith("invalid", open("headpond://host:70700/models"));
 });
 
-test("an unknown option is refused with the nearest right one, a wrong value with what is right", async () => {
+test("an unknown option is refused with the nearest right one, a wrong value with the valid ones", async () => {
   assert.match((await rejectsWith("invalid", open("s3://b", { endpiont: "x" }))).message, /do you mean endpoint\?/);
   assert.match(
     (await rejectsWith("invalid", open("s3://b", { acces_key_id: "x" }))).message,

@@ -60,7 +60,7 @@ test("100 Continue is sent only if the handler reads the body", async (context) 
   assert.match(await raw(port, `${head("/read")}body`), /^HTTP\/1\.1 100 Continue\r\n\r\nHTTP\/1\.1 200 [^]*got body$/);
 });
 
-test("a client that sends a name as it was typed is sent on to its percent-encoding, and never to another host", async (context) => {
+test("an unencoded name is redirected to its percent-encoded form, and never to another host", async (context) => {
   const { port, url } = await start(context, async ({ path }, response) =>
     response.text(200, decodeURIComponent(path)),
   );
@@ -131,7 +131,7 @@ test("headers beyond the limit, headers that never end and garbage end the conne
   assert.equal(await (await fetch(url)).text(), "fine");
 });
 
-test("who sends garbage and keeps its half of the connection open loses it", async (context) => {
+test("a client that sends garbage and keeps its side open is disconnected", async (context) => {
   const { server, port } = await start(context, async (_request, response) => response.text(200, "fine"));
   const socket = net.connect({ port, host: "127.0.0.1", allowHalfOpen: true });
   context.after(() => socket.destroy());
@@ -276,7 +276,7 @@ test("close lets a running request finish, refuses new connections and cuts what
   await hanging;
 });
 
-test("what a client has asked for ahead is not begun when it has left", async (context) => {
+test("pipelined requests are not started after their client has left", async (context) => {
   const clock = new PausingClock();
   const seen: string[] = [];
   const { server, port } = await start(context, async (request, response) => {
@@ -295,7 +295,7 @@ test("what a client has asked for ahead is not begun when it has left", async (c
   assert.deepEqual(seen, ["/first"]);
 });
 
-test("a port that people open in browsers lets no served file act as its page", async (context) => {
+test("a browser-facing port lets no served file act as a page of its origin", async (context) => {
   const handler: HttpHandler = async (_request, response) => {
     response.text(200, "<script>", { "content-type": "text/html" });
   };

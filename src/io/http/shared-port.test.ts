@@ -62,12 +62,12 @@ test("HTTP and other bytes reach their own servers, even one byte at a time", as
   }
 });
 
-test("a kept connection serves several requests", async (context) => {
+test("a keep-alive connection serves several requests", async (context) => {
   const url = `http://127.0.0.1:${await start(context)}`;
   for (let i = 0; i < 5; i++) assert.equal(await (await fetch(`${url}/${i}`)).text(), `http /${i} `);
 });
 
-test("a connection that says nothing, or half a method, or half a head, is closed", async (context) => {
+test("a connection that sends nothing, half a method or half a head is closed", async (context) => {
   const port = await start(context, { firstByteTimeoutMs: 50, limits: { headersTimeoutMs: 50 } });
   for (const bytes of ["", "GE", "GET / HTTP/1.1\r\nhost"]) {
     const socket = net.connect(port, "127.0.0.1");

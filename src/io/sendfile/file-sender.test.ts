@@ -170,7 +170,7 @@ test("a reader that leaves ends its send, and no descriptor stays open", { skip 
   await until("all descriptors are closed", () => openDescriptors() <= before);
 });
 
-test("a reader that takes nothing is cut after the time that it has, and others are served meanwhile", {
+test("a reader that takes nothing is disconnected after its timeout, and others are served meanwhile", {
   skip,
 }, async (context) => {
   const file = await makeFile(context, 16 * MiB);
@@ -188,7 +188,7 @@ test("a reader that takes nothing is cut after the time that it has, and others 
   await closed;
 });
 
-test("a file that is shorter than was promised cuts the connection, and the sender says how much there was", {
+test("a file that is shorter than announced ends the connection, and the sender reports the bytes sent", {
   skip,
 }, async (context) => {
   const file = await makeFile(context, 3 * MiB);
@@ -202,7 +202,7 @@ test("a file that is shorter than was promised cuts the connection, and the send
   assert.equal(await outcomes[0], 2 * MiB);
 });
 
-test("requests that come before the answer to the one before wait for their turn; a body in chunks is not sent past the stream", async (context) => {
+test("pipelined requests wait for the previous response, and a chunked body does not bypass the stream", async (context) => {
   const seen: string[] = [];
   const release = Promise.withResolvers<void>();
   const port = await serve(context, async (request, response) => {

@@ -1,4 +1,4 @@
-/** A token gets one machine one certificate, and tells nobody else anything. */
+/** A token gets one machine one certificate, and reveals nothing to any other. */
 
 import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
@@ -64,7 +64,7 @@ test("another secret, another inviter, or a cut token gets nothing", async (cont
   await assert.rejects(applyFor(token, ["a"]), { code: "unavailable", message: /certs invite. still wait/ });
 });
 
-test("an inviter that falls silent after the handshake is not waited for without end", {
+test("an inviter that goes silent after the handshake causes a timeout", {
   timeout: 5000,
 }, async (context) => {
   const { certificate: cert, key } = await makeAuthority("silent", nowMs, 1);
@@ -79,13 +79,15 @@ test("an inviter that falls silent after the handshake is not waited for without
   });
 });
 
-test("who was still shaking hands when the token ended gets nothing", { timeout: 5000 }, async (context) => {
+test("a client that is still in the handshake when the token expires gets no certificate", {
+  timeout: 5000,
+}, async (context) => {
   const invitation = await invite(context);
   const { inviter, secret } = readToken(invitation.token);
   const early = net.connect(inviter.port, "127.0.0.1");
   context.after(() => early.destroy());
   await once(early, "connect");
-  // The inviter has accepted it once a later one is through.
+  // The inviter has accepted it once a later connection has completed.
   const later = tls.connect({ ...inviter, rejectUnauthorized: false });
   await once(later, "secureConnect");
   later.destroy();

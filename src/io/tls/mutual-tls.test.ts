@@ -1,4 +1,7 @@
-/** TLS between parts at their doors, with both sides here: who comes in, who does not and what he is told, and how a cluster changes over. */
+/**
+ * TLS between nodes, with both sides in this process: which peers are accepted, which errors the others get, and how a
+ * cluster switches modes.
+ */
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -46,7 +49,7 @@ function part(issued = local, options: { readonly mode?: TlsMode; readonly serve
   return new MutualTls({ ...issued, ca: ours.certificate, clock, ...options });
 }
 
-/** Sends back what it hears, unless it is what no protocol of ours begins with: then it hangs up, as they all do. */
+/** Echoes its input, but hangs up on bytes that start none of Headpond's protocols, as the real servers do. */
 async function echo(context: TestContext, tls: MutualTls | undefined): Promise<number> {
   const listener = await new TcpNetwork({ tls }).listen(anyPort, (connection) => {
     connection.onData = (chunk) => {
@@ -80,7 +83,7 @@ function refused(pattern: RegExp): (error: unknown) => boolean {
   };
 }
 
-test("parts of one cluster talk by TLS, by name and by address", async (context) => {
+test("nodes of one cluster connect over TLS, by name and by address", async (context) => {
   const port = await echo(context, part());
   for (const host of ["localhost", "127.0.0.1"]) {
     assert.equal(await say(new TcpNetwork({ tls: part() }), port, "\x8f frame", host), "\x8f frame");
@@ -99,7 +102,7 @@ test("a peer with plain text, or a foreign or expired certificate, is refused wi
   await assert.rejects(say(new TcpNetwork({ tls: part(expired) }), port), refused(/shown has expired: renew it/));
 });
 
-test("whose certificate is for another name, foreign, expired or a person's, is not talked to", async (context) => {
+test("a server with a wrong-name, foreign, expired or client certificate is rejected", async (context) => {
   const network = new TcpNetwork({ tls: part() });
   const port = await echo(context, part(elsewhere));
   await assert.rejects(say(network, port), refused(/is for DNS:elsewhere, not for localhost: .*tls\.serverName/));
@@ -113,7 +116,7 @@ test("whose certificate is for another name, foreign, expired or a person's, is 
   }
 });
 
-test("a cluster changes over by rolling restarts: who accepts talks to all, who requires to those with TLS", async (context) => {
+test("a cluster switches by rolling restarts: accept mode talks to all nodes, and require mode only to those with TLS", async (context) => {
   const [off, accept, require] = [undefined, part(local, { mode: "accept" }), part()];
   const ports = await Promise.all([off, accept, require].map((tls) => echo(context, tls)));
   const [offPort = 0, acceptPort = 0, requirePort = 0] = ports;
@@ -174,7 +177,7 @@ async function serve(context: TestContext, admits: Admission): Promise<number> {
   return (await server.listen(anyPort)).port;
 }
 
-test("probes and programs of the same machine need no certificate; what changes something does", async (context) => {
+test("probes and local programs need no certificate, except to make changes", async (context) => {
   const anonymous = new HttpClient({ clock, tls: { ca: ours.certificate } });
   const certified = new HttpClient({ clock, parts: part(person) });
   context.after(() => Promise.all([anonymous.close(), certified.close()]));
@@ -191,13 +194,13 @@ test("probes and programs of the same machine need no certificate; what changes 
       assert.equal(await status(anonymous, `${scheme}://localhost:${http}/${page}`), 200);
     }
     assert.equal(await status(anonymous, `${scheme}://localhost:${http}/api/v1/rpc/remove`, "POST"), 401);
-    // Who calls it proves by a secret that he may.
+    // The caller proves its permission with a secret.
     assert.equal(await status(anonymous, `${scheme}://localhost:${http}/hooks/bucket`, "POST"), 200);
   }
   assert.equal(await status(certified, `http://localhost:${http}/api/v1/rpc/remove`, "POST"), 200);
 });
 
-test("a renewed certificate is taken without a restart, half of a pair is not", async (context) => {
+test("a renewed certificate is loaded without a restart, but not half of a pair", async (context) => {
   const [certificate, key] = [join(directory, "renewed.pem"), join(directory, "renewed.key")];
   const write = async (name: string): Promise<() => void> => {
     const issued = await sign(name);

@@ -93,7 +93,9 @@ const openSockets = (): number =>
     return fs.statSync(`/proc/self/fd/${name}`, { throwIfNoEntry: false })?.isSocket();
   }).length;
 
-test("many readers at once get their parts of a file from the thread, one after another", { skip }, async (context) => {
+test("many concurrent readers get their ranges of a file from the thread, one range after another", {
+  skip,
+}, async (context) => {
   const threads = await openThreads(context);
   const port = await serve(context, threads, await sendsFile(context));
   const client = makeClient(context);
@@ -193,7 +195,7 @@ test("the end of an answer reaches a slow reader after the server has closed", {
   await (closed ?? assert.fail());
 });
 
-test("readers that stall or leave, and strangers that say nonsense, leave nothing behind", {
+test("readers that stall or leave, and clients that send garbage, leak nothing", {
   skip,
 }, async (context) => {
   const threads = await openThreads(context);
@@ -227,7 +229,7 @@ test("a server notices that its client is gone, also while neither of them reads
   );
   socket.write(content);
   await until("it is answered", () => signal !== undefined);
-  // Until all that lies between them is full.
+  // Wait until all buffers between them are full.
   await clock.sleep(300);
   socket.destroy();
   await until("all sockets are closed", () => openSockets() <= before);

@@ -11,7 +11,7 @@ const until = polling({ timeoutMs: 60_000, intervalMs: 1 });
 
 const clock = new PausingClock();
 
-/** Its own disk takes what is applied only when the test says so. */
+/** Its disk accepts applied changes only when the test allows it. */
 class SlowMachine extends ListMachine {
   behind = 0;
   refusals = 0;
@@ -58,7 +58,7 @@ async function turns(count: number): Promise<void> {
   for (let n = 0; n < count; n++) await clock.nextTurn();
 }
 
-test("a standby whose state cannot follow waits for it, and goes on when it is level", async () => {
+test("a standby waits while its state lags, and continues when it has caught up", async () => {
   const machine = new SlowMachine(new MemoryDisk());
   let done = 0;
   const applying = applier(
@@ -78,7 +78,7 @@ test("a standby whose state cannot follow waits for it, and goes on when it is l
   assert.ok(applying.isIdle);
 });
 
-test("a state that refuses to be written is asked again, and a close does not wait for it", async () => {
+test("a failed state write is retried, and closing does not wait for it", async () => {
   const machine = new SlowMachine(new MemoryDisk());
   machine.refusals = 3;
   const applying = applier(

@@ -17,7 +17,7 @@ type Asked = { readonly method: string; readonly url: string };
 const bytes = new TextEncoder().encode("mine");
 const json = (reason: string, message: string): string =>
   JSON.stringify({ error: { message, errors: [{ reason, message }] } });
-/** As the store says it to those who ask for bytes, and to those who ask about an object. */
+/** The store's not-found responses to a download and to a metadata request. */
 const absent: Answer = { status: 404, body: "No such object: b/p/log/1/1" };
 const noBucket: Answer = { status: 404, body: json("notFound", "The specified bucket does not exist.") };
 const created: Answer = { status: 200, body: "{}" };
@@ -26,7 +26,7 @@ const exists: Answer = {
   body: json("conditionNotMet", "At least one of the pre-conditions did not hold"),
 };
 
-/** The store proves itself first; then it gives the answers in order, and the last one again and again. */
+/** The store first passes the probe. Then it returns the responses in order, and repeats the last one. */
 async function withAnswers<T>(
   answers: readonly Answer[],
   use: (store: SharedStore, asked: readonly Asked[]) => Promise<T>,
@@ -123,7 +123,7 @@ test("shared google bucket: a token that the store refuses is replaced once", as
   assert.deepEqual([refused, count], [{ code: "denied", outcome: "none" }, 2]);
 });
 
-test("shared google bucket: who changes one name too often waits for it, and goes on", async () => {
+test("shared google bucket: changes of one name that exceed the rate limit wait, and then succeed", async () => {
   const message =
     "The object b/p/log/1/1 exceeded the rate limit for object mutation operations (create, update, and delete).";
   const limited: Answer = { status: 429, body: json("rateLimitExceeded", message) };
@@ -134,7 +134,7 @@ test("shared google bucket: who changes one name too often waits for it, and goe
   await withAnswers([limited, limited, { status: 204 }], (store) => store.remove("log/1/1"));
 });
 
-test("shared google bucket: absent is what the store itself calls so, and nothing else", async () => {
+test("shared google bucket: an object is absent only if the store itself says so", async () => {
   await withAnswers([absent], async (store, asked) => {
     assert.equal(await store.read("log/1/1"), undefined);
     assert.deepEqual(asked, [{ method: "GET", url: "/storage/v1/b/b/o/p%2Flog%2F1%2F1?alt=media" }]);
@@ -148,7 +148,7 @@ test("shared google bucket: absent is what the store itself calls so, and nothin
   }
 });
 
-test("shared google bucket: one that takes a second object under one name is refused", async () => {
+test("shared google bucket: a store that accepts a second object under one name is refused", async () => {
   const server = http.createServer((request, response) => request.resume().once("end", () => response.end("{}")));
   await new Promise<void>((resolve) => server.listen(0, "127.0.0.1", resolve));
   const settings = { bucket: "b", prefix: "", requestTimeoutMs: 30_000, requestsMax: 16 };

@@ -91,34 +91,40 @@ claim("a create that is denied while its directory is being removed is tried aga
   assert.equal(server.requests.length, 2);
 });
 
-claim("a create that is denied for good says so after a few tries, wrong keys at once", async ({ server, store }) => {
-  for (const [code, tries] of [
-    ["AccessDenied", 4],
-    ["SignatureDoesNotMatch", 1],
-  ] as const) {
-    server.requests.length = 0;
-    server.inject({ kind: "status", status: 403, body: xml(code) }, { method: "PUT", times: 100 });
-    const error = await failure(store.create("log/1/2", bytes));
-    assert.deepEqual([error.code, error.retryable, error.outcome], ["denied", false, "none"]);
-    assert.equal(server.requests.length, tries, code);
-    server.clearFaults();
-  }
-});
+claim(
+  "a create that keeps being denied fails after a few tries, and at once with wrong keys",
+  async ({ server, store }) => {
+    for (const [code, tries] of [
+      ["AccessDenied", 4],
+      ["SignatureDoesNotMatch", 1],
+    ] as const) {
+      server.requests.length = 0;
+      server.inject({ kind: "status", status: 403, body: xml(code) }, { method: "PUT", times: 100 });
+      const error = await failure(store.create("log/1/2", bytes));
+      assert.deepEqual([error.code, error.retryable, error.outcome], ["denied", false, "none"]);
+      assert.equal(server.requests.length, tries, code);
+      server.clearFaults();
+    }
+  },
+);
 
-claim("conflicts without end are unavailable, and nothing was written", async ({ server, store }) => {
+claim("endless conflicts end as unavailable, and nothing is written", async ({ server, store }) => {
   server.inject({ kind: "status", status: 409, body: xml("OperationAborted") }, { method: "PUT", times: 100 });
   const error = await failure(store.create("log/1/2", bytes));
   assert.deepEqual([error.code, error.retryable, error.outcome], ["unavailable", true, "none"]);
 });
 
-claim("a create whose answer is lost is said to exist, and reads back as its own", async ({ server, store }) => {
-  server.inject({ kind: "lost-answer" }, { method: "PUT" });
-  assert.equal(await store.create("log/1/2", bytes), "exists");
-  assert.deepEqual(await store.read("log/1/2"), bytes);
-});
+claim(
+  "a create whose response is lost reports that the name exists, and reads back as its own",
+  async ({ server, store }) => {
+    server.inject({ kind: "lost-answer" }, { method: "PUT" });
+    assert.equal(await store.create("log/1/2", bytes), "exists");
+    assert.deepEqual(await store.read("log/1/2"), bytes);
+  },
+);
 
 claim(
-  "a create of which nobody knows has the outcome unknown, one that never left the outcome none",
+  "an unanswered create has the outcome unknown, and one that was never sent the outcome none",
   async ({ server, store }) => {
     server.inject({ kind: "lost-answer" }, { method: "PUT" });
     server.inject({ kind: "status", status: 500, body: xml("InternalError") }, { method: "PUT", times: 100 });
@@ -127,7 +133,7 @@ claim(
     server.clearFaults();
     assert.deepEqual(await store.read("log/1/2"), bytes);
     await server.close();
-    // Connections that were kept may break first, which tells nothing.
+    // Keep-alive connections may break first, which proves nothing.
     for (let n = 0; n < 20; n++) {
       const refused = await failure(store.create("log/1/3", bytes));
       assert.equal(refused.code, "unavailable");
@@ -155,7 +161,7 @@ claim("a pause longer than the limit is not waited for", async ({ server, store 
   assert.equal(server.requests.length, 1);
 });
 
-claim("only what the store itself calls absent is absent", async ({ server, store }) => {
+claim("an object is absent only if the store itself says so", async ({ server, store }) => {
   assert.equal(await store.read("log/1/2"), undefined);
   server.inject({ kind: "status", status: 404, body: "<html>not here</html>" }, { times: 100 });
   assert.match((await failure(store.read("log/1/1"))).message, /answered 404, but not by the store/);

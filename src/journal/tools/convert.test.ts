@@ -131,7 +131,7 @@ for (const entries of [0, 1000]) {
   });
 }
 
-test("a joining master that needs a checkpoint which there is not has one made, not one after the other", async () => {
+test("a joining master that needs a missing checkpoint triggers exactly one", async () => {
   const disk = await grown(1000);
   await convertToRaft({ disk, directory, ...first });
   const network = new MemoryPeerNetwork({ clock });
@@ -155,7 +155,7 @@ test("a joining master that needs a checkpoint which there is not has one made, 
   await m1.journal.close();
 });
 
-test("what was converted can be made local again until it has started as a member, and not after", async () => {
+test("a converted journal can be made local again until it has started as a member", async () => {
   const disk = await grown(150);
   await convertToRaft({ disk, directory, ...first });
   assert.equal((await convertToRaft({ disk, directory, ...first, incarnation: "disk-9" })).changed, false);
@@ -200,7 +200,7 @@ test("a journal in use is not converted", async () => {
   await journal.close();
 });
 
-test("a crash at any step of a conversion, either way, leaves the one or the other, whole", async () => {
+test("a crash at any step of a conversion, in either direction, leaves one complete journal", async () => {
   const seed = Number(process.env["SEED"] ?? Date.now() % 2 ** 31);
   console.log(`seed ${seed}`);
   const random = new Random(seed);

@@ -94,7 +94,7 @@ describe("load jobs", () => {
     );
   });
 
-  it("is never done on a worker's word alone: the block map has to show it too", async () => {
+  it("is not done until the block map confirms a worker's report", async () => {
     await begin();
     const liar = await attach({ id: "w1", onLoad: () => ({ ok: false, code: "internal", message: "no" }) });
     void liar;
@@ -123,12 +123,12 @@ describe("load jobs", () => {
     assert.deepEqual([status.originBytes, status.originAmplification], [300, 1]);
   });
 
-  it("waits for a worker that is lost and comes back, and goes on where it was", async () => {
+  it("waits for a worker that is lost and comes back, and resumes where it stopped", async () => {
     await begin();
     const worker = await attach({ id: "w1", onLoad: ({ path }) => (path.endsWith("b") ? never : { ok: true }) });
     const id = await load();
     await test.until("one file is there", async () => ((await job(id)).bytesDone >= 100 ? true : undefined));
-    // Its stream breaks in the middle of an order that never returns; it comes back within its life.
+    // Its stream breaks in the middle of an order that never returns; the same incarnation then reattaches.
     workers = [];
     const again = await FakeWorker.attach(test, { id: "w1" });
     workers.push(again);
@@ -138,7 +138,7 @@ describe("load jobs", () => {
     assert.equal(status.workers[0]?.filesDone, 3);
   });
 
-  it("fails the part of a worker that does not come back in time, and names it", async () => {
+  it("fails the tasks of a worker that does not come back in time, and names it", async () => {
     await begin({ workerReturnMs: 100 });
     await attach({ id: "w1" });
     const lost = await attach({ id: "w2", onLoad: () => never });
@@ -158,7 +158,7 @@ describe("load jobs", () => {
     assert.equal(back.orders.filter(({ kind }) => kind === "load").length, 1);
   });
 
-  it("a retry orders only what is not whole", async () => {
+  it("a retry orders only the incomplete files", async () => {
     await begin();
     let isBroken = true;
     const onLoad = (file: { path: string }): Verdict =>
@@ -176,7 +176,7 @@ describe("load jobs", () => {
     assert.deepEqual(ordered, ["/m/model/a"]);
   });
 
-  it("goes on after the master was restarted in the middle, and counts origin bytes once", async () => {
+  it("resumes after the master was restarted in the middle, and counts origin bytes once", async () => {
     await begin();
     const gate: { open: () => void } = { open: () => {} };
     const opened = new Promise<void>((resolve) => {
@@ -314,7 +314,7 @@ describe("load jobs", () => {
     const gate = Promise.withResolvers<Verdict>();
     const worker = await attach({ id: "w1", onLoad: () => gate.promise });
     const id = await load();
-    // Nobody holds anything of it yet.
+    // No worker caches any of it yet.
     await test.client.call(methods.pin, { path: "/m/model", pinned: true });
     gate.resolve({ ok: true });
     await ended(id);
@@ -338,7 +338,7 @@ describe("load jobs", () => {
     assert.equal((await test.client.call(methods.jobs, {})).jobs.length, 1);
   });
 
-  it("what cannot be done is refused with all reasons, and listed as a failed job", async () => {
+  it("an impossible load is refused with all reasons, and listed as a failed job", async () => {
     await begin();
     await assert.rejects(load(), { code: "unavailable" });
     await attach({ id: "w1", capacityBytes: 10 });
@@ -356,7 +356,7 @@ describe("load jobs", () => {
     assert.ok(jobs.length > 0 && jobs.every(({ state }) => state === "failed"));
   });
 
-  it("of two loads at once that do not fit together the second says so, and fits when the first is over", async () => {
+  it("of two concurrent loads that do not fit together the second is refused, and fits when the first has ended", async () => {
     await begin();
     for (const name of ["one", "two"]) test.memory.put(`${name}/weights`, bytes(600));
     const gate = Promise.withResolvers<void>();
@@ -386,7 +386,7 @@ describe("load jobs", () => {
     assert.equal((await ended(later.id)).state, "succeeded");
   });
 
-  it("free drops what is not pinned, and says what it skipped", async () => {
+  it("free drops unpinned files, and reports those that it skipped", async () => {
     await begin();
     const worker = await attach({ id: "w1" });
     await ended(await load());
@@ -435,7 +435,7 @@ describe("load jobs", () => {
     });
   });
 
-  it("a plan counts what is there, and bounds the time by what must move", async () => {
+  it("a plan counts cached bytes, and bounds the time by the bytes that must move", async () => {
     await begin();
     const worker = await attach({ id: "w1", place: "aws/r1/a/h1" });
     await attach({ id: "w2", place: "gcp/r2/a/h1" });

@@ -127,7 +127,7 @@ describe("changes under a mount", () => {
     });
   }
 
-  it("a store that fails a few times is asked again until it has done it", async () => {
+  it("a store that fails a few times is retried until it succeeds", async () => {
     await begin();
     const error = new HeadpondError("under-store", "reset by peer");
     test.store.inject({ operation: "makeDirectory", times: 3, fault: { kind: "error", error } });
@@ -177,7 +177,7 @@ describe("changes under a mount", () => {
     assert.equal(test.namespace.counters.openIntents, 0);
   });
 
-  it("an end that cannot be journaled at once is journaled later", async () => {
+  it("an outcome that cannot be journaled at once is journaled later", async () => {
     await begin();
     const { journal } = test;
     const propose = journal.propose.bind(journal);
@@ -195,7 +195,7 @@ describe("changes under a mount", () => {
 
   it("a store that hangs for good does not keep this master from leading again", async () => {
     await begin();
-    // As a file system over the network that is gone: nothing ends what was asked of it.
+    // Like a network file system that is gone: its calls never end.
     test.memory.remove = () => new Promise(() => {});
     await assert.rejects(test.client.call(methods.remove, { path: "/m/d/file" }), { code: "unknown-outcome" });
     const stopped = test.master.close().then(() => "stopped");

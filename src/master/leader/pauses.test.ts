@@ -7,7 +7,7 @@ import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 const { methods } = masterService;
 const hourMs = 3_600_000;
 
-/** Of a machine whose wall clock can be set. */
+/** The clock of a machine whose wall clock can be set. */
 class SettableClock extends PausingClock {
   offMs = 0;
 
@@ -16,7 +16,7 @@ class SettableClock extends PausingClock {
   }
 }
 
-describe("a cluster that stood still, or whose clock is wrong", () => {
+describe("a cluster that was paused, or whose clock is wrong", () => {
   let test: TestMaster;
   let clock: SettableClock;
   beforeEach(async () => {
@@ -64,7 +64,7 @@ describe("a cluster that stood still, or whose clock is wrong", () => {
     await test.client.call(methods.keepSession, { sessionId, acknowledged: 0 });
   });
 
-  it("a request id is kept its ten minutes: until then the time makes no step, and a retry is applied once", async () => {
+  it("a request id is retained for ten minutes, during which the time does not jump and a retry is applied once", async () => {
     const request = { path: "/once", exclusive: true, requestId: "r1" };
     const first = await test.client.call(methods.create, request);
     await test.client.call(methods.ttl, { path: "/once", ttlMs: hourMs, action: "delete" });
@@ -74,7 +74,7 @@ describe("a cluster that stood still, or whose clock is wrong", () => {
     assert.ok(clock.wallMs() - test.namespace.nowMs > 4 * hourMs);
   });
 
-  it("a wall clock that is set while the master runs takes nothing with it", async () => {
+  it("setting the wall clock while the master runs expires nothing", async () => {
     await test.client.call(methods.create, { path: "/file" });
     await test.client.call(methods.ttl, { path: "/file", ttlMs: hourMs, action: "delete" });
     await swept();

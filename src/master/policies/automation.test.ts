@@ -78,7 +78,7 @@ describe("policies", () => {
     await test.until("v1 is freed", () => workers.every((worker) => heldOn(worker).join() === "v2,v3") || undefined);
   });
 
-  it("keep as many versions as they say, and go back at once", async () => {
+  it("keep the configured number of versions, and roll back at once", async () => {
     await begin();
     await set("chat", { match: ["/m/chat"], to: "all", keep: 2, freeAfterMs: 0, alias: "prod" });
     for (const version of ["v1", "v2", "v3"]) {
@@ -144,7 +144,7 @@ describe("policies", () => {
     await leadsTo("v1");
   });
 
-  it("keep what was overwritten in its store until the new one is ready, and go back to it", async () => {
+  it("keep a version that was overwritten in its store until the new one is ready, and can roll back to it", async () => {
     await begin({ count: 1 });
     const write = (fill: number): void => {
       for (const number of [1, 2])
@@ -280,7 +280,7 @@ describe("policies", () => {
     await leadsTo("v1");
   });
 
-  it("say once that a version cannot be loaded, however often it is tried, and why it was the last time", async () => {
+  it("report once that a version cannot be loaded, with the latest reason, however often it is retried", async () => {
     await begin({ count: 0 });
     let attempts = 0;
     const onLoad = () => ({ ok: false, code: "invalid", message: `attempt ${++attempts}` });
@@ -295,7 +295,7 @@ describe("policies", () => {
     assert.equal(failed.length, 1);
   });
 
-  it("cancel their loads when they are taken away, and leave what is there", async () => {
+  it("cancel their loads when they are removed, and leave cached files", async () => {
     await begin({ count: 0 });
     const worker = await attach({
       id: "w1",

@@ -49,7 +49,7 @@ describe("replication manager", () => {
   const states = async (): Promise<string[]> =>
     (await test.client.call(methods.clusterStatus, {})).workers.map(({ id, state }) => `${id} ${state}`);
 
-  it("drains a worker: what is whole on it only is copied first, and it is given nothing more", async () => {
+  it("drains a worker: its unique files are copied first, and it gets no new data", async () => {
     await begin();
     const going = await attach({ id: "w1" });
     await load("worker=w1");
@@ -92,7 +92,7 @@ describe("replication manager", () => {
     assert.equal(staying.held.size, 2, "what the load brought was copied, too");
   });
 
-  it("goes on with a drain after a restart, also of the worker, until it is taken back", async () => {
+  it("resumes a drain after a restart of master or worker, until it is cancelled", async () => {
     await begin();
     const going = await attach({ id: "w1" });
     await load("worker=w1");
@@ -145,7 +145,7 @@ describe("replication manager", () => {
     assert.deepEqual([jobs[0]?.to, jobs[0]?.priority, jobs[0]?.path], ["worker=w3", 3, "/m/model"]);
   });
 
-  it("goes on healing when its jobs have been forgotten meanwhile", async () => {
+  it("keeps repairing when its jobs have been forgotten meanwhile", async () => {
     await begin({ endedKeptMax: 0 });
     const [first, second] = [await attach({ id: "w1" }), await attach({ id: "w2" })];
     await test.client.call(methods.load, { path: "/m/model", to: "all" });
@@ -159,7 +159,7 @@ describe("replication manager", () => {
     }
   });
 
-  it("gives workers time to come back to a new leader before it copies what they hold", async () => {
+  it("gives workers time to come back to a new leader before it copies their files", async () => {
     await begin({ healAfterMs: 5000 });
     const [first, second] = [await attach({ id: "w1" }), await attach({ id: "w2" })];
     await load("2");
@@ -175,7 +175,7 @@ describe("replication manager", () => {
     assert.equal((await test.client.call(methods.jobs, {})).jobs.length, 1);
   });
 
-  it("takes copies away beyond the greatest number, and never pinned ones", async () => {
+  it("removes copies above the maximum, but never pinned ones", async () => {
     await begin();
     const all = [await attach({ id: "w1" }), await attach({ id: "w2" }), await attach({ id: "w3" })];
     await load("all");
@@ -201,7 +201,7 @@ describe("replication manager", () => {
     assert.deepEqual(pinned, ["/m/model/b"]);
   });
 
-  it("copies what is published under a target onto workers, even without readers", async () => {
+  it("copies files published under a replica target onto workers, even without readers", async () => {
     await begin({ sync: "20ms" });
     const both = [await attach({ id: "w1" }), await attach({ id: "w2" })];
     await test.client.call(methods.replicas, { path: "/m/model", min: 2, max: 2 });
@@ -210,7 +210,7 @@ describe("replication manager", () => {
     await test.until("what is new, too", async () => both.every(({ held }) => held.size === 3) || undefined);
   });
 
-  it("copies what was published last, and not what it has replaced meanwhile", async () => {
+  it("copies the latest published content, not the one that it replaced", async () => {
     await begin({ sync: "20ms" });
     // Loads of the first content never end by themselves.
     const first = new Uint8Array(100);

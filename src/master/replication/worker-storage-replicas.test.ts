@@ -10,7 +10,7 @@ import { FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../..
 
 const { methods } = masterService;
 
-describe("files that are nowhere but on workers", () => {
+describe("workers:// files", () => {
   let test: TestMaster;
   let workers: FakeWorker[] = [];
   afterEach(async () => {
@@ -31,7 +31,7 @@ describe("files that are nowhere but on workers", () => {
     workers.push(worker);
     return worker;
   };
-  /** As a writer does; these workers have it when it is complete. */
+  /** Writes a file as a client does. These workers have it when it is complete. */
   const write = async (path: string, keepers: readonly FakeWorker[], sizeBytes = 100): Promise<FileDescriptor> => {
     const { inodeId, contentVersion } = await test.client.call(methods.create, {
       path,
@@ -123,7 +123,7 @@ describe("files that are nowhere but on workers", () => {
     assert.ok(!workers.some(({ orders }) => orders.some(({ kind }) => kind === "load")));
   });
 
-  it("stay pinned whatever people pin and free, until they are removed", async () => {
+  it("stay pinned regardless of users' pins and frees, until they are removed", async () => {
     await begin();
     const [first, second] = [await attach("w1"), await attach("w2")];
     const file = await write("/runs/a", [first, second]);
@@ -142,7 +142,7 @@ describe("files that are nowhere but on workers", () => {
     await test.until("nobody has it any more", () => (first.held.size + second.held.size === 0 ? true : undefined));
   });
 
-  it("that a writer gives up are dropped, and what was there before stays", async () => {
+  it("that a writer abandons are dropped, and the previous content stays", async () => {
     await begin();
     const [first, second] = [await attach("w1"), await attach("w2")];
     const file = await write("/runs/a", [first, second]);

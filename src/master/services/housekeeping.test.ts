@@ -7,7 +7,7 @@ import { FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 const { methods } = masterService;
 const bytes = (n: number): Uint8Array => new Uint8Array(n);
 
-describe("what a master does beside requests, and what it keeps", () => {
+describe("a master's housekeeping and retention", () => {
   let test: TestMaster;
   let worker: FakeWorker | undefined;
   afterEach(async () => {
@@ -81,7 +81,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     assert.equal(test.store.requests("list"), listings);
   });
 
-  it("a revision that a worker holds whole follows its store as the mount says", async () => {
+  it("a revision that is fully cached on a worker follows its store according to the mount's settings", async () => {
     await begin();
     test.memory.put("repo/model.bin", bytes(10));
     await test.mount({ sync: "always" });
@@ -92,7 +92,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     assert.equal((await newest()).sizeBytes, 20);
   });
 
-  it("the first who asks after the interval of a mount gets what its store has by then, as a revision and as a file", async () => {
+  it("the first request after a mount's sync interval gets the store's current revision or file", async () => {
     await begin();
     test.memory.put("repo/model.bin", bytes(10));
     await test.mount({ sync: "50ms" });
@@ -146,7 +146,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     assert.equal(after.files[0]?.file.etag, info.etag);
   });
 
-  it("a TTL that is over frees or deletes, under a mount also in the store", async () => {
+  it("an expired TTL frees or deletes, and under a mount also deletes in the store", async () => {
     await begin();
     for (const name of ["free", "delete"]) test.memory.put(`d/${name}`, bytes(5));
     await test.mount({ sync: "never" });
@@ -190,7 +190,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     await assert.rejects(test.client.call(methods.mkdir, late), { code: "unknown-outcome" });
   });
 
-  it("what a dead writer had begun blocks nothing once its session has ended, and the store's bytes are taken in", async () => {
+  it("a dead writer's unfinished write blocks nothing once its session has ended, and the store's content is synced", async () => {
     const housekeeping = { intervalMs: 10, sweepIntervalMs: 20, sessionTimeoutMs: 1000 };
     await begin({ limits: { housekeeping } });
     for (const name of ["over", "put"]) test.memory.put(`d/${name}`, bytes(3));
@@ -231,7 +231,7 @@ describe("what a master does beside requests, and what it keeps", () => {
     assert.equal(test.namespace.counters.openIntents, 0);
   });
 
-  it("a request that comes again, over another connection or to the next leader, is applied once", async () => {
+  it("a repeated request, over another connection or to the next leader, is applied once", async () => {
     await begin();
     const { sessionId } = await test.client.call(methods.openSession, { client: "test" });
     const request = { path: "/once", exclusive: true, origin: { sessionId, sequence: 1, acknowledged: 0 } };

@@ -28,7 +28,7 @@ describe("metadata sync", () => {
     return last as SyncProgress;
   };
 
-  it("a hundred thousand objects in one directory are taken in while stats and creates go on", async () => {
+  it("a hundred thousand objects in one directory are synced while stats and creates continue", async () => {
     test = await TestMaster.start({ virtual: true });
     const count = 100_000;
     for (let n = 0; n < count; n++) test.memory.put(`big/${String(n).padStart(6, "0")}`, bytes(1));
@@ -53,7 +53,7 @@ describe("metadata sync", () => {
     assert.deepEqual([again.added, again.changed, again.removed], [0, 0, 0]);
   });
 
-  it("what came, changed and went in the store comes, changes and goes with the next sync", async () => {
+  it("the next sync applies the store's additions, changes and removals", async () => {
     test = await TestMaster.start({ virtual: true });
     for (const name of ["keep", "change", "go"]) test.memory.put(`d/${name}`, bytes(1));
     test.memory.put("gone/sub/file", bytes(1));
@@ -81,17 +81,17 @@ describe("metadata sync", () => {
     for (const name of names) test.memory.put(name.slice("/m/".length), bytes(1));
     await test.mount({ sync: "always" });
     const waiting = [...names];
-    const lane = async (): Promise<void> => {
+    const loop = async (): Promise<void> => {
       for (let path = waiting.pop(); path !== undefined; path = waiting.pop()) {
         assert.equal((await stat(path)).kind, "file");
         await test.client.call(methods.remove, { path });
       }
     };
-    await Promise.all(Array.from({ length: 200 }, lane));
+    await Promise.all(Array.from({ length: 200 }, loop));
     assert.deepEqual(await list("/m/d"), []);
   });
 
-  it("where a rename that is under way leads to, nothing is there yet", async () => {
+  it("the target of a pending rename does not exist yet", async () => {
     test = await TestMaster.start({ virtual: true });
     test.memory.put("from/file", bytes(1));
     await test.mount({ sync: "always" });
@@ -168,7 +168,7 @@ describe("metadata sync", () => {
     assert.equal(test.store.requests("head"), 1);
   });
 
-  it("with the store down, what is known is served, and what is not says why", async () => {
+  it("with the store down, known entries are served, and lookups of others report the cause", async () => {
     test = await TestMaster.start({ virtual: true });
     test.memory.put("d/known", bytes(5));
     await test.mount();
@@ -228,7 +228,7 @@ describe("metadata sync", () => {
     assert.ok(seen < 100, `${seen} of 100 pages were read`);
   });
 
-  it("a mount of a store that cannot be reached is refused with what to do, and leaves nothing", async () => {
+  it("a mount of a store that cannot be reached is refused with a remedy, and leaves nothing", async () => {
     test = await TestMaster.start({ virtual: true });
     const error = new HeadpondError("not-found", "no bucket of that name");
     test.store.inject({ operation: "list", times: 1, fault: { kind: "error", error } });

@@ -51,7 +51,7 @@ class Stage {
   }
 }
 
-test("who stays is written down, who passes by is not, and who is gone for long is forgotten", async () => {
+test("long-lived workers are recorded, short-lived ones are not, and long-absent ones are forgotten", async () => {
   const stage = new Stage();
   stage.here.add("w1").add("w2");
   await stage.pass(steadyMs + 2000);
@@ -73,7 +73,7 @@ test("a master that was restarted plans no load before the workers that it had a
   master.memory.put("model/a", new Uint8Array(100));
   await master.mount();
   const { load, planLoad } = masterService.methods;
-  // As a cluster has it that has run for a while.
+  // The state of a cluster that has run for a while.
   const document = JSON.stringify({ format: 1, kind: "workers", workers: ["w1", "w2"] });
   await master.journal.propose(encodeCommand({ kind: "put-job", document, timeMs: master.clock.wallMs() }));
   const first = await FakeWorker.attach(master, { id: "w1" });

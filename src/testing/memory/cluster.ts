@@ -52,7 +52,7 @@ export type MemoryClusterOptions = {
   readonly mounts?: readonly string[];
   readonly limits?: Partial<MasterLimits>;
   readonly siteLinks?: SiteLinks;
-  /** Of a test that has several. */
+  /** For tests with several clusters. */
   readonly clusterId?: string;
   /** The level that an older release left. Default: a new cluster. */
   readonly featureLevel?: number;
@@ -60,7 +60,7 @@ export type MemoryClusterOptions = {
   readonly hub?: HubSettings;
   /** Has the files that options of mounts name. */
   readonly disk?: Disk;
-  /** What is special of the stores at some mounts. One that is not among `mounts` is left to be mounted. */
+  /** Options of the stores at some mounts. A store that is not in `mounts` is left unmounted. */
   readonly stores?: Readonly<Record<string, Partial<MemoryUnderStoreDependencies>>>;
 };
 
@@ -110,7 +110,7 @@ export class MemoryCluster {
     });
     const cluster = new MemoryCluster(master, stores, open);
     for (const path of mounts) {
-      // What a test puts into a store is there for the next question.
+      // Objects that a test puts into a store are visible to the next request.
       const request = { path, uri: `memory:/${path}`, options: { sync: "always" } };
       await cluster.master.client.call(masterService.methods.mount, request);
     }
@@ -200,7 +200,7 @@ export class MemoryCluster {
     return [...lines].reduce((sum, [, count]) => sum + Number(count), 0);
   }
 
-  /** Waits for something that must come, a bounded time. */
+  /** Waits for a condition, with a timeout. */
   async until(what: string, isSo: () => boolean | Promise<boolean>): Promise<void> {
     await eventually(what, async () => (await isSo()) || undefined);
   }

@@ -26,7 +26,7 @@ const unlimitedSpace: UploadSpace = {
 
 export type MemoryGateways = {
   readonly cluster: MemoryCluster;
-  /** What the gateways ask the cluster through. */
+  /** The client through which the gateways reach the cluster. */
   readonly client: HeadpondClient;
   /** `http://host:port` of each. */
   readonly files: string;

@@ -44,7 +44,7 @@ export type TestCluster = {
   restartWorker(index: number, signal?: NodeJS.Signals): Promise<void>;
 };
 
-/** What a test wants otherwise than the rest. */
+/** Options that differ from the defaults of other tests. */
 export type ClusterOptions = {
   /** Settings of the section `master`, beside or instead of those that every test cluster has. */
   readonly master?: Readonly<Record<string, unknown>>;
@@ -55,7 +55,7 @@ export type ClusterOptions = {
   readonly secure?: boolean;
   /** Each worker also runs the S3 gateway. */
   readonly s3?: boolean;
-  /** Of all roles, beside that of this process; looked at whenever one starts. */
+  /** Extra environment of all roles, read whenever one starts. */
   readonly environment?: Readonly<Record<string, string>>;
   /** Returns a wrapper of each role's command, such as that of an earlier release. */
   readonly prefix?: () => readonly string[];
@@ -157,7 +157,7 @@ export async function withCluster<T>(
   }
 }
 
-/** As a master does at its first start, but for the size. */
+/** Formats as a master does at its first start, but with smaller segments. */
 async function formatSmall(directory: string): Promise<void> {
   await mkdir(directory, { mode: 0o700 });
   await formatMaster({
@@ -171,7 +171,7 @@ async function formatSmall(directory: string): Promise<void> {
 
 export type TestMasters = Pick<TestCluster, "directory" | "workers" | "run" | "json"> & {
   readonly masters: MasterGroup;
-  /** As `run`, of what must succeed: what it wrote to stdout. */
+  /** Like `run`, for a command that must succeed. Returns its stdout. */
   ok(...args: readonly string[]): Promise<string>;
   /** Starts one more worker, which knows all masters. */
   startWorker(): Promise<StartedRole>;

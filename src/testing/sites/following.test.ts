@@ -209,7 +209,7 @@ describe("a site with access control on", () => {
     assert.match(await aliasesAt(atSite), /@mine .*@new /);
   });
 
-  it("makes home notice a file that has changed in its store, with no right but to read", async () => {
+  it("makes home notice a file that has changed in its store, with read permission only", async () => {
     const { uri } = home.memory;
     await atHome.call(methods.mount, { path: "/models", uri, options: { sync: "1h" }, update: true });
     const mount = site.namespace.mountWithSecrets(site.namespace.mounts()[0]?.id ?? 0) ?? assert.fail("no mount");

@@ -92,7 +92,7 @@ async function readsWhole(store: UnderStore): Promise<void> {
 const failure = (code: string, message = "m"): string =>
   `<?xml version="1.0"?><Error><Code>${code}</Code><Message>${message}\nRequestId:1\nTime:2</Message></Error>`;
 
-reads("a body that breaks off is taken up where it broke, of the same content", async (server, store) => {
+reads("a body that breaks off resumes where it broke, with the same content", async (server, store) => {
   for (const afterBytes of [1, 300_000]) server.inject({ kind: "cut", afterBytes });
   await readsWhole(store);
   assert.deepEqual(
@@ -121,7 +121,7 @@ reads("a server that ignores the range gives no byte more than was asked for", a
   assert.equal(Buffer.compare(got, bytes.subarray(500_000, 501_000)), 0);
 });
 
-reads("a busy account is waited for as long as it asks, or the caller told how long", async (server, store) => {
+reads("a busy account is awaited as long as it asks, or the caller gets the delay", async (server, store) => {
   const busy = { kind: "status", status: 503, body: failure("ServerBusy") } as const;
   server.inject({ ...busy, headers: { "retry-after": "0.1" } });
   await readsWhole(store);
@@ -130,7 +130,7 @@ reads("a busy account is waited for as long as it asks, or the caller told how l
   assert.equal(details?.["retryAfterMs"], 600_000);
 });
 
-reads("an expired token is replaced once, and who has no rights is told so", async (server, store) => {
+reads("an expired token is replaced once, and missing permissions are reported", async (server, store) => {
   const expired = { kind: "status", status: 401, body: failure("InvalidAuthenticationInfo", "expired") } as const;
   server.inject(expired);
   await readsWhole(store);
@@ -144,7 +144,7 @@ reads("an expired token is replaced once, and who has no rights is told so", asy
   assert.doesNotMatch(message, /token-/);
 });
 
-reads("refusals become the errors they mean, with the cure", async (server, store) => {
+reads("refusals become the matching errors, with a remedy", async (server, store) => {
   const cases = [
     [403, "AuthorizationPermissionMismatch", "denied", /Storage Blob Data Reader/],
     [403, "KeyBasedAuthenticationNotPermitted", "denied", /leave out accountKey/],
@@ -176,7 +176,7 @@ const ours: ScriptedAnswer = (asked) => {
 };
 const exclusive = () => ({ body: bodyOf("mine"), ifAbsent: true });
 
-asks("an exclusive write whose answer is lost is known to have won by its mark", async (server, store) => {
+asks("an exclusive write whose response is lost is recognized as the winner by its mark", async (server, store) => {
   server.answer("cut", ours);
   assert.equal((await store.write("slot", exclusive())).etag, '"0x8D"');
   assert.equal(server.asked[0]?.headers["if-none-match"], "*");
@@ -199,14 +199,14 @@ test("az client: a lost response is investigated also where only one request may
   }
 });
 
-asks("an exclusive write that lost is told so, also where its answer was lost first", async (server, store) => {
+asks("an exclusive write that lost is reported as such, also if its response was lost first", async (server, store) => {
   server.answer(exists);
   await rejectsWith("already-exists", store.write("slot", exclusive()));
   server.answer({ status: 500 }, absent, exists, stored({ "x-ms-meta-headpondwrite": "another" }));
   await rejectsWith("already-exists", store.write("slot", exclusive()));
 });
 
-asks("a write of which nobody can tell whether it happened has an unknown outcome", async (_server, store) => {
+asks("a write whose effect cannot be determined has an unknown outcome", async (_server, store) => {
   for (const ifAbsent of [true, false]) {
     await rejectsWith("unknown-outcome", store.write("slot", { body: bodyOf("mine"), ifAbsent }));
   }
@@ -225,7 +225,7 @@ asks("a store that drops metadata is named as the cause, and nothing is publishe
 
 const large = (): AsyncIterable<Uint8Array> => bodyOf(new Uint8Array(100 * KiB), 10_000);
 
-asks("blocks that another write of the blob threw away end as what became of the blob", async (server, store) => {
+asks("a write whose blocks another write has discarded reports the blob's actual state", async (server, store) => {
   const gone: ScriptedAnswer = { status: 400, body: failure("InvalidBlockList") };
   server.answer(created, created, gone, stored());
   await rejectsWith("already-exists", store.write("slot", { body: large(), ifAbsent: true }));
@@ -236,7 +236,7 @@ asks("blocks that another write of the blob threw away end as what became of the
 });
 
 asks(
-  "a signature that lets in is in no error",
+  "no error contains a SAS",
   async (server, store) => {
     server.answer({ status: 403, body: failure("AuthenticationFailed") }, { status: 400 });
     for (const code of ["denied", "under-store", "under-store"] as const) {
@@ -290,7 +290,7 @@ asks("names that XML cannot hold, and those that look like it, are listed", asyn
   assert.deepEqual(entries.map(entryOrderKey), ["a <b> &amp; 😀", "a\ufffeb", "dir/"]);
 });
 
-asks("a copy that takes its time is waited for, and one that fails removes nothing", async (server, store) => {
+asks("a slow copy is awaited, and a failed one removes nothing", async (server, store) => {
   const pending = { "x-ms-copy-status": "pending" };
   const found = stored({ "content-length": 5 });
   server.answer(

@@ -1,4 +1,4 @@
-/** A cluster over another one, both in memory: who reads what how often, and what happens when something fails. */
+/** One in-memory cluster mounted over another: how often each byte is read, and the behaviour under failures. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -21,7 +21,7 @@ console.log(`seed ${seed}`);
 type Chain = {
   readonly upstream: MemoryCluster;
   readonly downstream: MemoryCluster;
-  /** Of the downstream cluster. */
+  /** A client of the downstream cluster. */
   readonly client: HeadpondClient;
 };
 
@@ -118,7 +118,7 @@ test("a cluster cannot show itself, neither directly nor through another one", a
         assert.match(error.message, /\(up\) → test \(down\) → test \(up\)/);
         return true;
       });
-      // Two clusters may show each other what is their own.
+      // Two clusters may mount each other's own directories.
       downstream.put("/local/x", "x");
       await other.mount("/theirs", `headpond://${downstream.masters[0]}/local`);
       assert.equal(String(await readAll(other, "/theirs/x")), "x");
@@ -128,7 +128,7 @@ test("a cluster cannot show itself, neither directly nor through another one", a
   });
 });
 
-test("an address that leads back to the cluster itself later ends each request with the circle's name", async () => {
+test("an address that later leads back to the same cluster fails each request, naming the cycle", async () => {
   const near = await MemoryCluster.start({ clusterId: "near", mounts: [] });
   const far = await MemoryCluster.start({ clusterId: "far", mounts: ["/loop"] });
   const wire = await Wire.listen();
@@ -155,7 +155,7 @@ test("an address that leads back to the cluster itself later ends each request w
   }
 });
 
-test("a request that waits for itself is ended when the circle is found, and no other is", async () => {
+test("a request that waits for itself is ended when the cycle is found, and no other is", async () => {
   const clock = new PausingClock();
   const circle = new HeadpondError("invalid", "a circle", { details: { clusters: "a → b → a" } });
   const failures: (Error | undefined)[] = [undefined, new HeadpondError("unavailable", "away"), circle];
@@ -176,7 +176,7 @@ test("a request that waits for itself is ended when the circle is found, and no 
   );
 });
 
-test("a worker that dies in the middle of a file is passed over, and no byte is wrong", async () => {
+test("a worker that dies in the middle of a file is skipped, and no byte is wrong", async () => {
   await withChain({ upstream: 3, downstream: 1 }, async ({ upstream, client }) => {
     const bytes = random.bytes(4 * blockBytes + 5);
     upstream.put("/models/model.bin", bytes);
@@ -206,7 +206,7 @@ test("a file that is replaced in the other cluster's store ends its readers, or 
   });
 });
 
-test("while the other cluster is away, what is cached is served, and errors name it", async () => {
+test("while the other cluster is down, cached files are served, and errors name it", async () => {
   await withChain({ upstream: 1, downstream: 1 }, async ({ upstream, client }) => {
     const bytes = random.bytes(100_000);
     upstream.put("/models/cached.bin", bytes);
@@ -257,7 +257,7 @@ test("through two clusters a content keeps the etag and the digest of its store,
   });
 });
 
-test("what is written goes to the other cluster's store, unless that is mounted read-only there", async () => {
+test("writes reach the other cluster's store, unless it is mounted read-only there", async () => {
   await withChain({ upstream: 1, downstream: 1 }, async ({ upstream, client }) => {
     await client.write("/far/new/x", Buffer.from("written"), { exclusive: true });
     assert.equal(String(await readAll(client, "/far/new/x")), "written");
@@ -291,7 +291,7 @@ test("bytes that are cached from another mount are not read again, if the store 
   });
 });
 
-test("a store that judges its callers does so through another cluster, too", async () => {
+test("a store that authorizes its callers does so through another cluster too", async () => {
   await withChain({ upstream: 1, downstream: 1 }, async ({ upstream, client }) => {
     const store: UnderStore = upstream.store("/models");
     store.authorize = async (key, { token, to }) => {

@@ -97,7 +97,7 @@ async function readsWhole(store: UnderStore): Promise<void> {
 const failure = (reason: string, message: string): string =>
   JSON.stringify({ error: { message, errors: [{ reason, message }] } });
 
-reads("a body that breaks off is taken up where it broke, of the same generation", async (server, store) => {
+reads("a body that breaks off resumes where it broke, with the same generation", async (server, store) => {
   for (const afterBytes of [1, 300_000]) server.inject({ kind: "cut", afterBytes });
   await readsWhole(store);
   assert.deepEqual(
@@ -128,16 +128,19 @@ reads("a server that ignores the range gives no byte more than was asked for", a
   assert.equal(Buffer.compare(got, bytes.subarray(500_000, 501_000)), 0);
 });
 
-reads("what was stored packed is read packed, and refused where somebody unpacked it", async (server, store) => {
-  const stored = { "x-goog-stored-content-encoding": "gzip" };
-  server.inject({ kind: "headers", headers: { ...stored, "content-encoding": "gzip" } });
-  await readsWhole(store);
-  assert.equal(server.requests[0]?.headers["accept-encoding"], "gzip");
-  server.inject({ kind: "headers", headers: stored });
-  await rejectsWith("unsupported", readBytes(store, "model.bin", whole));
-});
+reads(
+  "an object that was stored compressed is read compressed, and refused if it was decompressed in transit",
+  async (server, store) => {
+    const stored = { "x-goog-stored-content-encoding": "gzip" };
+    server.inject({ kind: "headers", headers: { ...stored, "content-encoding": "gzip" } });
+    await readsWhole(store);
+    assert.equal(server.requests[0]?.headers["accept-encoding"], "gzip");
+    server.inject({ kind: "headers", headers: stored });
+    await rejectsWith("unsupported", readBytes(store, "model.bin", whole));
+  },
+);
 
-reads("a store that throttles is waited for as long as it asks, or the caller told how long", async (server, store) => {
+reads("a throttling store is awaited as long as it asks, or the caller gets the delay", async (server, store) => {
   for (const status of [429, 503]) server.inject({ kind: "status", status, headers: { "retry-after": "0.1" } });
   await readsWhole(store);
   server.inject({ kind: "status", status: 503, headers: { "retry-after": "600" } });
@@ -145,7 +148,7 @@ reads("a store that throttles is waited for as long as it asks, or the caller to
   assert.equal(details?.["retryAfterMs"], 600_000);
 });
 
-reads("an expired token is replaced once, and who has no rights is told so", async (server, store, tokensGiven) => {
+reads("an expired token is replaced once, and missing permissions are reported", async (server, store, tokensGiven) => {
   const expired = { kind: "status", status: 401, body: failure("authError", "Invalid Credentials") } as const;
   server.inject(expired);
   await readsWhole(store);
@@ -160,7 +163,7 @@ reads("an expired token is replaced once, and who has no rights is told so", asy
   assert.equal(tokensGiven(), 2);
 });
 
-reads("refusals become the errors they mean, with the cure", async (server, store) => {
+reads("refusals become the matching errors, with a remedy", async (server, store) => {
   const cases = [
     [403, "forbidden", "a@b does not have storage.objects.get access", "denied", /storage\.objects\.get/],
     [
@@ -201,7 +204,7 @@ const ours: ScriptedAnswer = (asked) => {
 };
 const exclusive = () => ({ body: bodyOf("mine"), ifAbsent: true });
 
-writes("an exclusive write whose answer is lost is known to have won by its mark", async (server, store) => {
+writes("an exclusive write whose response is lost is recognized as the winner by its mark", async (server, store) => {
   server.answer("cut", ours);
   assert.equal((await store.write("slot", exclusive())).etag, "9");
   assert.match(server.asked[0]?.url ?? "", /ifGenerationMatch=0/);
@@ -223,20 +226,23 @@ test("gs client: a lost response is investigated also where only one request may
   }
 });
 
-writes("an exclusive write that lost is told so, also where its answer was lost first", async (server, store) => {
-  server.answer(refused);
-  await rejectsWith("already-exists", store.write("slot", exclusive()));
-  server.answer({ status: 500 }, absent, refused, described({ "headpond-write": "another" }));
-  await rejectsWith("already-exists", store.write("slot", exclusive()));
-});
+writes(
+  "an exclusive write that lost is reported as such, also if its response was lost first",
+  async (server, store) => {
+    server.answer(refused);
+    await rejectsWith("already-exists", store.write("slot", exclusive()));
+    server.answer({ status: 500 }, absent, refused, described({ "headpond-write": "another" }));
+    await rejectsWith("already-exists", store.write("slot", exclusive()));
+  },
+);
 
-writes("a write of which nobody can tell whether it happened has an unknown outcome", async (_server, store) => {
+writes("a write whose effect cannot be determined has an unknown outcome", async (_server, store) => {
   for (const ifAbsent of [true, false]) {
     await rejectsWith("unknown-outcome", store.write("slot", { body: bodyOf("mine"), ifAbsent }));
   }
 });
 
-writes("who changes one name too often waits for it, and goes on", async (server, store) => {
+writes("changes of one name that exceed the rate limit wait, and then succeed", async (server, store) => {
   const message =
     "The object b/slot exceeded the rate limit for object mutation operations (create, update, and delete).";
   server.answer({ status: 429, body: failure("rateLimitExceeded", message) }, described());
@@ -251,7 +257,7 @@ const large = new Random(seed).bytes(600 * KiB);
 const [first, second] = [256 * KiB, 512 * KiB];
 
 writes(
-  "of a large body only what the store lacks is sent again, and all of it is vouched for",
+  "only the missing part of a large body is sent again, and the checksum covers all of it",
   async (server, store) => {
     // The first piece arrives in two steps, the second is lost in a fault, the last answer, too.
     server.answer(session, stored(100_000), stored(first), { status: 503 }, stored(first), stored(second));
@@ -275,13 +281,16 @@ writes(
   },
 );
 
-writes("a large exclusive write that loses at its end is told so, and its session is ended", async (server, store) => {
-  server.answer(session, stored(first), stored(second), refused, { status: 499 });
-  await rejectsWith("already-exists", store.write("slot", { body: bodyOf(large, 10_000), ifAbsent: true }));
-  assert.equal(server.asked.at(-1)?.method, "DELETE");
-});
+writes(
+  "a large exclusive write that loses at its end is reported as such, and its session is ended",
+  async (server, store) => {
+    server.answer(session, stored(first), stored(second), refused, { status: 499 });
+    await rejectsWith("already-exists", store.write("slot", { body: bodyOf(large, 10_000), ifAbsent: true }));
+    assert.equal(server.asked.at(-1)?.method, "DELETE");
+  },
+);
 
-writes("the session of an upload, which lets in whoever knows it, is in no error", async (server, store) => {
+writes("no error contains an upload's session URL, which grants access", async (server, store) => {
   for (const answers of [[{ status: 400, body: "no" }], Array<"cut">(6).fill("cut")]) {
     server.answer(session, ...answers, { status: 499 });
     const error = await rejectsWith("under-store", store.write("slot", { body: bodyOf(large, 10_000) }));

@@ -74,7 +74,7 @@ async function readsWhole(store: S3UnderStore): Promise<void> {
   assert.equal(Buffer.compare(await readBytes(store, "model.bin", whole), bytes), 0, `seed ${seed}`);
 }
 
-claim("a body that breaks off is taken up where it broke, byte for byte", async ({ server, store }) => {
+claim("a body that breaks off resumes where it broke, byte for byte", async ({ server, store }) => {
   for (const afterBytes of [1, 300_000, 200_000]) server.inject({ kind: "cut", afterBytes });
   await readsWhole(store);
   const ranges = server.requests.map(({ headers }) => headers.range);
@@ -82,14 +82,14 @@ claim("a body that breaks off is taken up where it broke, byte for byte", async 
   assert.equal(server.sentBytes, bytes.length, "no byte was sent twice");
 });
 
-claim("a body that breaks off at every try ends in an error that may be tried again", async ({ server, store }) => {
+claim("a body that breaks off at every try ends in an error that is retryable", async ({ server, store }) => {
   server.inject({ kind: "cut", afterBytes: 10 }, { times: 100 });
   const error = await rejectsWith("under-store", readBytes(store, "model.bin", whole));
   assert.equal(error.retryable, true);
   assert.equal(server.requests.length, 6);
 });
 
-claim("a body that stalls is given up after the timeout and taken up again", async ({ server, store }) => {
+claim("a body that stalls is aborted after the timeout, and resumed", async ({ server, store }) => {
   server.inject({ kind: "stall", afterBytes: 400_000 });
   server.inject({ kind: "silence" });
   await readsWhole(store);
@@ -134,7 +134,7 @@ claim("a server that ignores the range gives no byte more than was asked for", a
 });
 
 claim(
-  "throttling halves the requests, waits as long as asked, and then goes on",
+  "throttling halves the requests, waits as long as asked, and then continues",
   async ({ server, store, gate, waitsMs }) => {
     const before = gate.allowance;
     const slowDown = "<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>";
@@ -153,7 +153,7 @@ claim("one burst of throttled requests counts once, and none of them is lost", a
   assert.ok(gate.allowance >= 16, `${gate.allowance}`);
 });
 
-claim("a store that goes on throttling, or asks for too long a pause, is overloaded", async ({ server, store }) => {
+claim("a store that keeps throttling, or asks for too long a pause, is overloaded", async ({ server, store }) => {
   server.inject({ kind: "status", status: 503, headers: { "retry-after": "600" } });
   const long = await rejectsWith("overloaded", readBytes(store, "model.bin", whole));
   assert.equal(long.details?.["retryAfterMs"], 600_000);
@@ -161,7 +161,7 @@ claim("a store that goes on throttling, or asks for too long a pause, is overloa
   await rejectsWith("overloaded", readBytes(store, "model.bin", whole));
 });
 
-claim("statuses become the errors they mean, and only passing ones are tried again", async ({ server, store }) => {
+claim("statuses become the matching errors, and only transient ones are retried", async ({ server, store }) => {
   const cases = [
     [403, "AccessDenied", "denied"],
     [403, "SignatureDoesNotMatch", "denied"],
@@ -235,7 +235,7 @@ const directory = (name: string): string =>
   `<KeyCount>0</KeyCount><CommonPrefixes><Prefix>${name}/</Prefix></CommonPrefixes>`;
 
 claim(
-  "a directory is there if names are below it, whatever is said of their count and however late",
+  "a directory exists if names are below it, whatever count is reported and however late they come",
   async (opened) => {
     const { server, store } = opened;
     const answer = (body: string): void => server.inject({ kind: "status", status: 200, body });
@@ -287,7 +287,7 @@ claim("a machine whose clock is wrong signs with the time of the store", async (
   assert.ok(Math.abs((second as number) - (first as number) - aheadMs) < 60_000);
 });
 
-claim("what the store does not know is refused at once, and did not happen", async ({ server, store }) => {
+claim("an operation that the store does not support is refused at once, without effect", async ({ server, store }) => {
   const body = "<Error><Code>NotImplemented</Code><Message>no x-amz-checksum-crc32</Message></Error>";
   server.inject({ kind: "status", status: 501, body }, { method: "PUT", times: 100 });
   const error = await rejectsWith("unsupported", store.write("slot", exclusive()));
@@ -295,7 +295,7 @@ claim("what the store does not know is refused at once, and did not happen", asy
   assert.equal(server.requests.length, 1);
 });
 
-claim("a conflict on completing an upload ends as what became of the object", async ({ server, store }) => {
+claim("a conflict on completing an upload reports the object's actual state", async ({ server, store }) => {
   const upload = async (): Promise<unknown> => {
     server.requests.length = 0;
     const started = "<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>";
@@ -317,14 +317,17 @@ const exclusive = (): { readonly body: AsyncIterable<Uint8Array>; readonly ifAbs
   return { body: bodyOf("mine"), ifAbsent: true };
 };
 
-claim("an exclusive write whose answer is lost is known to have won by its mark", async ({ server, store }) => {
-  server.inject({ kind: "lost-answer" }, { method: "PUT" });
-  const info = await store.write("slot", exclusive());
-  assert.equal(info.etag, `"${digestHex("md5", "mine")}"`);
-  assert.equal(server.requests.filter(({ method }) => method === "PUT").length, 1);
-});
+claim(
+  "an exclusive write whose response is lost is recognized as the winner by its mark",
+  async ({ server, store }) => {
+    server.inject({ kind: "lost-answer" }, { method: "PUT" });
+    const info = await store.write("slot", exclusive());
+    assert.equal(info.etag, `"${digestHex("md5", "mine")}"`);
+    assert.equal(server.requests.filter(({ method }) => method === "PUT").length, 1);
+  },
+);
 
-claim("an exclusive write that lost is told so, though the connection broke", async ({ server, store }) => {
+claim("an exclusive write that lost is reported as such, although the connection broke", async ({ server, store }) => {
   server.put("/b/slot", Buffer.from("theirs"), { "x-amz-meta-headpond-write": "another" });
   server.inject({ kind: "early-refusal" }, { method: "PUT", times: 2 });
   const body = bodyOf(new Uint8Array(4_000_000), 1 << 20);
@@ -342,7 +345,7 @@ claim("an exclusive write that failed before it took effect is tried again", asy
   assert.equal(Buffer.from(server.get("/b/slot") ?? []).toString(), "mine");
 });
 
-claim("a write that is cancelled on its way may have happened, and says so", async ({ server, store }) => {
+claim("a write that is cancelled in flight may have happened, and says so", async ({ server, store }) => {
   server.inject({ kind: "silence" }, { method: "PUT" });
   const controller = new AbortController();
   const writing = store.write("slot", { ...exclusive(), signal: controller.signal });
@@ -350,7 +353,7 @@ claim("a write that is cancelled on its way may have happened, and says so", asy
   assert.equal((await rejectsWith("cancelled", writing)).outcome, "unknown");
 });
 
-claim("a write of which nobody can tell whether it happened has an unknown outcome", async ({ server, store }) => {
+claim("a write whose effect cannot be determined has an unknown outcome", async ({ server, store }) => {
   for (const ifAbsent of [true, false]) {
     server.clearFaults();
     server.inject({ kind: "lost-answer" }, { method: "PUT" });
@@ -367,19 +370,16 @@ claim("a conditional write that was only throttled is tried again", async ({ ser
   assert.equal(server.requests.filter(({ method }) => method === "PUT").length, 3);
 });
 
-claim(
-  "a server that is not there is a fault that may be tried again, and names the bucket",
-  async ({ server, store }) => {
-    await server.close();
-    const error = await rejectsWith("under-store", store.head("model.bin"));
-    assert.equal(error.retryable, true);
-    assert.match(error.message, /bucket b.*ECONNREFUSED/);
-    await rejectsWith("under-store", readBytes(store, "model.bin", whole));
-  },
-);
+claim("an unreachable server is a retryable fault that names the bucket", async ({ server, store }) => {
+  await server.close();
+  const error = await rejectsWith("under-store", store.head("model.bin"));
+  assert.equal(error.retryable, true);
+  assert.match(error.message, /bucket b.*ECONNREFUSED/);
+  await rejectsWith("under-store", readBytes(store, "model.bin", whole));
+});
 
 claim(
-  "an abort ends a request that waits for its turn, for a pause, or for an answer",
+  "an abort ends a request that waits for a slot, for a pause, or for a response",
   async ({ server, store }) => {
     for (const fault of [
       { kind: "silence" },
@@ -400,7 +400,7 @@ claim(
 );
 
 claim(
-  "more requests than may wait are refused",
+  "requests beyond the queue limit are refused",
   async ({ server, store }) => {
     server.inject({ kind: "stall", afterBytes: 0 });
     const controller = new AbortController();

@@ -94,7 +94,7 @@ async function flip(disk: Disk, path: string, position: number): Promise<void> {
   await file.close();
 }
 
-test("what was complete is complete after a restart, pinned and digest-verified as it was", async () => {
+test("complete files stay complete after a restart, with their pins and verified digests", async () => {
   const disk = await newDisk();
   const first = await open(disk);
   const file = await first.open(describe(3, 9));
@@ -176,7 +176,7 @@ test("swapped, missing, cut and foreign files are named, and nothing of them is 
   for (const inode of [3, 4, 5, 6, 7]) await commitAll(await first.open(describe(inode, 4)));
   await first.close();
   const at = (name: string): string => `/c/versions/${name}`;
-  // 3 and 4 change their indexes, 5 loses its data, 6 its index, 7 the end of its data; a stranger moves in.
+  // 3 and 4 change their indexes, 5 loses its data, 6 its index, 7 the end of its data; a foreign file appears.
   await disk.rename(at("3-1.index"), at("x"));
   await disk.rename(at("4-1.index"), at("3-1.index"));
   await disk.rename(at("x"), at("4-1.index"));
@@ -243,7 +243,7 @@ test("eviction takes the least recently read whole files, never pinned, open or 
   await cache.open(describe(6, 4));
   assert.equal(cache.get(old.id), undefined);
   assert.deepEqual([...cache.list()].map((file) => file.id).sort(), ["1-1", "2-1", "3-1", "5-1", "6-1"]);
-  // Only `young` and the new file may go, which is not enough: nobody is thrown out in vain.
+  // Only `young` and the new file may be evicted, which is not enough, so nothing is evicted.
   await assert.rejects(cache.open(describe(7, 12)), (error) => isHeadpondError(error, "no-space"));
   assert.equal(cache.get(young.id), young);
   assert.equal(await cache.free([pinned.id, opened.id, protectedOne.id]), 0);
@@ -317,7 +317,7 @@ test("a partial file that cannot grow in its directory starts again in another",
   await cache.close();
 });
 
-test("a full file system stops fills with a clear state, and reads go on", async () => {
+test("a full file system stops fills with a clear state, and reads continue", async () => {
   const memory = await newDisk();
   const disk = new FaultyDisk({ disk: memory, clock });
   const cache = await open(disk);
@@ -356,7 +356,7 @@ test("a file system stays full until it has free space, even without writes", as
   await directory.close();
 });
 
-test("a failed directory takes its files out of service, and the others go on", async () => {
+test("a failed directory takes its files out of service, and the others continue", async () => {
   const memory = await newDisk(["/a", "/b"]);
   const disk = new FaultyDisk({ disk: memory, clock });
   const logger = new RecordingLogger();

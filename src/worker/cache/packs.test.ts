@@ -42,7 +42,7 @@ async function open(disk: Disk, logger = new RecordingLogger()): Promise<BlockCa
   return BlockCache.open({ disk, clock, logger, directories: [{ path: "/c", capacityBytes: 2 ** 40 }] });
 }
 
-/** What the cache says that it holds is right. */
+/** Checks that every file that the cache reports has the right bytes. */
 async function assertRight(cache: BlockCache): Promise<Set<string>> {
   const ids = new Set<string>();
   for (const file of cache.list()) {
@@ -75,7 +75,7 @@ async function change(disk: Disk, path: string, position: number): Promise<void>
   await file.close();
 }
 
-test("many small files lie in one file of the disk, complete at once, and after a restart as they were", async () => {
+test("many small files share one file on disk, are complete at once, and survive a restart", async () => {
   const disk = await newDisk();
   const first = await open(disk);
   const files = await add(first, range(1, 300));
@@ -206,7 +206,7 @@ test("a pack of another release is left alone, and files of another cluster are 
   const second = await open(disk, logger);
   assert.equal(second.usage().files, 0);
   assert.ok(logger.lines.some((line) => /1\.pack: another release/.test(line)));
-  // As a release would that knows no packs.
+  // Simulates a release that does not know packs.
   await second.bindCluster("two", askNobody);
   await second.close();
   await pack.write(Buffer.from("HPBLKPK1"), 0);

@@ -28,7 +28,7 @@ class SlowDirectDisk extends NodeDisk {
   }
 }
 
-test("when the disk does not keep up, readers go on, and everything is written in the end", async () => {
+test("when the disk does not keep up, readers continue, and everything is written in the end", async () => {
   await withCluster(async (cluster) => {
     const gate = Promise.withResolvers<void>();
     const worker = await cluster.addWorker("w1", { disk: new SlowDirectDisk(gate.promise) });
@@ -57,7 +57,7 @@ test("blocks that wait for the disk leave their slots to the next reads, within 
     try {
       const { file, bytes } = cluster.addFile(40 * testBlockBytes);
       const reading = cluster.getBytes(worker, file.id);
-      // All buffers, but for what is kept for the disk and for peers: two each.
+      // All buffers except those reserved for the disk and for peers, two each.
       const { originReadsKept, peerReadsMax } = testLimits.fetcher;
       const expected =
         (originReadsKept + peerReadsMax + testLimits.warmBlocksMax - 2 + surgeBlocksMax) * testBlockBytes;
@@ -147,7 +147,7 @@ test("peers fetch the blocks of a worker whose disk hangs for long", async () =>
   await withStore(hang, 500);
 });
 
-test("a disk that does not take the count has failed, and reads from elsewhere go on", async () => {
+test("a disk that cannot store the egress count is marked failed, and reads from other regions continue", async () => {
   await withStore(async ({ cluster, worker, disk }) => {
     disk.inject({ operation: "write", path: "headpond-egress", effect: { kind: "error", code: "EIO" } });
     const { file, bytes } = cluster.addFile(40 * testBlockBytes);
