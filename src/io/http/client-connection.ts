@@ -45,6 +45,8 @@ export type ConnectOptions = RouteOptions & {
   readonly parts?: MutualTls | undefined;
   /** Opens the connections instead, with their encryption. */
   readonly dial?: Dial | undefined;
+  /** Called when a node has accepted the TCP connection, and the cluster's TLS handshake begins. */
+  readonly onHandshake?: () => void;
   /** Absent if the system calls are unavailable. */
   readonly lowWater?: LowWater | undefined;
   readonly calls?: SystemCalls | undefined;
@@ -147,6 +149,7 @@ export class HttpClientConnection {
         const { connect } = process.getBuiltinModule("node:tls");
         const encrypted = { ...target, ALPNProtocols: ["http/1.1"], onread };
         socket = connect({ ...encrypted, ...secure });
+        if (!origin.secure) socket.once("connect", () => options.onHandshake?.());
       }
       const opened = new HttpClientConnection(origin, socket, secure !== undefined, options);
       opened.#readBuffer = first;

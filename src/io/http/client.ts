@@ -81,6 +81,7 @@ export type HttpClientRequest = {
   /** A stream is sent chunked unless `content-length` is set. */
   readonly body?: Uint8Array | AsyncIterable<Uint8Array>;
   readonly signal?: AbortSignal | undefined;
+  /** Excludes the TLS handshake with a node of the cluster: it needs the node's process, like a response. */
   readonly connectTimeoutMs?: number;
   /** How long to wait for the peer's next bytes. */
   readonly idleTimeoutMs?: number;
@@ -92,6 +93,7 @@ export type HttpClientRequest = {
   readonly pool?: string;
 };
 
+type OpenTimeouts = { readonly connectMs: number; readonly handshakeMs: number };
 type Waiter = { readonly resolve: () => void; readonly reject: (error: Error) => void };
 
 /** The connections to one origin; `count` includes those being opened. */
@@ -168,9 +170,9 @@ export class HttpClient {
     // A proxy forwards plain HTTP request by request; https passes through a tunnel unchanged.
     const forwarder = pool.origin.secure ? undefined : pool.proxy;
     const sent = forwarder === undefined ? exchangeRequest : addressedToProxy(exchangeRequest, url, forwarder);
-    const connectTimeoutMs = request.connectTimeoutMs ?? 10_000;
+    const timeouts = { connectMs: request.connectTimeoutMs ?? 10_000, handshakeMs: exchangeRequest.idleTimeoutMs };
     for (;;) {
-      const connection = await this.#take(pool, exchangeRequest.signal, connectTimeoutMs);
+      const connection = await this.#take(pool, exchangeRequest.signal, timeouts);
       const isReused = connection.used;
       const exchange = new HttpExchange(connection, sent, {
         clock: this.#clock,
@@ -261,7 +263,7 @@ export class HttpClient {
     return pool;
   }
 
-  async #take(pool: Pool, signal: AbortSignal | undefined, connectTimeoutMs: number): Promise<HttpClientConnection> {
+  async #take(pool: Pool, signal: AbortSignal | undefined, timeouts: OpenTimeouts): Promise<HttpClientConnection> {
     for (;;) {
       if (this.#closed) throw closedError();
       signal?.throwIfAborted();
@@ -274,20 +276,23 @@ export class HttpClient {
         idle.connection.destroy();
         pool.count--;
       }
-      if (pool.count < this.#limits.connectionsPerOriginMax) return this.#open(pool, signal, connectTimeoutMs);
+      if (pool.count < this.#limits.connectionsPerOriginMax) return this.#open(pool, signal, timeouts);
       await this.#wait(pool, signal);
       // Aborted after being woken: pass the wake-up on to the next waiter.
       if (signal?.aborted) this.#wake(pool);
     }
   }
 
-  async #open(pool: Pool, signal: AbortSignal | undefined, connectTimeoutMs: number): Promise<HttpClientConnection> {
+  async #open(pool: Pool, signal: AbortSignal | undefined, timeouts: OpenTimeouts): Promise<HttpClientConnection> {
     const stop = new AbortController();
     const onAbort = (): void => stop.abort(signal?.reason);
-    const timer = this.#clock.timer(connectTimeoutMs, () => {
-      const { origin, proxy } = pool;
-      stop.abort(connectionTimeout({ origin, proxy, isOutbound: this.#outbound !== undefined }, connectTimeoutMs));
-    });
+    const attempt = { origin: pool.origin, proxy: pool.proxy, isOutbound: this.#outbound !== undefined };
+    const stopAfter = (ms: number) => this.#clock.timer(ms, () => stop.abort(connectionTimeout(attempt, ms)));
+    let timer = stopAfter(timeouts.connectMs);
+    const onHandshake = (): void => {
+      timer.clear();
+      timer = stopAfter(timeouts.handshakeMs);
+    };
     signal?.addEventListener("abort", onAbort, { once: true });
     this.#opening.add(stop);
     pool.count++;
@@ -303,6 +308,7 @@ export class HttpClient {
         guard: this.#guard,
         dial: this.#dial,
         signal: stopped,
+        onHandshake,
         ...system,
       });
     } catch (error) {
