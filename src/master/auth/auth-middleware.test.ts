@@ -166,6 +166,14 @@ test("a symbolic link gives no access to its target", async () => {
   await writer.call(methods.remove, { path: "/m/open/door" });
 });
 
+test("a user whose first use of the Hub cannot mount it is not advised to become an administrator", async () => {
+  await assert.rejects(as("loader").call(methods.mount, { path: "/hub", uri: "hf://", readOnly: true }), {
+    code: "denied",
+    message: /^loader may not mount the Hub at \/hub: an administrator's first use .* `load` below \/hub/,
+  });
+  await assert.rejects(as("loader").call(methods.mount, { path: "/m2", uri: "memory://test" }), /may not admin \/:/);
+});
+
 test("listings, mounts, models and jobs show only visible paths and their ancestors", async () => {
   const reader = as("reader");
   assert.deepEqual(await names(reader, { path: "/" }), ["/m"]);

@@ -147,7 +147,7 @@ class Guard {
     const requester = this.#deps.access.requesterOf(context);
     if (rule.allows(requester, request, this.#deps.where)) return requester;
     this.#deps.access.explainRefusal(context);
-    throw new Refusal(requester, rule.names(request));
+    throw new Refusal(requester, rule.names(request), rule.remedy?.(request));
   }
 }
 
@@ -193,13 +193,13 @@ class EndableContext implements RequestContext {
 
 /** A rule's refusal. `what` describes the action. */
 export class Refusal extends HeadpondError {
-  constructor({ caller }: Requester, what: string) {
+  constructor({ caller }: Requester, what: string, remedy = "an administrator can allow it (headpond access grant)") {
     const isAnonymous = caller.name === anonymousCaller.name;
     super(
       isAnonymous ? "unauthenticated" : "denied",
       isAnonymous
         ? `a caller without a token may not ${what}: log in, or set HEADPOND_TOKEN`
-        : `${caller.name} may not ${what}: an administrator can allow it (headpond access grant)`,
+        : `${caller.name} may not ${what}: ${remedy}`,
     );
   }
 }

@@ -31,7 +31,7 @@ export function redacted(
       // Alias resolution rejects a change through an alias as `invalid`, before any rule is applied.
       const isRefused =
         error instanceof Refusal || (isHeadpondError(error, "invalid") && !rule.allows(requester, request, where));
-      if (isRefused) return new Refusal(requester, rule.names(request));
+      if (isRefused) return new Refusal(requester, rule.names(request), rule.remedy?.(request));
       return redactError(error, requester.visibility(stringsIn(request)));
     };
     const wrapped = isStream ? redactStream(handler, redact) : redactUnary(handler, redact);

@@ -65,6 +65,13 @@ export const namespaceChangeRules: RulesOf<typeof namespaceChangeMethods> = {
   // Under stores are read with the cluster's own credentials, so a mount could bypass the caller's permissions.
   mount: {
     ...administrator,
+    // A client tries to mount the Hub when it sees no such mount, and `admin` on the root is not what its user needs.
+    names: (request) =>
+      request.uri === wholeHubUri ? `mount the Hub at ${request.path}` : administrator.names(request),
+    remedy: ({ uri, path }) =>
+      uri === wholeHubUri
+        ? `an administrator's first use of a Hub model mounts it, and users then need \`read\` or \`load\` below ${path} (headpond access grant)`
+        : undefined,
     audit: "change",
     workerCertificate: {
       onlyIf: isMirrorMount,

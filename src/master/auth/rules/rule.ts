@@ -18,6 +18,8 @@ export type Rule<Request, Answer> = {
   readonly allows: (requester: Requester, request: Request, where: IdResolver) => boolean;
   /** Describes the action for a refusal, e.g. "write /a/b". */
   readonly names: (request: Request) => string;
+  /** Replaces the usual advice in a refusal, which is to ask for a grant. */
+  readonly remedy?: (request: Request) => string | undefined;
   /** Refusals are always recorded. `change`: every call too. `read`: a sample of the calls. `quiet`: nothing else. */
   readonly audit: "change" | "read" | "quiet";
   /** Applies before `allows`, and also while access control is off. */
