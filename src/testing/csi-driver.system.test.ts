@@ -8,9 +8,11 @@ import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { status } from "@grpc/grpc-js";
 import { MiB } from "../base/units.ts";
+import { connect, type HeadpondClient } from "../client/connect.ts";
 import { type FakeHub, startFakeHub } from "./hub/fake-hub.ts";
 import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { type TestCluster, withCluster, writeModel } from "./processes/cluster.ts";
+import { addAccount } from "./processes/cluster-security.ts";
 import { whyNoMounts, withSmallDisk } from "./processes/small-disk.ts";
 import { startKeyedBucket } from "./under-stores/keyed-bucket.ts";
 import { polling } from "./until.ts";
@@ -20,8 +22,10 @@ const until = polling({ timeoutMs: 120_000, intervalMs: 50 });
 const options = { skip: whyNoMounts(), timeout: 300_000 };
 const weights = (fill: string): Buffer => Buffer.alloc(MiB, fill);
 
+type Stage = { readonly node: CsiNode; readonly admin: HeadpondClient; readonly hub: FakeHub; readonly store: string };
+
 /** The store has `acme/a`; the Hub has `acme/tiny`. */
-async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Promise<void>): Promise<void> {
+async function withNode(use: (stage: Stage) => Promise<void>): Promise<void> {
   const hub = await startFakeHub();
   await using _closing = { [Symbol.asyncDispose]: () => hub.close() };
   hub.addCommit("acme/tiny", { "config.json": "{}", "model.safetensors": weights("t"), "model.onnx": weights("o") });
@@ -36,12 +40,13 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
     const run = async (cluster: TestCluster): Promise<void> => {
       const store = join(cluster.directory, "store");
       await writeModel(join(store, "acme/a"), { "config.json": "{}", "model.bin": weights("1") });
-      assert.equal((await cluster.run("mount", "/models", `file://${store}`, "--option", "sync=always")).code, 0);
+      await using admin = connect({ masters: [cluster.masterAddress], ...cluster.security?.client });
+      await admin.mount("/models", `file://${store}`, { options: { sync: "always" } });
       const node = new CsiNode(cluster, kubelet, environment, { prefix: [], args: ["--mirror", "127.0.0.1:0"] });
-      node.defaultToken = await addLoader(cluster, "default");
+      node.defaultToken = await addLoader(admin, "default");
       try {
         await node.restartDriver();
-        await use(node, hub, store);
+        await use({ node, admin, hub, store });
       } catch (error) {
         throw new Error(`the driver's log:\n${node.driver?.process.log.slice(-3000)}`, { cause: error });
       } finally {
@@ -53,9 +58,8 @@ async function withNode(use: (node: CsiNode, hub: FakeHub, store: string) => Pro
 }
 
 /** Returns the token of a new account that may load any model. */
-async function addLoader({ run }: TestCluster, name: string): Promise<string> {
-  await run("access", "grant", name, "load", "/");
-  return (await run("tokens", "add", name)).stdout.trim();
+async function addLoader(admin: HeadpondClient, name: string): Promise<string> {
+  return (await addAccount(admin, name, { "/": "load" })).token;
 }
 
 function assertWeights(file: string, fill: string): void {
@@ -66,7 +70,7 @@ test(
   "a volume is read-only, and keeps its commit through a rollout, free, restarts and a reboot",
   options,
   async () => {
-    await withNode(async (node, _hub, store) => {
+    await withNode(async ({ node, admin, store }) => {
       const { cluster } = node;
       const target = await node.publish("old", { model: "acme/a" });
       assert.throws(() => writeFileSync(join(target, "model.bin"), "x"), { code: "EROFS" });
@@ -74,11 +78,11 @@ test(
       await writeModel(join(store, "acme/a"), { "model.bin": weights("2") });
       assertWeights(join(await node.publish("new", { model: "/models/acme/a" }), "model.bin"), "2");
       assert.match((await cluster.run("leases", "ls")).stdout, /pod team\/old.*\n.*pod team\/new/);
-      await cluster.run("free", "/models/acme/a");
+      await admin.free("/models/acme/a");
       await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
       assertWeights(join(await node.publish("old", { model: "acme/a" }), "model.bin"), "1");
 
-      const stranger = { account: "other", token: await addLoader(cluster, "other"), timeoutMs: 15_000 };
+      const stranger = { account: "other", token: await addLoader(admin, "other"), timeoutMs: 15_000 };
       await cluster.master.process.stop("SIGKILL");
       execFileSync("umount", [target]);
       await node.restartDriver();
@@ -107,7 +111,7 @@ test(
   "a load outlives the call and the driver, and a pod that does not wait gets its files later",
   options,
   async () => {
-    await withNode(async (node, hub) => {
+    await withNode(async ({ node, admin, hub }) => {
       const resume = hub.hold({ server: "cdn" });
       const attributes = { model: "hf://acme/tiny", weights: "safetensors" };
       const early = await node.publish("early", { ...attributes, wait: "false", layout: "hub" });
@@ -133,7 +137,7 @@ test(
       assertWeights(join(snapshot, "model.safetensors"), "t");
       for (const directory of [repository, snapshot])
         assert.throws(() => mkdirSync(join(directory, "x")), { code: "EROFS" });
-      assert.equal((await node.cluster.json<unknown[]>("jobs", "ls")).length, 2, "one job for each volume");
+      assert.equal((await admin.jobs()).length, 2, "one job for each volume");
       await node.unpublish("early");
       assert.equal(existsSync(early), false);
       assertWeights(join(node.targetOf("late"), "model.safetensors"), "t");
@@ -145,20 +149,15 @@ test(
   "a pod gets only what its account and its Hub token allow, and each refusal names its cause",
   options,
   async () => {
-    await withNode(async (node, hub, store) => {
-      const { run } = node.cluster;
+    await withNode(async ({ node, admin, hub, store }) => {
       hub.addCommit("acme/gated", { "config.json": "{}", "model.safetensors": weights("g") });
       hub.setTraits("acme/gated", { gated: "manual" });
       await writeModel(join(store, "acme/huge"), { "model.bin": Buffer.alloc(9 * MiB) });
       node.defaultToken = undefined;
-      const account = async (name: string, ...grant: readonly string[]): Promise<PublishOptions> => {
-        if (grant.length > 0) await run("access", "grant", name, ...grant);
-        return { account: name, token: (await run("tokens", "add", name)).stdout.trim() };
-      };
       const [nobody, reader, loader] = [
-        await account("nobody"),
-        await account("reader", "read", "/"),
-        await account("loader", "load", "/"),
+        await addAccount(admin, "nobody"),
+        await addAccount(admin, "reader", { "/": "read" }),
+        await addAccount(admin, "loader", { "/": "load" }),
       ];
       const refused = (model: string, as: PublishOptions, code: status, details: RegExp) =>
         assert.rejects(node.publish("refused", { model }, as), { code, details });
@@ -214,7 +213,7 @@ test(
   "on a pod's mirror main is the volume's commit, and downloads are leased until the volume is removed",
   options,
   async () => {
-    await withNode(async (node, _hub, store) => {
+    await withNode(async ({ node, store }) => {
       const headers = { authorization: `Bearer ${node.defaultToken}` };
       const download = async (path: string): Promise<string> =>
         (await fetch(`${node.mirrorOf("pod")}/${path}`, { headers })).text();
@@ -236,18 +235,17 @@ test(
 );
 
 test("a pod that a quota or a full cache refuses learns who protects the space", options, async () => {
-  await withNode(async (node, _hub, store) => {
-    const { run } = node.cluster;
+  await withNode(async ({ node, admin, store }) => {
     for (const name of ["b", "c", "d"])
       await writeModel(join(store, "acme", name), { "model.bin": Buffer.alloc(4.5 * MiB, name) });
     const podOf = async (namespace: string): Promise<PublishOptions> => {
       const name = `pod:system:serviceaccount:${namespace}:default`;
-      return { namespace, token: await addLoader(node.cluster, name) };
+      return { namespace, token: await addLoader(admin, name) };
     };
     const [chat, search] = [await podOf("chat"), await podOf("search")];
     const refused = (model: string, as: PublishOptions, details: RegExp) =>
       assert.rejects(node.publish("refused", { model }, as), { code: status.RESOURCE_EXHAUSTED, details });
-    await run("quota", "set", "chat", "5MiB");
+    await admin.quotas.set("chat", "5MiB");
     await node.publish("first", { model: "acme/b" }, chat);
     const ownQuota = /team chat would exceed its quota of 5 MiB .*4.5 MiB by a lease/;
     await refused("acme/a", chat, ownQuota);
@@ -270,7 +268,7 @@ test("after an S3 key is rotated, new pods start without a restart or a refetch"
   const files = ["new/config.json", "new/model.safetensors", "old/config.json", "old/model.safetensors"];
   const objects = Object.fromEntries(files.map((name) => [name, JSON.stringify({ name })]));
   await using bucket = await startKeyedBucket(objects, { id: "FIRST", secret: "first-secret" });
-  await withNode(async (node) => {
+  await withNode(async ({ node, admin }) => {
     const [idFile, secretFile] = [join(node.cluster.directory, "key-id"), join(node.cluster.directory, "key-secret")];
     const updateSecret = (): void => {
       writeFileSync(idFile, bucket.key.id, { mode: 0o600 });
@@ -279,11 +277,12 @@ test("after an S3 key is rotated, new pods start without a restart or a refetch"
     const start = async (pod: string, model: string): Promise<string> =>
       readFileSync(join(await node.publish(pod, { model: `/models/acme/${model}` }), "model.safetensors"), "utf8");
     updateSecret();
-    const keys = [`accessKeyId=file:${idFile}`, `secretAccessKey=file:${secretFile}`];
-    const mount = ["/models/acme", "s3://weights", "--read-only", "--option", `endpoint=${bucket.endpoint}`, ...keys];
-    assert.equal((await node.cluster.run("unmount", "/models")).code, 0);
-    const mounted = await node.cluster.run("mount", ...mount, "region=us-east-1");
-    assert.equal(mounted.code, 0, mounted.stderr);
+    const keys = { accessKeyId: `file:${idFile}`, secretAccessKey: `file:${secretFile}` };
+    await admin.unmount("/models");
+    await admin.mount("/models/acme", "s3://weights", {
+      readOnly: true,
+      options: { endpoint: bucket.endpoint, region: "us-east-1", ...keys },
+    });
     assert.equal(await start("before", "old"), objects["old/model.safetensors"]);
 
     bucket.key = { id: "SECOND", secret: "second-secret" };

@@ -1,7 +1,7 @@
 /** Volumes with `mode: lazy`: the driver, the keeper and a worker as processes, and mount namespaces as containers. */
 
 import assert from "node:assert/strict";
-import { existsSync, mkdirSync, readdirSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, readdirSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
 import { status } from "@grpc/grpc-js";
@@ -13,6 +13,7 @@ import { MountStage, until } from "./fuse/mount-stage.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";
 import { CsiNode, type PublishOptions } from "./kubernetes/csi-node.ts";
 import { sha256 } from "./processes/cluster.ts";
+import { addAccount } from "./processes/cluster-security.ts";
 import { type StartedRole, startRole } from "./processes/role-process.ts";
 import { withSmallDisk } from "./processes/small-disk.ts";
 
@@ -29,6 +30,7 @@ class LazyNode extends CsiNode {
     const launch = { prefix: stage.namespace.prefix, args: ["--keeper-dir", keeperDirectory] };
     super(stage.cluster, kubelet, environment, launch);
     this.stage = stage;
+    this.defaultToken = stage.user?.token;
     this.keeperDirectory = keeperDirectory;
   }
 
@@ -75,7 +77,7 @@ class LazyNode extends CsiNode {
 test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
   const hub = await startFakeHub();
   t.after(() => hub.close());
-  const environment: Record<string, string> = { HEADPOND_HUB_ENDPOINT: hub.endpoint };
+  const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint };
   const disks = ["cache"];
   const worker = (_: number, directory: string) => ({
     files: "ready",
@@ -193,11 +195,8 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
       await Promise.all(steady.map((reader) => reader.stop()));
     });
 
-    // One restart serves the remaining scenarios, which need a second disk and a node secret.
+    // One restart serves the remaining scenarios, which need a second disk.
     disks.push(join(secondDisk, "cache"));
-    environment["HEADPOND_ACCESS_TOKEN_FILE"] = join(kubelet, "secret");
-    writeFileSync(join(kubelet, "secret"), "0123456789abcdef".repeat(4));
-    await cluster.restartMaster();
     await Promise.all([cluster.restartWorker(0), node.restartDriver()]);
     await until("the leases are released", () => node.leaseCount() === 0);
 
@@ -241,15 +240,11 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
       const commit = hub.addCommit("acme/gated", { "config.json": "{}", "model.safetensors": weights });
       hub.setTraits("acme/gated", { gated: "manual" });
       stage.putModel("acme/cold", 1, MiB);
-      await cluster.run("access", "on");
-      const account = async (name: string, right?: string): Promise<PublishOptions & { readonly id: string }> => {
-        if (right !== undefined) await cluster.run("access", "grant", name, right, "/");
-        return { account: name, ...(await cluster.json<{ token: string; id: string }>("tokens", "add", name)) };
-      };
+      node.defaultToken = undefined;
       const [nobody, reader, loader] = [
-        await account("nobody"),
-        await account("reader", "read"),
-        await account("loader", "load"),
+        await addAccount(client, "nobody"),
+        await addAccount(client, "reader", { "/": "read" }),
+        await addAccount(client, "loader", { "/": "load" }),
       ];
       const refused = (model: string, as: PublishOptions, code: status, details: RegExp) =>
         assert.rejects(node.publish("refused", { model, mode: "lazy" }, as), { code, details });
@@ -262,7 +257,7 @@ test("lazy volumes", { skip: whyNoFuse(), timeout: 900_000 }, async (t) => {
       const gated = { model: "hf://acme/gated", mode: "lazy", layout: "hub" };
       const target = await node.publish("gated", gated, { ...loader, hubToken: hub.tokens.good });
       await refused(gated.model, loader, status.UNAUTHENTICATED, /gated.*nodePublishSecretRef/s);
-      await cluster.json("tokens", "rm", loader.id);
+      await client.permissions.change({ removeCredentials: [loader.id] });
       // Every process that had the pod's Hub token is replaced.
       await keeper.process.stop("SIGKILL");
       await node.startKeeper();

@@ -101,6 +101,7 @@ test("a model's name means the same everywhere", { skip: whyNoFuse(), timeout: 9
   await MountStage.with(1, { environment, worker: () => ({ files: "ready" }) }, async (stage) => {
     const { cluster, client, namespace } = stage;
     const table = await tableOf(stage, hub);
+    const authorization = `Bearer ${stage.user?.token}`;
     const through = (what: string, ask: (name: string, row: number) => Promise<Outcome>) =>
       t.test(what, async () => {
         for (const [i, row] of table.entries()) assertOutcome(row, await ask(row.name, i));
@@ -123,7 +124,9 @@ test("a model's name means the same everywhere", { skip: whyNoFuse(), timeout: 9
     await through("the Hub mirror", async (name) => {
       const [repository, revision = "main"] = plainName(name).split("@");
       const mirror = cluster.workers[0]?.ready.endpoints["hf"];
-      const response = await fetch(`${mirror}/api/models/${repository}/revision/${revision}`);
+      const response = await fetch(`${mirror}/api/models/${repository}/revision/${revision}`, {
+        headers: { authorization },
+      });
       const { sha = "", error = "" } = (await response.json()) as { sha?: string; error?: string };
       if (response.ok) return { commit: sha };
       return { code: response.status === 404 ? "not-found" : String(response.status), message: error };
@@ -132,9 +135,12 @@ test("a model's name means the same everywhere", { skip: whyNoFuse(), timeout: 9
     await through("the JSON API", async (model) => {
       const api = `${cluster.master.ready.endpoints["http"]}/api/v1`;
       type Reply = { readonly commit: string; readonly directory: string } & Partial<ErrorDocument>;
-      const resolved = (await (await fetch(`${api}/resolve?model=${encodeURIComponent(model)}`)).json()) as Reply;
+      const headers = { authorization, "content-type": "application/json" };
+      const resolved = (await (
+        await fetch(`${api}/resolve?model=${encodeURIComponent(model)}`, { headers })
+      ).json()) as Reply;
       const body = JSON.stringify({ model, holder: "a test" });
-      const request = { method: "POST", headers: { "content-type": "application/json" }, body };
+      const request = { method: "POST", headers, body };
       const {
         commit,
         directory,
@@ -194,6 +200,7 @@ test("a model's name means the same everywhere", { skip: whyNoFuse(), timeout: 9
     mkdirSync(join(kubelet, "plugins_registry"), { recursive: true });
     await namespace.run(["mount", "--bind", "--make-shared", kubelet, kubelet]);
     const node = new CsiNode(cluster, kubelet, environment, { prefix: namespace.prefix, args: [] });
+    node.defaultToken = stage.user?.token;
     await node.restartDriver();
     try {
       await through("a volume", (model, row) =>

@@ -411,7 +411,9 @@ test("must hold 2: eight ranks on each of eight mounts that map a cold model cos
         });
         for (const digests of await Promise.all(read)) assert.deepEqual(digests, model.digests);
         await stage.loaded();
-        assert.ok(stage.origin.sentBytes - before <= 1.05 * model.bytes, `${stage.origin.sentBytes - before}`);
+        const [sentBytes, { master, workers }] = [stage.origin.sentBytes - before, stage.cluster];
+        const logs = [master, ...workers].map(({ process }) => process.log).join("\n");
+        assert.ok(sentBytes <= 1.05 * model.bytes, `${sentBytes}\n${logs}`);
       });
     }
   }),

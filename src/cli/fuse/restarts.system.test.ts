@@ -16,7 +16,7 @@ const ways = ["on", "off"];
 const isGone = (pid: number | undefined): boolean => !existsSync(`/proc/${pid}/fd/0`);
 
 test("restarts, with and without passthrough", options, (t) =>
-  MountStage.with(1, { secure: true }, async (stage) => {
+  MountStage.with(1, {}, async (stage) => {
     const { cluster, origin, client } = stage;
     const complete = stage.putFile("complete", 5 * MiB);
     await (await client.load("/models/complete")).done();

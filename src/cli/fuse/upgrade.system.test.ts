@@ -4,12 +4,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
-import type { MountStatus } from "../../gateway/fuse/messages.ts";
 import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
 import { unpackRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
-import { headpondBin } from "../../testing/processes/role-process.ts";
 
 /** Release 0.3.0. */
 const commit = "5da5c874";
@@ -24,21 +22,14 @@ test(
     const { prefix: asOld = [] } = await unpackRelease(commit, sources);
     let prefix = asOld;
     await MountStage.with(1, { prefix: () => prefix }, async (stage) => {
-      const { cluster, origin, client, namespace } = stage;
+      const { cluster, origin, client } = stage;
       const { shards, digests } = stage.putModel("acme/chat", 2, 5 * MiB);
       const [complete = "", cold = ""] = shards.map((shard) => `/mnt/${shard}`);
       await (await client.load(`/models/acme/chat/${shards[0]}`)).done();
       origin.decide = (name) => (name.includes("00002-of") ? "silent" : undefined);
-      const startKeeper = async (release: readonly string[], directory: string, ...flags: readonly string[]) => {
-        const words = ["fuse", "mount", directory, "acme/chat", "-f", "--json", "--masters", cluster.masterAddress];
-        const command = namespace.start([...release, process.execPath, headpondBin, ...words, ...flags]);
-        let text = "";
-        while (!text.endsWith("\n}") && !/^\{.*\}$/.test(text)) text += `${text && "\n"}${await command.nextLine()}`;
-        return { command, status: JSON.parse(text) as MountStatus };
-      };
       const mountOld = async (way: string) => {
         const directory = await stage.directory();
-        const keeper = await startKeeper(asOld, directory, "-o", `passthrough=${way}`);
+        const keeper = await stage.startKeeper([directory, "acme/chat", "-o", `passthrough=${way}`], asOld);
         const steady = await readSteadily(stage, directory, complete, digests[0]);
         const reader = readerInContainer(stage, directory);
         await reader.call("map_file", cold);
@@ -47,7 +38,7 @@ test(
       const mounts = await Promise.all(["on", "off", "on", "off"].map(mountOld));
       const assertNoFailure = () => Promise.all(mounts.map(({ steady }) => steady.assertNoFailure()));
       const upgradeKeeper = async ({ directory, keeper }: (typeof mounts)[number]): Promise<void> => {
-        const { status } = await startKeeper([], directory, "--takeover");
+        const { status } = await stage.startKeeper([directory, "acme/chat", "--takeover"]);
         assert.equal((await keeper.command.ended).code, 0);
         assert.equal(status.passthrough, keeper.status.passthrough);
       };

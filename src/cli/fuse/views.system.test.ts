@@ -9,7 +9,7 @@ import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
 import { startFakeHub } from "../../testing/hub/fake-hub.ts";
 import { sha256 } from "../../testing/processes/cluster.ts";
-import { headpondBin } from "../../testing/processes/role-process.ts";
+import { addAccount } from "../../testing/processes/cluster-security.ts";
 
 const options = { skip: whyNoFuse(), timeout: 600_000 };
 const step = { timeout: 180_000 };
@@ -20,10 +20,9 @@ const asNobody = [
 ];
 
 test("what a mount shows, and to whom", options, async (t) => {
-  const nodeSecret = "n".repeat(40);
   const hub = await startFakeHub();
   t.after(() => hub.close());
-  const environment: Record<string, string> = { HEADPOND_HUB_ENDPOINT: hub.endpoint };
+  const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint };
   await MountStage.with(1, { environment, worker: () => ({ files: "ready" }) }, async (stage) => {
     const { cluster, client, namespace } = stage;
     const first = stage.putModel("acme/chat", 1, 5 * MiB);
@@ -140,8 +139,8 @@ test("what a mount shows, and to whom", options, async (t) => {
 
     await t.test("a cache directory in a mount is refused", step, async () => {
       const inside = join((await stage.mount("/models")).directory, "acme");
-      const run = (...flags: string[]) => namespace.start([process.execPath, headpondBin, ...flags]).ended;
-      const worker = await run("worker", "--masters", cluster.masterAddress, "--set", `worker.dirs=${inside}=64MiB`);
+      const config = join(cluster.directory, "worker-0.yaml");
+      const worker = await stage.start(["worker", "--config", config, "--set", `worker.dirs=${inside}=64MiB`]).ended;
       assert.match(worker.stderr, /cannot be a cache directory: it lies in Headpond's FUSE mount/);
     });
 
@@ -173,17 +172,7 @@ test("what a mount shows, and to whom", options, async (t) => {
     await t.test("a descriptor that another process has mounted is served", step, async () => {
       const directory = await stage.directory();
       const script = `exec 9<>/dev/fuse; mount -i -t fuse -o fd=9,rootmode=40000,user_id=0,group_id=0 handed "$0"; exec "$@"`;
-      const words = [
-        process.execPath,
-        headpondBin,
-        "fuse",
-        "mount",
-        "/dev/fd/9",
-        "acme/chat",
-        "--masters",
-        cluster.masterAddress,
-      ];
-      const keeper = namespace.start(["bash", "-ec", script, directory, ...words]);
+      const keeper = stage.start(["fuse", "mount", "/dev/fd/9", "acme/chat"], ["bash", "-ec", script, directory]);
       assert.match(await keeper.nextLine(), /^mounted acme\/chat \(commit/);
       assert.equal(await reader.call("read", join(directory, "config.json")), sha256("{}"));
       assert.equal(await reader.call("create", join(directory, "new")), "EROFS");
@@ -197,15 +186,7 @@ test("what a mount shows, and to whom", options, async (t) => {
       async () => {
         const secret = stage.putFile("secret/file", 5 * MiB);
         await (await client.load("/models/secret")).done();
-        const nodeFile = join(cluster.directory, "node-secret");
-        await writeFile(nodeFile, nodeSecret);
-        environment["HEADPOND_ACCESS_TOKEN_FILE"] = nodeFile;
-        await cluster.restartMaster();
-        await cluster.restartWorker(0);
-        // `access on` saves the administrator's token for the commands that follow.
-        const admin = await cluster.json<{ token: string }>("access", "on");
-        const { token, id } = await cluster.json<{ token: string; id: string }>("tokens", "add", "team");
-        await cluster.json("access", "grant", "team", "read", "/models/acme");
+        const { token, id } = await addAccount(client, "team", { "/models/acme": "read" });
         const tokenFile = join(cluster.directory, "token");
         await writeFile(tokenFile, `${token}\n`);
         const { directory } = await stage.mount("/models", "--token-file", tokenFile);
@@ -225,7 +206,7 @@ test("what a mount shows, and to whom", options, async (t) => {
         await cluster.json("tokens", "rm", id);
         const cached = () => reader.call("read", join(model.directory, "config.json"));
         await until("the revocation has taken effect", async () => (await cached()) === "EACCES");
-        await writeFile(tokenFile, admin.token);
+        await writeFile(tokenFile, stage.user?.token ?? "");
         await until(
           "the new token is used",
           async () => (await reader.call("read", join(directory, "secret/file"))) === secret,

@@ -10,17 +10,17 @@ import { spoolLimits } from "../../gateway/fuse/write/spool.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { until } from "../../testing/fuse/mount-stage.ts";
 import { type Directory, servedBy, WriteStage } from "../../testing/fuse/write-stage.ts";
+import { addAccount } from "../../testing/processes/cluster-security.ts";
 import { type Memory, measureMemory, memoryProbeEnvironment } from "../../testing/processes/memory-probe.ts";
 import { withSmallDisk } from "../../testing/processes/small-disk.ts";
 
 const options = { skip: whyNoFuse(), timeout: 1_200_000 };
 const step = { timeout: 300_000 };
-const environment: Record<string, string> = { ...memoryProbeEnvironment };
 const smallSecondCache = (index: number, directory: string) =>
   index === 1 ? { dirs: [{ path: join(directory, "worker-1"), capacity: "48MiB" }] } : {};
 
 test("writable mounts", options, (t) =>
-  WriteStage.with({ worker: smallSecondCache, environment }, async (writing) => {
+  WriteStage.with({ worker: smallSecondCache, environment: memoryProbeEnvironment }, async (writing) => {
     const { stage, root, s3 } = writing;
     const { cluster, client, namespace } = stage;
     const remote = writing.stores.filter((store) => store !== "disk");
@@ -373,27 +373,20 @@ test("writable mounts", options, (t) =>
     await t.test("a mount writes only where its token may, also if its keeper serves it", step, async () => {
       const [allowed, other] = [await writing.directory("disk"), await writing.directory("disk")];
       await client.write(`${other.path}/file`, Buffer.from("kept"));
-      const [nodeFile, tokenFile] = [join(cluster.directory, "node-secret"), join(cluster.directory, "token")];
-      await writeFile(nodeFile, "n".repeat(40));
-      environment["HEADPOND_ACCESS_TOKEN_FILE"] = nodeFile;
-      await cluster.restartMaster();
-      await Promise.all([cluster.restartWorker(0), cluster.restartWorker(1)]);
-      await cluster.json("access", "on");
-      await writeFile(tokenFile, (await cluster.json<{ token: string }>("tokens", "add", "team")).token);
-      await cluster.json("access", "grant", "team", "read", "/data");
-      await cluster.json("access", "grant", "team", "write", allowed.path);
+      const tokenFile = join(cluster.directory, "token");
+      await writeFile(
+        tokenFile,
+        (await addAccount(client, "team", { "/data": "read", [allowed.path]: "write" })).token,
+      );
       const [own, foreign] = [basename(allowed.path), basename(other.path)];
       for (const flags of [servedBy(stage, 0), []]) {
         const directory = await stage.directory();
         // A keeper that cannot reach a worker's socket serves the mount itself.
         if (flags.length === 0) await rm(join(cluster.directory, "worker-0", "fuse.sock"));
         const prefix = ["env", "HEADPOND_WORKER_ID=w0", `XDG_CACHE_HOME=${cluster.directory}`];
-        const mounted = await stage.fuse(
-          ["mount", directory, "/data/disk", "-o", "rw", "--token-file", tokenFile, ...flags],
-          prefix,
-        );
-        assert.equal(mounted.code, 0, mounted.stderr);
-        assert.equal((await stage.status(directory))?.server?.worker === undefined, flags.length === 0);
+        const args = [directory, "/data/disk", "-o", "rw", "--token-file", tokenFile, ...flags];
+        const { status } = await stage.startKeeper(args, prefix);
+        assert.equal(status.server?.worker === undefined, flags.length === 0);
         await writing.start("permissions", `${directory}/${own}`, `${directory}/${foreign}`).succeeds();
       }
     });

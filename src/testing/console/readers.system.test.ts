@@ -9,8 +9,11 @@ import { MiB } from "../../base/units.ts";
 import { whyNoFuse } from "../fuse/mount-namespace.ts";
 import { MountStage, until } from "../fuse/mount-stage.ts";
 
+/** Without access control, so that the gateways' readers are anonymous. */
+const plain = { secure: false, s3: true, environment: { HEADPOND_GATEWAYS_S3_ANONYMOUS: "read" } };
+
 test("a waiting reader has its cause at every interface", { skip: whyNoFuse(), timeout: 600_000 }, (t) =>
-  MountStage.with(1, { s3: true, environment: { HEADPOND_GATEWAYS_S3_ANONYMOUS: "read" } }, async (stage) => {
+  MountStage.with(1, plain, async (stage) => {
     const { cluster, client, origin } = stage;
     const { endpoints } = cluster.workers[0]?.ready ?? assert.fail();
     const stop = new AbortController();

@@ -1,14 +1,21 @@
-/** A node for real engines: a master, a worker with a small cache, a fake Hub, and a home directory for the engines. */
+/**
+ * A node for real engines: a master and a worker with the chart's security and a small cache, a fake Hub, and a home
+ * directory for the engines. They run as a user who may load models and save compile caches.
+ */
 
 import assert from "node:assert/strict";
 import { lstatSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { MiB } from "../../base/units.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { HubMount } from "../../client/models/hub-mount.ts";
 import { type FakeHub, startFakeHub } from "../hub/fake-hub.ts";
 import { type TestCluster, withCluster } from "../processes/cluster.ts";
+import { addAccount } from "../processes/cluster-security.ts";
 import { freePorts, headpondBin, ServerProcess } from "../processes/role-process.ts";
 import { polling } from "../until.ts";
+import { pythonSettings } from "./install.ts";
 
 export type Engine = {
   readonly process: ServerProcess;
@@ -19,7 +26,10 @@ export type Engine = {
 
 export type EngineNode = {
   readonly cluster: TestCluster;
+  /** An administrator. */
   readonly client: HeadpondClient;
+  /** The token of the engines' user. */
+  readonly token: string;
   readonly hub: FakeHub;
   /** The directory that is mounted at `/models`. */
   readonly store: string;
@@ -35,6 +45,7 @@ export const until = polling({ timeoutMs: waitMs, intervalMs: 250 });
 
 /** Small, on one thread and on loopback, without telemetry. */
 const engineSettings = {
+  ...pythonSettings,
   VLLM_NO_USAGE_STATS: "1",
   VLLM_ALLOW_RUNTIME_LORA_UPDATING: "1",
   DO_NOT_TRACK: "1",
@@ -42,11 +53,8 @@ const engineSettings = {
   HF_HUB_DISABLE_UPDATE_CHECK: "1",
   AWS_EC2_METADATA_DISABLED: "true",
   VLLM_HOST_IP: "127.0.0.1",
-  GLOO_SOCKET_IFNAME: "lo",
-  VLLM_CPU_KVCACHE_SPACE: "1",
   VLLM_CPU_OMP_THREADS_BIND: "nobind",
   VLLM_ENABLE_V1_MULTIPROCESSING: "0",
-  OMP_NUM_THREADS: "1",
 };
 
 /** The visible files of a directory, by name. */
@@ -67,13 +75,18 @@ export async function withEngineNode(bin: string, use: (node: EngineNode) => Pro
   const environment = { HEADPOND_HUB_ENDPOINT: hub.endpoint, HEADPOND_GATEWAYS_HF: `127.0.0.1:${mirrorPort}` };
   const onCluster = async (cluster: TestCluster): Promise<void> => {
     const at = (name: string): string => join(cluster.directory, name);
-    await using client = connect({ masters: cluster.masterAddress });
+    await using client = connect({ masters: cluster.masterAddress, ...cluster.security?.client });
     for (const name of ["models", "artifacts", "bin", "node/home"]) mkdirSync(at(name), { recursive: true });
     await client.mount("/models", `file://${at("models")}`, { options: { sync: "1s" } });
     await client.mount("/artifacts", `file://${at("artifacts")}`);
+    // With access control on, a user's `run` cannot mount the Hub.
+    await new HubMount(client, { ...hubSettingsDefault, endpoint: hub.endpoint }, {}).mount();
     writeFileSync(at("bin/headpond"), `#!/bin/sh\nexec '${process.execPath}' '${headpondBin}' "$@"\n`, { mode: 0o755 });
+    const user = await addAccount(client, "engine", { "/": "load", "/artifacts": "write" });
     const variables = {
       ...engineSettings,
+      ...cluster.security?.environmentOf(user),
+      NODE_COMPILE_CACHE: process.env["NODE_COMPILE_CACHE"],
       PATH: [at("bin"), bin, process.env["PATH"]].join(":"),
       HOME: at("node/home"),
       HEADPOND_MASTERS: cluster.masterAddress,
@@ -89,13 +102,21 @@ export async function withEngineNode(bin: string, use: (node: EngineNode) => Pro
       return untilServing(engine, `http://127.0.0.1:${port}`);
     };
     try {
-      await use({ cluster, client, hub, store: at("models"), start, diskBytes: () => diskBytes(at("node")) });
+      await use({
+        cluster,
+        client,
+        token: user.token,
+        hub,
+        store: at("models"),
+        start,
+        diskBytes: () => diskBytes(at("node")),
+      });
     } finally {
       await Promise.all(engines.map((engine) => engine.stop()));
     }
   };
   try {
-    await withCluster(1, onCluster, { worker, environment });
+    await withCluster(1, onCluster, { secure: true, worker, environment });
   } finally {
     await hub.close();
   }

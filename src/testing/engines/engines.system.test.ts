@@ -7,8 +7,11 @@ import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
+import { parsePath, rootPath } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
+import { ArtifactSets } from "../../cli/artifacts/artifact-sets.ts";
+import { NodeClock } from "../../io/node-clock.ts";
 import { writeModel } from "../processes/cluster.ts";
 import { cacheBytes, type EngineNode, filesOf, until, withEngineNode } from "./engine-node.ts";
 import { findLlamaCpp, findPythonEngines, type Installed } from "./install.ts";
@@ -18,7 +21,7 @@ const python = await findPythonEngines();
 const llama = await findLlamaCpp();
 
 const name = "Qwen/Qwen3-32B";
-const smallVllm = "--max-model-len 64 --max-num-seqs 1 --max-num-batched-tokens 64 --enforce-eager";
+const smallVllm = `--max-model-len 64 --max-num-seqs 1 --max-num-batched-tokens 64 --enforce-eager --kv-cache-memory-bytes ${16 * MiB}`;
 
 function engineTest(
   claim: string,
@@ -124,7 +127,8 @@ engineTest(
     await publish(1);
     // With space for one adapter, vLLM reads each from disk again for every request.
     const adapters = "--max-loras 1 --max-cpu-loras 1 --max-lora-rank 8";
-    const engine = await node.start(`${readmeCommand("vllm")} ${smallVllm} ${adapters}`);
+    // Most CPUs emulate the model's bfloat16, and this test has many requests.
+    const engine = await node.start(`${readmeCommand("vllm")} ${smallVllm} ${adapters} --dtype float32`);
     await writeModel(join(store, "acme/chat"), adapter(100));
     const loaded = await fetch(`${engine.url}/v1/load_lora_adapter`, {
       method: "POST",
@@ -142,9 +146,9 @@ engineTest(
     assert.match(expected[0] ?? "", /Paris/);
     assert.equal(new Set(expected).size, 3, `each adapter answers differently: ${expected}`);
     assertOneCopy(node, readBytes, t);
-    await until("the compile caches are saved", async () =>
-      /vllm-0\.32\.0\+cpu, cpu, tp1/.test((await cluster.run("artifacts", "ls")).stdout),
-    );
+    const sets = new ArtifactSets({ client, root: parsePath("/artifacts"), clock: new NodeClock(), signal: t.signal });
+    await until("the compile caches are saved", async () => (await sets.list(rootPath)).length > 0);
+    assert.match((await cluster.run("artifacts", "ls")).stdout, /vllm-0\.32\.0\+cpu, cpu, tp1/);
 
     const leases = await client.leases.list();
     const weights = leases.map(({ directory, path }) =>
@@ -158,8 +162,8 @@ engineTest(
     const fillCache = async (...names: readonly string[]): Promise<void> => {
       for (const filler of names) {
         await writeModel(join(store, "filler", filler), { "model.bin": Buffer.alloc(50 * MiB, filler) });
-        const { code, stderr } = await cluster.run("load", `/models/filler/${filler}`);
-        assert.equal(code, 0, stderr);
+        const job = await (await client.load(`/models/filler/${filler}`)).done();
+        assert.equal(job.state, "succeeded", JSON.stringify(job));
       }
     };
 
@@ -192,7 +196,7 @@ engineTest(
 
 engineTest("vLLM answers through the Hub mirror", python, async (node, model) => {
   publishInFourFormats(node, model);
-  const engine = await node.start(`${readmeCommand("mirror")} ${smallVllm}`);
+  const engine = await node.start(`HF_TOKEN=${node.token} ${readmeCommand("mirror")} ${smallVllm}`);
   assert.match(await engine.complete(name), /Paris/);
   const [cached] = await node.client.models();
   assert.ok((cached?.places[0]?.bytes ?? 0) > 250 * MiB, "the weights came through the worker");

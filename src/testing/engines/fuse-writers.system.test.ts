@@ -6,7 +6,7 @@ import { MiB } from "../../base/units.ts";
 import { whyNoFuse } from "../fuse/mount-namespace.ts";
 import { WriteStage } from "../fuse/write-stage.ts";
 import { clientEnvironment, pythonClient, sha256 } from "../processes/hf-clients.ts";
-import { findPythonEngines, findTensorBoard } from "./install.ts";
+import { findPythonEngines, findTensorBoard, pythonSettings } from "./install.ts";
 
 const step = { timeout: 600_000 };
 const savers = {
@@ -19,9 +19,9 @@ const savers = {
 test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }, async (t) => {
   const [engines, hub] = [await findPythonEngines(), await pythonClient("hf-2.4.0", ["huggingface_hub==2.4.0"])];
   await WriteStage.with({}, async (writing) => {
-    const { namespace, cluster, origin } = writing.stage;
+    const { namespace, cluster, origin, user } = writing.stage;
     const store = writing.stores.at(-1) ?? "disk";
-    const environment = { HF_HUB_OFFLINE: "1", TQDM_DISABLE: "1", OMP_NUM_THREADS: "1", GLOO_SOCKET_IFNAME: "lo" };
+    const environment = { ...pythonSettings, HF_HUB_OFFLINE: "1", TQDM_DISABLE: "1" };
     const python =
       "bin" in engines &&
       namespace.start([`${engines.bin}/python`, join(import.meta.dirname, "savers.py")], environment);
@@ -42,16 +42,17 @@ test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }
         if ("missing" in tensorBoard) return t.skip(tensorBoard.missing);
         const { here, there } = await writing.directory(store);
         const rankCount = 4;
-        // Its rendezvous listens on all addresses, so it gets a network of its own. Forked ranks share one import of torch.
+        // Its rendezvous listens on all addresses, so it gets a network of its own.
         const torchrun = (...args: readonly string[]) =>
           namespace.start(
             [
               ...["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"],
-              ...[`${engines.bin}/torchrun`, `--nproc-per-node=${rankCount}`, "--start-method=fork", "--run-path"],
+              ...[`${engines.bin}/python`, join(import.meta.dirname, "launcher.py")],
+              ...[`--nproc-per-node=${rankCount}`, "--start-method=fork", "--run-path"],
               ...["--rdzv-backend=c10d", "--rdzv-endpoint=127.0.0.1:0", "--local-addr=127.0.0.1"],
               ...[join(import.meta.dirname, "trainer.py"), here, there, ...args],
             ],
-            { ...environment, PYTHONPATH: tensorBoard.path, TMPDIR: cluster.directory },
+            { ...environment, PYTHONPATH: `${environment.PYTHONPATH}:${tensorBoard.path}`, TMPDIR: cluster.directory },
           );
         const killed = torchrun("5", "4");
         const ranks: number[] = [];
@@ -79,7 +80,12 @@ test("real programs write to a mount", { skip: whyNoFuse(), timeout: 3_600_000 }
       };
       for (const [name, bytes] of Object.entries(files)) origin.put(`acme/chat/${name}`, bytes);
       const { here, there } = await writing.directory(store);
-      const client = clientEnvironment(cluster.workers[0]?.ready.endpoints["hf"] ?? "", join(cluster.directory, "hf"));
+      const mirror = cluster.workers[0]?.ready.endpoints["hf"] ?? "";
+      const client = {
+        ...pythonSettings,
+        ...clientEnvironment(mirror, join(cluster.directory, "hf")),
+        HF_TOKEN: user?.token,
+      };
       const download = (...flags: string[]) =>
         namespace.run([`${hub.bin}/hf`, "download", "acme/chat", ...flags], client);
       await Promise.all([download("--local-dir", `${here}/local`), download("--local-dir", `${here}/local`)]);

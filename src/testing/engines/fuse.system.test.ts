@@ -4,7 +4,7 @@ import { whyNoFuse } from "../fuse/mount-namespace.ts";
 import { MountStage } from "../fuse/mount-stage.ts";
 import { startFakeHub } from "../hub/fake-hub.ts";
 import { filesOf } from "./engine-node.ts";
-import { findLlamaCpp, findPythonEngines } from "./install.ts";
+import { findLlamaCpp, findPythonEngines, pythonSettings } from "./install.ts";
 
 test("llama.cpp answers a completion from a cold mount", { skip: whyNoFuse(), timeout: 1_800_000 }, async (t) => {
   const llama = await findLlamaCpp();
@@ -29,8 +29,7 @@ test("llama.cpp answers a completion from a cold mount", { skip: whyNoFuse(), ti
 });
 
 const generate = `
-import torch, transformers
-torch.set_num_threads(1)
+import transformers
 tokenizer = transformers.AutoTokenizer.from_pretrained("org/smol")
 model = transformers.AutoModelForCausalLM.from_pretrained("org/smol")
 tokens = model.generate(**tokenizer("The capital of France is", return_tensors="pt"), max_new_tokens=3, do_sample=False)
@@ -51,7 +50,7 @@ test("transformers answers offline from a cold Hub model in a tree", {
     await stage.client.unmount("/models");
     const { directory } = await stage.mount("/models");
     await stage.client.resolveModel("hf://org/smol");
-    const environment = { HF_HUB_CACHE: `${directory}/.hub`, HF_HUB_OFFLINE: "1" };
+    const environment = { ...pythonSettings, HF_HUB_CACHE: `${directory}/.hub`, HF_HUB_OFFLINE: "1" };
     assert.match(await stage.namespace.run([`${python.bin}/python`, "-c", generate], environment), /Paris/);
     await stage.loaded();
     assert.ok(hub.sentBytes >= weightsBytes && hub.sentBytes <= 1.05 * weightsBytes, `${hub.sentBytes}`);

@@ -23,6 +23,14 @@ const conda = (directory: string, ...packages: readonly string[]): string[] => [
   ...packages,
 ];
 
+/** For every Python process of the engines: one thread, loopback, and the quicker imports of `startup/`. */
+export const pythonSettings = {
+  OMP_NUM_THREADS: "1",
+  GLOO_SOCKET_IFNAME: "lo",
+  PYTHONPATH: path.join(import.meta.dirname, "startup"),
+  PYTHONDONTWRITEBYTECODE: "1",
+} as const;
+
 /** The directories of an engine's programs and of a model for it. */
 export type Installed = { readonly bin: string; readonly model: string } | { readonly missing: string };
 

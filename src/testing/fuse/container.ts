@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { python } from "./mount-namespace.ts";
 import type { MountStage, Reader } from "./mount-stage.ts";
 
 /** A container in which `steady-reader.py` runs. */
@@ -24,7 +25,7 @@ export async function readSteadily(
   path: string,
   digest: string | undefined,
 ): Promise<SteadyReader> {
-  const command = stage.namespace.start([...prefixFor(directory), "python3", "-c", steadySource, path]);
+  const command = stage.namespace.start([...prefixFor(directory), ...python(), "-c", steadySource, path]);
   assert.equal(await command.nextLine(), digest);
   return {
     assertNoFailure: async () => assert.deepEqual(JSON.parse(await command.ask()), []),

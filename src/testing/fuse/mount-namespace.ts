@@ -31,10 +31,18 @@ grep ' - fuse' /proc/self/mountinfo | while read -r id _ _ _ directory _; do
   case " $inherited " in *" $id "*) ;; *) umount --no-canonicalize --internal-only --force --lazy "$(printf "\${directory//%/%%}")" ;; esac
 done`;
 
+let interpreter: string | undefined;
+
+/** The command that runs Python with only its standard library. Launchers and `site` would cost ten times its start. */
+export function python(): string[] {
+  interpreter ??= spawnSync("python3", ["-ISc", "import sys; print(sys.executable)"]).stdout?.toString().trim() ?? "";
+  return [interpreter, "-IS"];
+}
+
 /** Why no FUSE mount can be made here; false if one can. */
 export function whyNoFuse(): string | false {
   if (!existsSync("/dev/fuse")) return "this machine has no /dev/fuse";
-  return whyNoMounts() || (spawnSync("python3", ["-V"]).status !== 0 && "python3 is not installed");
+  return whyNoMounts() || (python()[0] === "" && "python3 is not installed");
 }
 
 export class MountNamespace implements AsyncDisposable {

@@ -1,4 +1,7 @@
-/** A cluster of processes with a web server as the store of `/models`, and a mount namespace to mount it in. */
+/**
+ * A cluster of processes with a web server as the store of `/models`, and a mount namespace to mount it in. It has the
+ * chart's security unless `secure` is false. `client` is then an administrator, and mounts belong to a user who may write.
+ */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -7,16 +10,19 @@ import { join } from "node:path";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import type { MountStatus } from "../../gateway/fuse/messages.ts";
 import { type ClusterOptions, sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
+import { type Account, addAccount } from "../processes/cluster-security.ts";
 import { FaultOrigin } from "../processes/fault-origin.ts";
 import { headpondBin } from "../processes/role-process.ts";
 import { polling } from "../until.ts";
 import { defaultKernel, type KernelName, kernelEnvironment } from "./kernels.ts";
-import { type Command, type CommandResult, MountNamespace } from "./mount-namespace.ts";
+import { type Command, type CommandResult, MountNamespace, python } from "./mount-namespace.ts";
 
 export const until = polling({ timeoutMs: 120_000, intervalMs: 50 });
 
 /** A process that runs the commands of `reader.py`. */
 export type Reader = Command & { call<T = string>(name: string, ...args: readonly unknown[]): Promise<T> };
+
+type Keeper = { readonly command: Command; readonly status: MountStatus };
 
 export type StoredModel = {
   /** The shards' names, and their SHA-256 in the same order. */
@@ -35,17 +41,19 @@ export class MountStage {
   readonly origin: FaultOrigin;
   readonly client: HeadpondClient;
   readonly namespace: MountNamespace;
+  /** Undefined without access control. */
+  readonly user: Account | undefined;
   /** For the mounts that are made from now on. */
   kernel: KernelName;
   readonly #readerSource: string;
   #mounts = 0;
 
   private constructor(
-    parts: Pick<MountStage, "cluster" | "origin" | "client" | "namespace" | "kernel">,
+    parts: Pick<MountStage, "cluster" | "origin" | "client" | "namespace" | "user" | "kernel">,
     readerSource: string,
   ) {
     ({ cluster: this.cluster, origin: this.origin, client: this.client, namespace: this.namespace } = parts);
-    this.kernel = parts.kernel;
+    ({ user: this.user, kernel: this.kernel } = parts);
     this.#readerSource = readerSource;
   }
 
@@ -57,13 +65,13 @@ export class MountStage {
       await using client = connect({ masters: [cluster.masterAddress], ...cluster.security?.client });
       await client.mount("/models", origin.uri, { options: { sync: "always" } });
       await until("the workers are live", async () => (await client.workers()).workers.length === workers);
+      const user = cluster.security && (await addAccount(client, "user", { "/": "write" }));
       await using namespace = await MountNamespace.open();
-      await use(
-        new MountStage({ cluster, origin, client, namespace, kernel: options.kernel ?? defaultKernel() }, readerSource),
-      );
+      const kernel = options.kernel ?? defaultKernel();
+      await use(new MountStage({ cluster, origin, client, namespace, user, kernel }, readerSource));
     };
     try {
-      await withCluster(workers, run, options);
+      await withCluster(workers, run, { secure: true, ...options });
     } finally {
       await origin.close();
     }
@@ -85,15 +93,31 @@ export class MountStage {
     return { shards, digests, bytes: shardCount * shardBytes };
   }
 
-  /** Runs `headpond fuse ARGS` in the namespace. */
-  fuse(args: readonly string[], prefix: readonly string[] = []): Promise<CommandResult> {
+  /** Starts `headpond ARGS` in the namespace, as the user. */
+  start(args: readonly string[], prefix: readonly string[] = []): Command {
+    const { cluster, user } = this;
     const environment = {
-      ...this.cluster.security?.environment,
-      HEADPOND_MASTERS: this.cluster.masterAddress,
-      XDG_CONFIG_HOME: this.cluster.directory,
-      ...(args[0] === "mount" && !args.includes("--takeover") && kernelEnvironment(this.kernel)),
+      ...(user && cluster.security?.environmentOf(user)),
+      HEADPOND_MASTERS: cluster.masterAddress,
+      XDG_CONFIG_HOME: cluster.directory,
+      ...(args[1] === "mount" && !args.includes("--takeover") && kernelEnvironment(this.kernel)),
     };
-    return this.namespace.start([...prefix, process.execPath, headpondBin, "fuse", ...args], environment).ended;
+    return this.namespace.start([...prefix, process.execPath, headpondBin, ...args], environment);
+  }
+
+  /** Runs `headpond fuse ARGS` to its end. */
+  fuse(args: readonly string[], prefix: readonly string[] = []): Promise<CommandResult> {
+    return this.start(["fuse", ...args], prefix).ended;
+  }
+
+  /** Runs `headpond fuse mount ARGS` in the foreground, and returns once the mount is ready. */
+  async startKeeper(args: readonly string[], prefix: readonly string[] = []): Promise<Keeper> {
+    const command = this.start(["fuse", "mount", ...args, "--foreground", "--json"], prefix);
+    let text = "";
+    while (!text.endsWith("\n}") && !/^\{.*\}$/.test(text)) text += `${text && "\n"}${await command.nextLine()}`;
+    const status = JSON.parse(text) as MountStatus;
+    assert.ok("keeper" in status, text);
+    return { command, status };
   }
 
   async directory(): Promise<string> {
@@ -104,9 +128,10 @@ export class MountStage {
 
   /** Mounts on a new directory, whose name has a space. */
   async mount(source: string, ...flags: readonly string[]): Promise<MountStatus> {
-    return this.mountOn(await this.directory(), source, ...flags);
+    return (await this.startKeeper([await this.directory(), source, ...flags])).status;
   }
 
+  /** Leaves the keeper in the background, which takes a second process. */
   async mountOn(directory: string, source: string, ...flags: readonly string[]): Promise<MountStatus> {
     const { code, stdout, stderr } = await this.fuse(["mount", directory, source, "--json", ...flags]);
     assert.equal(code, 0, stdout + stderr);
@@ -118,7 +143,7 @@ export class MountStage {
   }
 
   reader(prefix: readonly string[] = []): Reader {
-    const command = this.namespace.start([...prefix, "python3", "-c", this.#readerSource]);
+    const command = this.namespace.start([...prefix, ...python(), "-c", this.#readerSource]);
     return { ...command, call: async (...words) => JSON.parse(await command.ask(JSON.stringify(words))) as never };
   }
 

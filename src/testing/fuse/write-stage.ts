@@ -5,7 +5,7 @@ import { mkdir, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { findS3Server, type S3Server, startS3Server } from "../processes/s3-server.ts";
 import type { KernelName } from "./kernels.ts";
-import type { Command } from "./mount-namespace.ts";
+import { type Command, python } from "./mount-namespace.ts";
 import { MountStage, type StageOptions } from "./mount-stage.ts";
 
 /** `workers://`, `file://` and `s3://`. */
@@ -73,7 +73,7 @@ export class WriteStage {
 
   /** Starts a program of `writer.py`. */
   start(name: string, ...args: readonly (string | number)[]): Command & { succeeds(): Promise<void> } {
-    const command = this.stage.namespace.start(["python3", "-c", this.#writerSource, name, ...args.map(String)]);
+    const command = this.stage.namespace.start([...python(), "-c", this.#writerSource, name, ...args.map(String)]);
     const succeeds = async (): Promise<void> => {
       command.child.stdin?.end();
       const { code, stderr } = await command.ended;

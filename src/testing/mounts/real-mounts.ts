@@ -12,6 +12,7 @@ import { KiB } from "../../base/units.ts";
 import { reopenLimits } from "../../client/read-current.ts";
 import { retrying } from "../../gateway/fuse/failures.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { python } from "../fuse/mount-namespace.ts";
 import type { Directory, Store, WriteStage } from "../fuse/write-stage.ts";
 import { History } from "./history.ts";
 import { findViolation, type Verdict } from "./model.ts";
@@ -91,7 +92,7 @@ class RealStage implements Stage {
 
   spawn(mount: MountName): Process {
     const { here, there } = this.#directory;
-    const words = ["python3", "-IS", join(import.meta.dirname, "calls.py"), mount === "A" ? here : there];
+    const words = [...python(), join(import.meta.dirname, "calls.py"), mount === "A" ? here : there];
     const command = this.#writing.stage.namespace.start(words);
     return {
       call: async (name, ...args) => {

@@ -3,12 +3,18 @@
 import { randomUUID } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import type { Right } from "../../base/auth/access.ts";
+import { parsePath } from "../../base/path.ts";
+import { drawToken } from "../../cli/security/new-tokens.ts";
+import type { HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 
 const serverName = "cluster.internal";
 
 export type ClusterSecurity = Awaited<ReturnType<typeof makeClusterSecurity>>;
+
+export type Account = { readonly account: string; readonly id: string; readonly token: string };
 
 /** Returns the settings of each role, and an administrator's credentials for the SDK and for commands. */
 export async function makeClusterSecurity(directory: string) {
@@ -24,17 +30,34 @@ export async function makeClusterSecurity(directory: string) {
   };
   const token = `hp_first_${digestHex("sha256", randomUUID())}`;
   const initialTokenFile = await fileOf("admin-token", token);
-  const tls = await tlsOf("admin", "client");
+  const [tls, workerTls] = [await tlsOf("admin", "client"), await tlsOf("worker", "worker")];
+  const variablesOf = async (name: string, { ca, certificate, key }: typeof tls) => ({
+    HEADPOND_TLS_CA: await fileOf("ca.pem", ca),
+    HEADPOND_TLS_CERTIFICATE: await fileOf(`${name}.pem`, certificate),
+    HEADPOND_TLS_KEY: await fileOf(`${name}.key`, key),
+    HEADPOND_TLS_SERVER_NAME: serverName,
+  });
+  const onWorker = await variablesOf("worker", workerTls);
   return {
     master: { tls: await tlsOf("master", "part"), access: { initialTokenFile } },
-    worker: { tls: await tlsOf("worker", "worker") },
+    worker: { tls: workerTls },
     client: { token, tls },
-    environment: {
-      HEADPOND_TOKEN: token,
-      HEADPOND_TLS_CA: await fileOf("ca.pem", tls.ca),
-      HEADPOND_TLS_CERTIFICATE: await fileOf("admin.pem", tls.certificate),
-      HEADPOND_TLS_KEY: await fileOf("admin.key", tls.key),
-      HEADPOND_TLS_SERVER_NAME: serverName,
-    },
+    environment: { ...(await variablesOf("admin", tls)), HEADPOND_TOKEN: token },
+    /** For a user's commands on a worker's machine, which connect with the worker's certificate. */
+    environmentOf: (user: Account) => ({ ...onWorker, HEADPOND_TOKEN: user.token }),
   };
+}
+
+/** Creates a token, and grants its owner a permission on each path. */
+export async function addAccount(
+  admin: HeadpondClient,
+  name: string,
+  grants: Readonly<Record<string, Right>> = {},
+): Promise<Account> {
+  const { secret, credential } = drawToken();
+  await admin.permissions.change({
+    addCredentials: [{ ...credential, name }],
+    grant: Object.entries(grants).map(([path, right]) => ({ to: name, right, path: parsePath(path) })),
+  });
+  return { account: name, id: credential.id, token: secret };
 }
