@@ -22,7 +22,7 @@ test("a node's handshake may take as long as its response, and no longer", async
   const kernel = net.createServer().listen(0, host);
   await once(kernel, "listening");
   const client = new HttpClient({ clock: manual, parts: tls });
-  context.after(() => Promise.all([client.close(), node.close(0), kernel.close()]));
+  context.after(() => Promise.all([client.close(), node.close(0), kernel[Symbol.asyncDispose]()]));
   const requestWithDelay = async (delayMs: number): Promise<string> => {
     const url = `http://${host}:${(kernel.address() as net.AddressInfo).port}/`;
     const request = client.request({ method: "GET", url, connectTimeoutMs: 1000, idleTimeoutMs: 5000 });

@@ -64,7 +64,6 @@ export class MountStage {
       await chmod(cluster.directory, 0o755);
       await using client = connect({ masters: [cluster.masterAddress], ...cluster.security?.client });
       await client.mount("/models", origin.uri, { options: { sync: "always" } });
-      await until("the workers are live", async () => (await client.workers()).workers.length === workers);
       const user = cluster.security && (await addAccount(client, "user", { "/": "write" }));
       await using namespace = await MountNamespace.open();
       const kernel = options.kernel ?? defaultKernel();
