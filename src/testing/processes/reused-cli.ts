@@ -35,7 +35,7 @@ export function reusedCli(): ReusedCli {
 function pooledRunner(): typeof runCli {
   const hosts: ChildProcess[] = [];
   const idle: ChildProcess[] = [];
-  after(() => Promise.all(hosts.map((host) => host.kill("SIGKILL") && once(host, "exit"))));
+  after(() => Promise.all(hosts.filter((host) => host.kill("SIGKILL")).map((host) => once(host, "exit"))));
   const startHost = (): ChildProcess => {
     const host = fork(new URL("./cli-host.ts", import.meta.url), {
       execArgv: [],
