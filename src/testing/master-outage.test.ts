@@ -50,7 +50,7 @@ test("without a master, only immutable content is served", async (t) => {
     return { status: response.status, text: await response.text() };
   };
   for (const url of [...served, ...refused]) assert.equal((await get(url)).status, 200, url);
-  const call = { timeoutMs: 100 };
+  let call = {};
   const lastingReads = [
     ...[...lasting, "/hub", repository, `${repository}/snapshots`].map((path) => () => client.stat(path, call)),
     () => client.revision(snapshot, "main", call),
@@ -67,6 +67,7 @@ test("without a master, only immutable content is served", async (t) => {
   const opened = await client.open("/models/acme/own/model.gguf");
 
   await cluster.stopMaster();
+  call = { timeoutMs: 100 };
   // The first call finds the masters down, and the others then need not wait for their timeouts.
   await assert.rejects(client.stat("/models", call));
   const [answers, refusals] = await Promise.all([Promise.all(served.map(get)), Promise.all(refused.map(get))]);

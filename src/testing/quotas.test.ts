@@ -194,6 +194,7 @@ test("a team's policies are loaded as far as its quota goes, and the others wait
 
   await root.quotas.set("chat", "unlimited");
   await ready(b);
+  await eventually("b counts for the team", async () => (await protectedBy("chat")) === 2 * modelBytes || undefined);
   await root.quotas.set("chat", "1MiB");
   await root.quotas.set("search", "100%");
   await acquire(search, c);
