@@ -32,17 +32,17 @@ test("a worker that stops does not wait for a master that hangs", async () => {
 test("reports go at the masters' interval, however many files end, and at once when a read waits", async () => {
   const clock = new RunningClock();
   let sequence = 0;
-  const toldMs: number[] = [];
+  const reportedMs: number[] = [];
   const reporter = new EgressReporter({
     meter: {
-      ...{ name: "m", hasUpdate: true, learnTime: () => {}, told: () => {} },
+      ...{ name: "m", hasUpdate: true, learnTime: () => {}, acknowledge: () => {} },
       report: async () => ({ meter: "m", sequence: ++sequence, counts: [] }),
     } as unknown as EgressMeter,
     allowances: {
       ...{ isDue: false, demands: () => [], learnTime: () => {}, allowed: () => {} },
     } as unknown as Allowances,
     send: async () => {
-      toldMs.push(clock.monotonicMs());
+      reportedMs.push(clock.monotonicMs());
       return { clusterMs: 0, nextMs: 4000 };
     },
     clock,
@@ -53,12 +53,12 @@ test("reports go at the masters' interval, however many files end, and at once w
     await clock.sleep(50);
     reporter.reportNow();
   }
-  assert.equal(toldMs.length, 3);
+  assert.equal(reportedMs.length, 3);
   await clock.sleep(1000);
   const askedMs = clock.monotonicMs();
   reporter.demand();
   await clock.sleep(reporterLimits.gatherMs + 1);
-  assert.ok((toldMs.at(-1) ?? 0) >= askedMs);
+  assert.ok((reportedMs.at(-1) ?? 0) >= askedMs);
   await reporter.close();
   clock.stop();
 });
