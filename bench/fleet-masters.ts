@@ -27,7 +27,7 @@ const filesEach = 500;
  * 5 s.
  */
 const restMs = 10_000;
-const patienceMs = 900_000;
+const timeoutMs = 900_000;
 const smokeTimeoutMs = 120_000;
 const pollMs = 50;
 
@@ -59,7 +59,7 @@ async function run({ size, emit, note }: BenchmarkContext, directory: string, co
     const files = join(directory, "files.json");
     await writeFile(files, JSON.stringify(await makeFiles(masters, size === "smoke" ? filesEach : filesInAll)));
     note(`${count} workers: starting`);
-    fleet = new Fleet(count, group.addresses, files, size === "smoke" ? smokeTimeoutMs : patienceMs);
+    fleet = new Fleet(count, group.addresses, files, size === "smoke" ? smokeTimeoutMs : timeoutMs);
     const { seconds } = await fleet.there(group.nodes, performance.now());
     note(`${count} workers: started in ${seconds.toFixed(0)} s`);
     if (size !== "smoke") await sleep(restMs);
@@ -108,19 +108,19 @@ function spentBy({ role, rpc }: MasterNode): Spent {
 /** The simulated workers, in processes of their own. */
 export class Fleet {
   readonly #count: number;
-  readonly #patienceMs: number;
-  readonly #processes: { readonly running: ServerProcess; told: FleetReport }[] = [];
+  readonly #timeoutMs: number;
+  readonly #processes: { readonly running: ServerProcess; report: FleetReport }[] = [];
 
-  constructor(count: number, masters: readonly string[], files: string, patienceMs: number) {
+  constructor(count: number, masters: readonly string[], files: string, timeoutMs: number) {
     this.#count = count;
-    this.#patienceMs = patienceMs;
+    this.#timeoutMs = timeoutMs;
     const script = fileURLToPath(new URL("lib/fleet-workers.ts", import.meta.url));
     for (let first = 0; first < count; first += workersPerProcess) {
       const own = Math.min(workersPerProcess, count - first);
       const words = [script, String(first), String(own), String(count), masters.join(), files];
       const running = new ServerProcess(`workers from ${first}`, process.execPath, words);
-      const entry = { running, told: { there: {} } as FleetReport };
-      createInterface({ input: running.stdout }).on("line", (line) => (entry.told = JSON.parse(line) as FleetReport));
+      const entry = { running, report: { there: {} } as FleetReport };
+      createInterface({ input: running.stdout }).on("line", (line) => (entry.report = JSON.parse(line) as FleetReport));
       this.#processes.push(entry);
     }
   }
@@ -138,9 +138,9 @@ export class Fleet {
     while (leader === undefined || (await countedBy(leader)) < this.#count) {
       for (const { running } of this.#processes)
         if (running.hasExited) throw new Error(`workers ended: ${running.log}`);
-      if (performance.now() - sinceMs > this.#patienceMs) {
+      if (performance.now() - sinceMs > this.#timeoutMs) {
         const there = masters.map((master) => `${this.#at(master)} at ${master.id}`).join(", ");
-        throw new Error(`of ${this.#count} workers there are only ${there} after ${this.#patienceMs} ms`);
+        throw new Error(`of ${this.#count} workers there are only ${there} after ${this.#timeoutMs} ms`);
       }
       await sleep(pollMs);
       leader = masters.find((master) => this.#at(master) === this.#count);
@@ -161,7 +161,7 @@ export class Fleet {
   }
 
   #at({ rpc }: MasterNode): number {
-    return this.#processes.reduce((sum, { told }) => sum + (told.there[rpc] ?? 0), 0);
+    return this.#processes.reduce((sum, { report }) => sum + (report.there[rpc] ?? 0), 0);
   }
 }
 

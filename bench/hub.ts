@@ -88,7 +88,7 @@ async function readAll(
       readonly siblings: readonly { readonly rfilename: string }[];
     };
     const names = info.siblings.map(({ rfilename }) => rfilename);
-    const lane = async (): Promise<void> => {
+    const client = async (): Promise<void> => {
       for (let file = names.pop(); file !== undefined; file = names.pop()) {
         const url = `${mirror}/${repository}/resolve/${revision}/${file}`;
         const beganMs = performance.now();
@@ -101,7 +101,7 @@ async function readAll(
         }
       }
     };
-    await Promise.all(Array.from({ length: 8 }, lane));
+    await Promise.all(Array.from({ length: 8 }, client));
   };
   await Promise.all(Array.from({ length: count }, (_, i) => read(mirrors[i % mirrors.length] as string)));
   note(`${count} clients have ${repository} after ${round((performance.now() - began) / 1000)} s`);

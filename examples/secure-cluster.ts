@@ -26,7 +26,7 @@ async function main(): Promise<void> {
   try {
     const nowMs = Date.now();
     const authority = await makeAuthority("the cluster's authority", nowMs, 10);
-    const part = await issue(authority, { names: loopback, use: "part", nowMs, days: 5 });
+    const part = await issue(authority, { names: loopback, use: "master", nowMs, days: 5 });
     const files = { ca: authority.certificate, certificate: part.certificate, key: part.key };
     for (const [name, text] of Object.entries(files)) {
       const path = join(directory, `${name}.pem`);

@@ -11,12 +11,12 @@ const days = 2;
 export async function makeCertificate(directory: string): Promise<TlsOptions> {
   const nowMs = Date.now();
   const authority = await makeAuthority("bench", nowMs, days);
-  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "part", nowMs, days });
+  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "master", nowMs, days });
   const at = (name: string): string => join(directory, name);
   await writeFile(at("ca.pem"), authority.certificate);
-  await writeFile(at("part.pem"), issued.certificate);
-  await writeFile(at("part.key"), issued.key);
-  return { ca: at("ca.pem"), certificate: at("part.pem"), key: at("part.key") };
+  await writeFile(at("node.pem"), issued.certificate);
+  await writeFile(at("node.key"), issued.key);
+  return { ca: at("ca.pem"), certificate: at("node.pem"), key: at("node.key") };
 }
 
 /** The environment that turns TLS on in a master or worker. */

@@ -91,13 +91,13 @@ class SimulatedWorker {
 }
 
 const workers: SimulatedWorker[] = [];
-let told = "";
+let reported = "";
 setInterval(() => {
   const there: Record<string, number> = {};
   for (const { leader } of workers) if (leader !== undefined) there[leader] = (there[leader] ?? 0) + 1;
   const line = JSON.stringify({ there } satisfies FleetReport);
-  if (line !== told) process.stdout.write(`${line}\n`);
-  told = line;
+  if (line !== reported) process.stdout.write(`${line}\n`);
+  reported = line;
 }, reportMs);
 
 // Machines do not boot in the same millisecond.

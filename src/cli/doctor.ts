@@ -152,8 +152,8 @@ function certificateFetcher(
   const { clock } = context;
   const [url, tls] = [context.via(), context.tls()];
   if (url === undefined) {
-    const parts = tls && new MutualTls({ ...tls, clock });
-    return parts && ((address) => fetchPeerCertificate(parts, address, askTimeoutMs));
+    const clusterTls = tls && new MutualTls({ ...tls, clock });
+    return clusterTls && ((address) => fetchPeerCertificate(clusterTls, address, askTimeoutMs));
   }
   const given = context.token();
   const token = async () => (typeof given === "function" ? await given() : given)?.trim();

@@ -108,7 +108,7 @@ async function tlsEnvironment(directory: string): Promise<NodeJS.ProcessEnv> {
   const authority = await makeAuthority("test", nowMs, 5);
   const { certificate, key } = await issue(authority, {
     names: ["localhost", "127.0.0.1"],
-    use: "part",
+    use: "master",
     nowMs,
     days: 5,
   });

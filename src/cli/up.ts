@@ -94,7 +94,7 @@ export function addUp({ program, signal }: Commands): void {
       });
       try {
         const warnings = await mountAll(
-          { masters: served.masters, token: served.partToken, network: served.network },
+          { masters: served.masters, token: served.nodeToken, network: served.network },
           options.mounts,
         );
         announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] });
@@ -108,7 +108,7 @@ export function addUp({ program, signal }: Commands): void {
 async function serveAll(
   options: UpOptions,
   signal: AbortSignal,
-): Promise<Served & { readonly network: Network; readonly partToken: string }> {
+): Promise<Served & { readonly network: Network; readonly nodeToken: string }> {
   const { directory } = options;
   const { makeRuntime, serveMaster } = await loadMaster();
   const { serveWorker } = await loadWorker();
@@ -124,8 +124,8 @@ async function serveAll(
   const shared = sharedConfig(options);
   const configured = makeRuntime(shared);
   // Authenticates this process's nodes to its masters.
-  const { partToken = randomBytes(32).toString("base64url") } = configured;
-  const runtime: Runtime = { ...configured, partToken };
+  const { nodeToken = randomBytes(32).toString("base64url") } = configured;
+  const runtime: Runtime = { ...configured, nodeToken };
   const plans = await masterPlans(options, runtime.disk, signal);
   const workerConfigs = Array.from({ length: options.workers }, (_, index) => workerConfig(options, index, plans));
   try {
@@ -144,7 +144,7 @@ async function serveAll(
     directory,
     close,
   };
-  return { ...(await withTls(served, shared, "master", runtime)), network: runtime.network, partToken };
+  return { ...(await withTls(served, shared, "master", runtime)), network: runtime.network, nodeToken };
 }
 
 function workerConfig(options: UpOptions, index: number, masters: readonly MasterPlan[]): Config {

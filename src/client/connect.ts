@@ -285,7 +285,7 @@ function clientParts(
   // `guard` is not in `Network`, because that type is public.
   const guard = network instanceof TcpNetwork ? network.guard : undefined;
   const others = new WorkerDataPort({
-    http: new HttpClient({ clock, parts: network.tls, guard, dial: tunnel?.open.bind(tunnel) }),
+    http: new HttpClient({ clock, clusterTls: network.tls, guard, dial: tunnel?.open.bind(tunnel) }),
     network,
     clock,
     logger,

@@ -9,9 +9,9 @@ import { type TestMasters, withMasters } from "../testing/processes/cluster.ts";
 import type { MasterNode } from "../testing/processes/master-group.ts";
 import { connect, type HeadpondClient } from "./connect.ts";
 
-const lanes = 8;
+const writers = 8;
 
-/** Lanes that make files and raise the version of one file each, without a pause. */
+/** Concurrent writers that make files and raise the version of one file each, without a pause. */
 class Writers {
   readonly made = new Set<string>();
   readonly raised: number[] = [];
@@ -21,7 +21,7 @@ class Writers {
   #stopped = false;
   readonly #client: HeadpondClient;
   readonly #first: number[] = [];
-  #lanes: Promise<void>[] = [];
+  #writers: Promise<void>[] = [];
 
   constructor(client: HeadpondClient) {
     this.#client = client;
@@ -29,12 +29,12 @@ class Writers {
 
   async start(): Promise<void> {
     await this.#client.mkdir("/made");
-    for (let lane = 0; lane < lanes; lane++) {
-      this.#first.push((await this.#client.create(`/lane-${lane}`)).version);
+    for (let writer = 0; writer < writers; writer++) {
+      this.#first.push((await this.#client.create(`/writer-${writer}`)).version);
       this.raised.push(0);
     }
     this.#lastMs = performance.now();
-    this.#lanes = this.raised.map((_, lane) => this.#run(lane));
+    this.#writers = this.raised.map((_, writer) => this.#run(writer));
   }
 
   /** The longest time without an acknowledgement since the last call. */
@@ -51,7 +51,7 @@ class Writers {
 
   async stop(): Promise<void> {
     this.#stopped = true;
-    await Promise.all(this.#lanes);
+    await Promise.all(this.#writers);
   }
 
   /** What was acknowledged is there, once, and nothing else is. */
@@ -60,22 +60,22 @@ class Writers {
     const there = new Set<string>();
     for await (const { path } of this.#client.list("/made")) there.add(path);
     assert.deepEqual(there, this.made);
-    for (const [lane, raised] of this.raised.entries()) {
-      const { attributes } = await this.#client.stat(`/lane-${lane}`);
+    for (const [writer, raised] of this.raised.entries()) {
+      const { attributes } = await this.#client.stat(`/writer-${writer}`);
       assert.equal(attributes["n"], String(raised));
     }
   }
 
-  async #run(lane: number): Promise<void> {
+  async #run(writer: number): Promise<void> {
     for (let n = 1; !this.#stopped; n++) {
-      const path = `/made/${lane}-${n}`;
+      const path = `/made/${writer}-${n}`;
       try {
         await this.#client.create(path, { exclusive: true });
         this.made.add(path);
         // Applied twice, its version would be one too high, and the next change refused.
-        const before = await this.#client.stat(`/lane-${lane}`);
-        await this.#client.setAttributes(`/lane-${lane}`, { set: { n: String(n) } }, { ifVersion: before.version });
-        this.raised[lane] = n;
+        const before = await this.#client.stat(`/writer-${writer}`);
+        await this.#client.setAttributes(`/writer-${writer}`, { set: { n: String(n) } }, { ifVersion: before.version });
+        this.raised[writer] = n;
       } catch (error) {
         this.failures.push(error);
         return;

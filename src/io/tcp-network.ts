@@ -74,7 +74,7 @@ export class TcpNetwork implements Network {
   ): Promise<Listener> {
     const onSocket = (socket: net.Socket): void => onConnection(new TcpConnection(socket));
     const tlsListener =
-      this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "parts", onSocket, knowsCallers });
+      this.tls === undefined ? undefined : new TlsListener({ tls: this.tls, admits: "nodes", onSocket, knowsCallers });
     const server = net.createServer({ highWaterMark: this.#limits.writeBufferBytes }, (socket) => {
       if (tlsListener === undefined) onSocket(socket);
       else tlsListener.receive(socket);

@@ -19,7 +19,7 @@ function start() {
         generated: { admin: () => ({ token: randomUUID() }) },
         authority: "ca",
         certificates: [
-          { secret: "master", use: "part", names: ["master"] },
+          { secret: "master", use: "master", names: ["master"] },
           { secret: "worker", use: "worker", names },
         ],
         days: 90,

@@ -90,7 +90,7 @@ function isCurrent(
       nowMs < fromMs + (untilMs - fromMs) * renewalShare &&
       signer !== undefined &&
       isIssuedBy(certificate, signer) &&
-      (holderOf(certificate).limitedTo ?? "part") === use &&
+      (holderOf(certificate).limitedTo ?? "master") === use &&
       listed.length === names.length &&
       names.every((name) => listed.includes(`DNS:${name}`) || listed.includes(`IP Address:${name}`))
     );

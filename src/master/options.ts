@@ -66,7 +66,7 @@ export type MasterOptions = {
   /** The reason, if any, why the journal or state cannot be trusted, e.g. divergence from the other masters. */
   readonly alarm?: () => string | undefined;
   /** Token that authenticates nodes running in the same process. */
-  readonly partToken?: string | undefined;
+  readonly nodeToken?: string | undefined;
   /** Recovery token of a locked-out operator who can write to the master's directory. */
   readonly recovery?: (() => RecoveryToken | undefined) | undefined;
   /** The access setting on this master's disk. Absent: the state is trusted from the start. */

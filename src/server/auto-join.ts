@@ -233,8 +233,8 @@ class ConfiguredMaster {
 
   /** The members, according to any running master. Undefined if none responds. */
   async #members(signal: AbortSignal): Promise<MemberList | undefined> {
-    const { network, clock, partToken } = this.#runtime;
-    const token = partToken === undefined ? {} : { token: partToken };
+    const { network, clock, nodeToken } = this.#runtime;
+    const token = nodeToken === undefined ? {} : { token: nodeToken };
     const client = connect({ masters: this.#seeds, network, clock, clientName: `joining ${this.#name}`, ...token });
     try {
       return await client.membership.members({ signal, timeoutMs: membersTimeoutMs });

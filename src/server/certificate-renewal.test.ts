@@ -32,7 +32,7 @@ async function start(context: TestContext, ageDays: number) {
   const nowMs = clock.wallMs();
   const authority = await makeAuthority("test", nowMs - 40 * dayMs, 400);
   writeFileSync(ca, authority.certificate);
-  const own = await issue(authority, { names: ["127.0.0.1"], use: "part", nowMs, days: 30 });
+  const own = await issue(authority, { names: ["127.0.0.1"], use: "master", nowMs, days: 30 });
   const masterTls = new MutualTls({ ca, ...own, clock: masterClock });
   const signCertificate = certificateSigner({ "tls.caKey": undefined }, masterTls);
   const master = await TestMaster.start({ tls: masterTls, signCertificate });

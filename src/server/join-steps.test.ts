@@ -16,7 +16,7 @@ function busyCluster(clock: RunningClock, behindMs: number): Membership {
   return { members } as unknown as Membership;
 }
 
-async function isLevelWithin(timeMs: number, behindMs: number): Promise<boolean> {
+async function isCaughtUpWithin(timeMs: number, behindMs: number): Promise<boolean> {
   const clock = new RunningClock();
   const deadline = new AbortController();
   void clock.sleep(timeMs).then(() => deadline.abort(new Error("patience is over")));
@@ -32,8 +32,8 @@ async function isLevelWithin(timeMs: number, behindMs: number): Promise<boolean>
 }
 
 test("a learner of a busy cluster is caught up when it keeps up, though its report is a second old", async () => {
-  assert.equal(await isLevelWithin(10_000, 1000), true);
-  assert.equal(await isLevelWithin(10_000, 4000), false);
+  assert.equal(await isCaughtUpWithin(10_000, 1000), true);
+  assert.equal(await isCaughtUpWithin(10_000, 4000), false);
 });
 
 test("when an operator's timeout expires, the error shows the learner's progress", async () => {

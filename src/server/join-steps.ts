@@ -62,8 +62,8 @@ export async function waitUntilLevel(parts: JoinParts, id: MasterId): Promise<Ma
       const known = members.map((candidate) => candidate.id).join(", ");
       throw new HeadpondError("not-found", `${id} is not a member of the cluster: its members are ${known}`);
     }
-    const isLevel = member.lagEntries <= caughtUpEntries || member.appliedIndex >= longCommitted;
-    if (member.voter || (member.reachable === true && isLevel)) return member;
+    const isCaughtUp = member.lagEntries <= caughtUpEntries || member.appliedIndex >= longCommitted;
+    if (member.voter || (member.reachable === true && isCaughtUp)) return member;
     const progress =
       member.reachable === true
         ? `${id} has ${member.appliedIndex} of ${commitIndex} entries`

@@ -215,7 +215,7 @@ export class Joining {
   }
 
   async #withMembership<T>(use: (membership: Membership, signal: AbortSignal) => Promise<T>): Promise<T> {
-    const { network, clock, logger, partToken } = this.#runtime;
+    const { network, clock, logger, nodeToken } = this.#runtime;
     const { seeds, signal } = this.#options;
     const client = connect({
       masters: seeds,
@@ -223,7 +223,7 @@ export class Joining {
       clock,
       logger,
       clientName: `joining ${this.#id}`,
-      ...defined({ token: partToken }),
+      ...defined({ token: nodeToken }),
     });
     try {
       return await use(client.membership, signal);

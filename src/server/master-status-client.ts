@@ -11,12 +11,12 @@ const clientsMax = 32;
 export class MasterStatusClient {
   readonly #clients = new Map<string, HeadpondClient>();
   readonly #network: Network;
-  readonly #partToken: string | undefined;
+  readonly #nodeToken: string | undefined;
   #isClosed = false;
 
-  constructor({ network, partToken }: Pick<Runtime, "network" | "partToken">) {
+  constructor({ network, nodeToken }: Pick<Runtime, "network" | "nodeToken">) {
     this.#network = network;
-    this.#partToken = partToken;
+    this.#nodeToken = nodeToken;
   }
 
   /** Returns the applied index and wall clock of the master at `rpc`. Rejects if it does not respond. */
@@ -47,7 +47,7 @@ export class MasterStatusClient {
       for (const client of this.#clients.values()) client.close().catch(() => {});
       this.#clients.clear();
     }
-    const token = this.#partToken === undefined ? {} : { token: this.#partToken };
+    const token = this.#nodeToken === undefined ? {} : { token: this.#nodeToken };
     const made = connect({ masters: [rpc], follow: false, clientName: "master", network: this.#network, ...token });
     this.#clients.set(rpc, made);
     return made;

@@ -21,8 +21,8 @@ export function nodeDiagnostics(config: Config, runtime: Runtime, metrics: Metri
   };
 }
 
-async function report(config: Config, { logs, partToken = "" }: Runtime, metrics: Metrics): Promise<NodeReport> {
-  const redactor = new SecretRedactor([partToken, ...secretsOf(config), ...secretsIn(process.env)]);
+async function report(config: Config, { logs, nodeToken = "" }: Runtime, metrics: Metrics): Promise<NodeReport> {
+  const redactor = new SecretRedactor([nodeToken, ...secretsOf(config), ...secretsIn(process.env)]);
   const settings = Object.fromEntries(
     Object.entries(config).map(([key, value]) => [key, shownSetting(key as SettingKey, value)]),
   );

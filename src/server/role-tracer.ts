@@ -11,7 +11,7 @@ import { version } from "./version.ts";
 /** `identity` returns the resource attributes that tell this node from the others of its role. */
 export function openRoleTracer(
   config: Config,
-  { clock, logger, partToken = "" }: Runtime,
+  { clock, logger, nodeToken = "" }: Runtime,
   node: { readonly role: "master" | "worker"; readonly metrics: Metrics; readonly identity: () => Attributes },
 ): Promise<Tracer> {
   return openTracer({
@@ -19,7 +19,7 @@ export function openRoleTracer(
     logger,
     metrics: node.metrics,
     environment: process.env,
-    secrets: [partToken, ...secretsOf(config)],
+    secrets: [nodeToken, ...secretsOf(config)],
     slowMs: config["log.slowOperation"],
     resource: () => ({ "service.name": `headpond-${node.role}`, "service.version": version, ...node.identity() }),
   });

@@ -134,7 +134,7 @@ async function openJournal(
       return openRaftJournal(opened);
     case "zookeeper": {
       const random = new Random(randomBytes(4).readUInt32LE());
-      return openSharedJournal({ ...opened, random, isLevel: succession !== undefined });
+      return openSharedJournal({ ...opened, random, isCaughtUp: succession !== undefined });
     }
     default:
       return type satisfies never;

@@ -143,7 +143,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       journal,
       namespace,
       alarm: () => journal.alarm,
-      partToken: given.partToken,
+      nodeToken: given.nodeToken,
       recovery: () => readRecovery(directory),
       accessMemory: {
         record: (record?.clusterId ?? clusterId) === clusterId ? record : undefined,

@@ -45,7 +45,7 @@ export async function openS3(
     logger,
   });
   worker.reportUploads(() => uploads.count);
-  const http = new HttpClient({ clock, parts: network.tls });
+  const http = new HttpClient({ clock, clusterTls: network.tls });
   const gateway = new S3Gateway({
     client,
     clock,

@@ -116,12 +116,12 @@ export type SharedJournalParts<Result> = {
   readonly machine: StateMachine<Result>;
   readonly addresses: () => { readonly rpc: string; readonly http: string } | undefined;
   /** The journal continues from another one that has just ended. */
-  readonly isLevel: boolean;
+  readonly isCaughtUp: boolean;
 };
 
 /** Not started. Throws `invalid` when the directory was made for another type of journal or another master. */
 export async function openSharedJournal<Result>(parts: SharedJournalParts<Result>): Promise<InnerJournal<Result>> {
-  const { config, runtime, logger, metrics, random, clusterId, directory, machine, addresses, isLevel } = parts;
+  const { config, runtime, logger, metrics, random, clusterId, directory, machine, addresses, isCaughtUp } = parts;
   const { clock, disk, network, onFatal } = runtime;
   const id = config["master.id"];
   if ((await readSharedIdentity(disk, directory)) === undefined) {
@@ -165,7 +165,7 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
     machine,
     store,
     election,
-    isLevel,
+    isCaughtUp,
     askMember: (rpc) => others.about(rpc),
     random,
     limits: { checkpointEveryBytes: config["journal.checkpointEvery"] },

@@ -102,7 +102,7 @@ export async function serveWorker(config: Config, runtime: Runtime): Promise<Ser
       // The Hub mirror mounts on a client's first read, which must not end an upgrade's rollback.
       raiseFeatureLevel: false,
       clientName: `gateway of ${worker.id}`,
-      ...defined({ token: runtime.partToken }),
+      ...defined({ token: runtime.nodeToken }),
       clock,
       network,
       logger,
@@ -165,7 +165,7 @@ async function startWorker(
     threads: parts.threads.threads,
   });
   const id = config["worker.id"];
-  const { partToken: token } = runtime;
+  const { nodeToken: token } = runtime;
   const self = { software: version, role: "worker", name: id ?? "worker", ...defined({ token }) };
   const running: { worker?: Worker } = {};
   // Do not register with a master of another cluster. One that responds before the worker exists is checked at
@@ -217,7 +217,7 @@ async function startWorker(
     spareMemoryBytes: config["worker.readAhead"] === "auto" ? () => spareMemoryBytes() : undefined,
     tls: network.tls,
     hasPlainBlocks: config["tls.blocksInZone"] === "plain",
-    partToken: runtime.partToken,
+    nodeToken: runtime.nodeToken,
     onRestored: runtime.onFatal,
     software: version,
     limits: limitsOf(config, parts.threads),

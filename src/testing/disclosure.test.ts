@@ -13,7 +13,7 @@ import type { RpcClient } from "../rpc/client.ts";
 import { codecOf } from "../rpc/codec.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { AnyMethod, Method, RequestOf, StreamMethod } from "../rpc/method.ts";
-import { FakeWorker, partToken } from "./fixtures/master.ts";
+import { FakeWorker, nodeToken } from "./fixtures/master.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 
 const { methods } = masterService;
@@ -50,7 +50,7 @@ const hiddenPaths = [
 ];
 
 before(async () => {
-  gateways = await startMemoryGateways({ workers: [{}], mounts: ["/models", `/${secret}`], token: partToken });
+  gateways = await startMemoryGateways({ workers: [{}], mounts: ["/models", `/${secret}`], token: nodeToken });
   const { cluster } = gateways;
   const { master } = cluster;
   const { client } = master;
@@ -83,7 +83,7 @@ before(async () => {
     to: "*",
   });
   troubled = await FakeWorker.attach(master, { id: "troubled", takesChanges: true });
-  const node = master.connect(partToken);
+  const node = master.connect(nodeToken);
   await node.call(methods.heartbeat, {
     ...{ workerId: troubled.id, incarnation: troubled.incarnation, usedBytes: 0, capacityBytes: 1 },
     ...{ originBytes: 0, originRate: 0, peerRate: 0, problems: [`damaged block of /models/${secret}/v1`] },

@@ -89,7 +89,7 @@ function linkTable(): string {
   const { links = [] } = planOf(regions, 100e9).egress ?? {};
   const clouds = new Map<string, { bytes: number; dollars: number }>();
   for (const { from, to, bytes, dollars } of links) {
-    const [source = "", target = ""] = [from, to].map((spot) => spot.split("/")[0]);
+    const [source = "", target = ""] = [from, to].map((location) => location.split("/")[0]);
     const key = source === target ? `inside ${source}` : `${source} to ${target}`;
     const sum = clouds.get(key) ?? { bytes: 0, dollars: 0 };
     clouds.set(key, { bytes: sum.bytes + bytes, dollars: sum.dollars + dollars });

@@ -21,7 +21,7 @@ import { TcpNetwork } from "../io/tcp-network.ts";
 import { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { workerService } from "../rpc/worker-service.ts";
-import { eventually, partToken } from "./fixtures/master.ts";
+import { eventually, nodeToken } from "./fixtures/master.ts";
 import { MemoryCluster } from "./memory/cluster.ts";
 import { PausingClock } from "./memory/pausing-clock.ts";
 
@@ -64,12 +64,12 @@ async function start(t: TestContext, workerCount = 1) {
   };
   const user = (id: string): HeadpondClient => as(`hp_${id}_secret`);
   const root = user("root");
-  for (const each of cluster.workers) each.worker.showModels(modelCatalogue(as(partToken), each.worker.id));
+  for (const each of cluster.workers) each.worker.showModels(modelCatalogue(as(nodeToken), each.worker.id));
   await root.quotas.set("*", "50%");
   const protectedBy = async (team: string): Promise<number> =>
     (await root.quotas.list()).find((quota) => quota.team === team)?.protectedBytes ?? 0;
   const preload = async (path: string): Promise<void> => void (await (await root.load(path, { to: "all" })).done());
-  const callers = { root, chat: user("chat"), search: user("search"), alice: user("alice"), node: as(partToken) };
+  const callers = { root, chat: user("chat"), search: user("search"), alice: user("alice"), node: as(nodeToken) };
   return { cluster, ...callers, protectedBy, preload };
 }
 
@@ -142,7 +142,7 @@ test("a worker applies the last known quota to leases while it has no leader", a
   const [one, other] = [await acquire(chat, a), await acquire(root, b)];
   await cluster.stopMaster();
   const lease = ({ path, directory }: typeof one) =>
-    askWorker(t, cluster, partToken, { path, directory, team: "chat" });
+    askWorker(t, cluster, nodeToken, { path, directory, team: "chat" });
   assert.equal((await lease(one)).team, "chat");
   await assert.rejects(lease(other), overQuota("chat"));
 });

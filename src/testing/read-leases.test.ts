@@ -6,7 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { isHeadpondError } from "../base/errors.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { masterService } from "../rpc/master-service.ts";
-import { partToken, TestMaster } from "./fixtures/master.ts";
+import { nodeToken, TestMaster } from "./fixtures/master.ts";
 
 const { methods } = masterService;
 const path = "/m/acme/tiny/weights";
@@ -39,7 +39,7 @@ async function start(t: TestContext, options = {}, sync = "1h") {
 
 /** A holder that takes a lease and never confirms a recall. */
 async function silentHolder(master: TestMaster) {
-  const raw = master.connect(partToken);
+  const raw = master.connect(nodeToken);
   const { value } = await raw.openStream(methods.readLeaseRecalls, {})[Symbol.asyncIterator]().next();
   while ((await raw.call(methods.open, { path, leaseHolder: value.holder })).leaseMs === undefined);
   return { raw, holder: value.holder };
@@ -137,7 +137,7 @@ test("a new leader changes nothing until the holders of the old one have reconne
   await master.client.call(methods.mkdir, { path: "/unaffected" });
   await master.clock.sleep(100);
   assert.equal(isChanged, false);
-  const again = master.connect(partToken);
+  const again = master.connect(nodeToken);
   t.after(() => again.close());
   await again.openStream(methods.readLeaseRecalls, { replaces: holder })[Symbol.asyncIterator]().next();
   await change;

@@ -11,7 +11,7 @@ import { ticketHeader } from "../rpc/access-updates.ts";
 import type { RpcClient } from "../rpc/client.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { Worker } from "../worker/worker.ts";
-import { partToken } from "./fixtures/master.ts";
+import { nodeToken } from "./fixtures/master.ts";
 import { type MemoryGateways, startMemoryGateways } from "./memory/gateways.ts";
 
 const { methods } = masterService;
@@ -22,7 +22,7 @@ let root: RpcClient;
 let worker: Worker;
 
 before(async () => {
-  gateways = await startMemoryGateways({ workers: [{}], token: partToken });
+  gateways = await startMemoryGateways({ workers: [{}], token: nodeToken });
   for (const name of ["a", "b"]) gateways.cluster.put(`/models/acme/${name}/model.bin`, Buffer.alloc(sizeBytes, name));
   root = gateways.cluster.master.connect("hp_root_root");
   worker = gateways.cluster.workers[0]?.worker as Worker;

@@ -39,7 +39,12 @@ class SkippingClock extends NodeClock {
 async function startHome(t: TestContext, { hasTls = true, hasAccess = true } = {}) {
   const clock = new SkippingClock();
   const authority = await makeAuthority("home", clock.wallMs(), 100);
-  const issued = await issue(authority, { names: ["m1", "127.0.0.1"], use: "part", nowMs: clock.wallMs(), days: 100 });
+  const issued = await issue(authority, {
+    names: ["m1", "127.0.0.1"],
+    use: "master",
+    nowMs: clock.wallMs(),
+    days: 100,
+  });
   const tls = new MutualTls({ ca: authority.certificate, ...issued, clock });
   const home = await TestMaster.start({ clock, clusterId: "home", ...(hasTls && { tls }) });
   t.after(() => home.close());

@@ -15,7 +15,7 @@ import { TcpNetwork } from "../io/tcp-network.ts";
 import { masterService } from "../rpc/master-service.ts";
 import { RpcMaster } from "../worker/masters/rpc-master.ts";
 import { Worker } from "../worker/worker.ts";
-import { eventually, partToken, TestMaster } from "./fixtures/master.ts";
+import { eventually, nodeToken, TestMaster } from "./fixtures/master.ts";
 import { MemoryDisk } from "./memory/memory-disk.ts";
 import { freePorts } from "./processes/role-process.ts";
 
@@ -34,7 +34,7 @@ type Setup = {
 
 function start({ credential, isMasterDown = false }: Setup): Promise<Worker> {
   const { clock, store } = master;
-  const token = credential === undefined ? {} : { token: partToken };
+  const token = credential === undefined ? {} : { token: nodeToken };
   const link = new RpcMaster({
     ...{ network: new TcpNetwork(), clock, logger: silentLogger },
     address: isMasterDown ? stoppedMaster : master.master.rpcAddress,
@@ -49,7 +49,7 @@ function start({ credential, isMasterDown = false }: Setup): Promise<Worker> {
     place: "a/b/c/d" as Place,
     directories: [{ path: "/cache", capacityBytes: GiB }],
     openUnderStore: async () => store,
-    partToken: token.token,
+    nodeToken: token.token,
     expectsAccess: credential === "file",
   });
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { locationOfStore } from "./location.ts";
 
-const cases: readonly (readonly [uri: string, options: Readonly<Record<string, string>>, spot: string])[] = [
+const cases: readonly (readonly [uri: string, options: Readonly<Record<string, string>>, location: string])[] = [
   ["s3://models", { place: "GCP/us-central1", region: "us-east-1" }, "gcp/us-central1"],
   ["s3://models", { region: "eu-west-1" }, "aws/eu-west-1"],
   ["s3://models", {}, "internet"],
@@ -23,7 +23,7 @@ const cases: readonly (readonly [uri: string, options: Readonly<Record<string, s
 ];
 
 test("a store's location comes from its mount, else from its address, else is the internet", () => {
-  for (const [uri, options, spot] of cases) assert.equal(locationOfStore({ uri, options }), spot, uri);
+  for (const [uri, options, location] of cases) assert.equal(locationOfStore({ uri, options }), location, uri);
 });
 
 test("an invalid location is refused with the correct form", () => {

@@ -26,7 +26,7 @@ const host = "store.corp.test";
 const mirror = "mirror.corp.test";
 const content = Buffer.from(new Random(35).bytes(3_000_000));
 const authority = await makeAuthority("company", clock.wallMs(), 10);
-const issued = await issue(authority, { names: [host, mirror], use: "part", nowMs: clock.wallMs(), days: 1 });
+const issued = await issue(authority, { names: [host, mirror], use: "master", nowMs: clock.wallMs(), days: 1 });
 const requests: { readonly url: string; readonly headers: http.IncomingHttpHeaders; readonly body: Buffer }[] = [];
 
 /** By a part of the request's URL. Any other request is for `content`. */

@@ -8,8 +8,8 @@ test("the saturated resource is named while bytes move, and none for a mostly id
   const clock = new ManualClock();
   const now = {
     thread: 0.1,
-    processors: 0.1,
-    card: undefined as number | undefined,
+    cpu: 0.1,
+    network: undefined as number | undefined,
     moved: 0,
     disk: false,
     origin: true,
@@ -33,8 +33,8 @@ test("the saturated resource is named while bytes move, and none for a mostly id
   assert.equal(after({}), "origin");
   assert.equal(after({ disk: true }), "disk");
   assert.equal(after({ thread: 0.97 }), "cores");
-  assert.equal(after({ card: 0.9 }), "card");
-  assert.equal(after({ card: 0.5, thread: 0.2, disk: false, origin: false }), undefined);
+  assert.equal(after({ network: 0.9 }), "card");
+  assert.equal(after({ network: 0.5, thread: 0.2, disk: false, origin: false }), undefined);
   assert.equal(after({ origin: true }, 1), undefined, "one look is not enough");
   clock.advanceSync(1000);
   bottleneck.limit();
@@ -61,6 +61,6 @@ test("the machine reports its utilization as fractions", () => {
   const meter = new MachineMeter();
   const until = performance.now() + 20;
   while (performance.now() < until);
-  const { thread, processors } = meter.read();
-  assert.ok(thread >= 0 && thread <= 1 && processors > 0 && processors <= 1.5, `${thread} ${processors}`);
+  const { thread, cpu } = meter.read();
+  assert.ok(thread >= 0 && thread <= 1 && cpu > 0 && cpu <= 1.5, `${thread} ${cpu}`);
 });

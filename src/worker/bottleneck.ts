@@ -47,15 +47,15 @@ export class Bottleneck {
 
   #sample(nowMs: number): WorkerLimit | undefined {
     const { machine, movedBytes, waitsForDisk, readsOrigin } = this.#options;
-    const { thread, processors, card } = machine.read();
+    const { thread, cpu, network } = machine.read();
     const bytes = movedBytes();
     const rate = ((bytes - this.#movedBytes) / (nowMs - this.#atMs)) * 1000;
     this.#movedBytes = bytes;
     this.#atMs = nowMs;
     // A disk or an origin may be slow enough to make the worker look idle.
     if (rate < busyBytesPerSecond) return waitsForDisk() ? "disk" : readsOrigin() ? "origin" : undefined;
-    if (card !== undefined && card >= fullShare) return "card";
-    if (Math.max(thread, processors) >= fullShare) return "cores";
+    if (network !== undefined && network >= fullShare) return "card";
+    if (Math.max(thread, cpu) >= fullShare) return "cores";
     if (waitsForDisk()) return "disk";
     return readsOrigin() ? "origin" : undefined;
   }

@@ -100,7 +100,7 @@ export type WorkerOptions = {
   /** With `tls`: exchange blocks in plain text with workers of the same zone that allow it too. */
   readonly hasPlainBlocks?: boolean;
   /** Authenticates masters and workers to each other in a cluster without certificates. */
-  readonly partToken?: string | undefined;
+  readonly nodeToken?: string | undefined;
   /** The masters were restored as a new cluster, which the worker joins after a restart. Absent: only logged. */
   readonly onRestored?: (error: HeadpondError) => void;
   /** A cache directory has lost its files, including those that the caller has stored there. */

@@ -27,10 +27,10 @@ import { makeWrites } from "./writes/make-writes.ts";
 export type WorkerParts = ReturnType<typeof makeWorker>;
 
 export function makeWorker(opened: OpenedWorker) {
-  const { id, incarnation, software, address, cache, files, clock, logger, tls, threads, partToken } = opened;
+  const { id, incarnation, software, address, cache, files, clock, logger, tls, threads, nodeToken } = opened;
   const metrics = new WorkerMetrics(opened.metrics, clock);
   const history = new WorkerHistory(opened);
-  const admission = new Admission({ clock, partToken, state: opened.access });
+  const admission = new Admission({ clock, nodeToken, state: opened.access });
   const masters = makeMasters(opened, admission);
   const { links, prices, descriptors } = masters;
   const context: WorkerContext = { ...opened, metrics, history, admission, links, prices, descriptors };

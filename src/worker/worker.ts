@@ -103,7 +103,7 @@ export class Worker {
       directories: cache.directories,
       masters: options.masters.map(({ name }) => name),
       isExpected: options.expectsAccess === true || options.tls !== undefined,
-      hasCredentials: options.partToken !== undefined || options.tls !== undefined,
+      hasCredentials: options.nodeToken !== undefined || options.tls !== undefined,
     });
     let worker: Worker | undefined;
     try {
@@ -131,7 +131,7 @@ export class Worker {
     const host = this.#options.advertisedHost;
     const at = (address: Address): string => formatAddress({ host: host ?? address.host, port: address.port });
     const { port } = this.#dataAddress;
-    const cards = (this.#options.interfaceHosts ?? []).map((card) => formatAddress({ host: card, port }));
+    const cards = (this.#options.interfaceHosts ?? []).map((host) => formatAddress({ host, port }));
     return {
       id: this.id,
       place: this.#options.place,

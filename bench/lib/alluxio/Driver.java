@@ -119,9 +119,9 @@ public final class Driver {
     int made = names.get();
     Thread[] threads = new Thread[count];
     for (int t = 0; t < count; t++) {
-      int lane = t;
+      int thread = t;
       threads[t] = new Thread(() -> {
-        FileSystem client = clients[lane % CLIENTS];
+        FileSystem client = clients[thread % CLIENTS];
         long[] mine = new long[256];
         int n = 0;
         for (long began; (began = System.nanoTime()) < end;) {
@@ -135,7 +135,7 @@ public final class Driver {
           if (n == mine.length) mine = Arrays.copyOf(mine, 2 * n);
           mine[n++] = System.nanoTime() - began;
         }
-        latencies[lane] = Arrays.copyOf(mine, n);
+        latencies[thread] = Arrays.copyOf(mine, n);
       });
       threads[t].start();
     }

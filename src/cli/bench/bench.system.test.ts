@@ -171,7 +171,7 @@ test("links are measured through TLS", { timeout }, async () => {
   const authority = await makeAuthority("test", nowMs, 2);
   const { certificate, key } = await issue(authority, {
     names: ["localhost", "127.0.0.1"],
-    use: "part",
+    use: "master",
     nowMs,
     days: 2,
   });

@@ -29,7 +29,7 @@ test("one forwarded port and a token are enough for metadata and for data", asyn
   const nowMs = Date.now();
   const authority = await makeAuthority("test", nowMs, 90);
   // As in the chart, no certificate names the address that the laptop dials.
-  const { certificate, key } = await issue(authority, { names: ["nodes.test"], use: "part", nowMs, days: 90 });
+  const { certificate, key } = await issue(authority, { names: ["nodes.test"], use: "master", nowMs, days: 90 });
   const tls = { ca: authority.certificate, certificate, key, serverName: "nodes.test" };
   const ports = (await freePorts(11)).map((port) => `127.0.0.1:${port}`);
   const masters = ["m1", "m2", "m3"].map((id, i) => ({ id, rpc: ports[i], http: ports[3 + i], raft: ports[6 + i] }));

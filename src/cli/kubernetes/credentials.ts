@@ -9,7 +9,6 @@ import { drawToken } from "../security/new-tokens.ts";
 import { kubernetesGroup } from "./group.ts";
 
 const dayMs = 86_400_000;
-const uses = { master: "part", worker: "worker", client: "client" } as const;
 
 export function addKubernetesCredentials({ program, signal }: Commands): void {
   leaf(
@@ -55,5 +54,5 @@ function parseCertificate(prefix: string, text: string): WantedCertificate {
   if (role === undefined) {
     throw new HeadpondError("invalid", `--certificate ${text}: write master=NAMES, worker=NAMES or client=NAMES`);
   }
-  return { secret: `${prefix}-${role}-tls`, use: uses[role as keyof typeof uses], names: names.split(",") };
+  return { secret: `${prefix}-${role}-tls`, use: role as WantedCertificate["use"], names: names.split(",") };
 }

@@ -25,12 +25,12 @@ export async function runController(
 ): Promise<void> {
   const api = connectToKubernetes();
   const runtime = makeRuntime(context.loadConfig().config);
-  const { clock, logger, network, partToken } = runtime;
+  const { clock, logger, network, nodeToken } = runtime;
   const { signal, timeoutMs } = context;
   const registry = makeMetrics(runtime);
   await using client = connect({
     ...{ masters: context.masters(), clientName: "Kubernetes controller", clock, network, logger, timeoutMs },
-    ...defined({ token: partToken }),
+    ...defined({ token: nodeToken }),
     // Creating a resource must not end an upgrade's rollback.
     raiseFeatureLevel: false,
     // The kubelet starts the controller again.

@@ -67,7 +67,7 @@ export async function serveCsi(context: Context, options: CsiOptions): Promise<R
       // The kubelet starts the driver again, and volumes outlive it.
       onClusterReplaced: runtime.onFatal,
     });
-  const node = connectAs(runtime.partToken);
+  const node = connectAs(runtime.nodeToken);
   const volumes = await openVolumes(config, runtime, { node, connectAs, metrics, ...options });
   const server = new CsiServer({ ...options, version, volumes, metrics, disk, clock, logger });
   const http = new HttpServer({ clock, logger, handler: driverStatus(registry, metrics) });

@@ -75,7 +75,7 @@ async function invite(
       const wanted = [...new Set([...(given.length > 0 ? given : names), ...ownNames])];
       const options = {
         names: wanted,
-        use: role === "worker" ? "worker" : "part",
+        use: role === "worker" ? "worker" : "master",
         nowMs: clock.wallMs(),
         days,
       } as const;

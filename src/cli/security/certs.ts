@@ -110,11 +110,10 @@ async function issueFiles(
     parseRole(flags["role"], ["master", "worker", "client"]) ?? (flags["client"] === true ? "client" : "master");
   if (flags["client"] === true && role !== "client")
     throw new HeadpondError("invalid", `--client contradicts --role ${role}`);
-  const use = role === "master" ? "part" : role;
-  if (use === "client" && given.length === 0)
+  if (role === "client" && given.length === 0)
     throw new HeadpondError("invalid", "--client needs a name: that of the user or program");
   const wanted = given.length > 0 ? given : namesOfThisMachine();
-  const names = use === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
+  const names = role === "client" ? wanted : [...new Set([...wanted, ...ownNames])];
   const [first = ""] = names;
   // File systems may ignore case.
   if (first.toLowerCase() === "ca") {
@@ -123,12 +122,13 @@ async function issueFiles(
   const ca = join(directory, "ca.pem");
   const authority = readAuthority(directory);
   const { issue } = await import("../../io/tls/authority.ts");
-  const issued = await issue(authority, { names, use, nowMs: context.clock.wallMs(), days });
+  const issued = await issue(authority, { names, use: role, nowMs: context.clock.wallMs(), days });
   const at = join(directory, first.replaceAll("*", "_").replaceAll(":", "-"));
   const [certificate, key] = [`${at}.pem`, `${at}.key`];
   writePair({ certificate, key }, issued);
   const [known] = certificatesIn(certificate, issued.certificate);
   const expires = known?.validToDate.toISOString() ?? "";
+  const use: Row["use"] = role === "master" ? "part" : role;
   context.output.result({ ca, certificate, key, names, use, expires }, () => {
     context.output.line(`${certificate}, ${key}: for ${names.join(", ")}, until ${expires.slice(0, 10)}`);
     context.output.line("in the configuration, with the paths that the files have there:");
@@ -141,6 +141,7 @@ async function issueFiles(
 
 type Row = {
   readonly file: string;
+  /** `part` is the released name for a master. */
   readonly use: "authority" | "part" | "worker" | "client" | "server";
   readonly names: readonly string[];
   readonly expires: string;

@@ -47,7 +47,7 @@ async function invite(context: TestContext, atMs = nowMs): Promise<Invitation> {
     masters: ["h1:7070"],
     clock,
     admit: async ({ publicKey, role }) => {
-      const options = { names: ["node"], use: role === "worker" ? "worker" : "part", nowMs: atMs, days: 5 } as const;
+      const options = { names: ["node"], use: role === "worker" ? "worker" : "master", nowMs: atMs, days: 5 } as const;
       return { ca: authority.certificate, certificate: await issueTo(publicKey, authority, options) };
     },
   });

@@ -17,11 +17,11 @@ test("with TLS, a worker without a master serves no client, and a restored maste
   const directory = temporaryDirectory("remembered");
   const nowMs = Date.now();
   const authority = await makeAuthority("test", nowMs, 5);
-  const identity = async (use: "part" | "client") => {
+  const identity = async (use: "master" | "client") => {
     const { certificate, key } = await issue(authority, { names: ["127.0.0.1"], use, nowMs, days: 5 });
     return { ca: authority.certificate, certificate, key };
   };
-  const tls = await identity("part");
+  const tls = await identity("master");
   const [rpc, http, data, admin] = (await freePorts(4)).map((port) => `127.0.0.1:${port}`);
   const start = async (role: "master" | "worker", config: object) => {
     const started = await startConfiguredRole(role, role, directory, config);
@@ -37,7 +37,7 @@ test("with TLS, a worker without a master serves no client, and a restored maste
     return stdout;
   };
   const clock = new NodeClock();
-  const guest = new HttpClient({ clock, parts: new MutualTls({ ...(await identity("client")), clock }) });
+  const guest = new HttpClient({ clock, clusterTls: new MutualTls({ ...(await identity("client")), clock }) });
   t.after(() => guest.close());
   const askWorker = async () =>
     (await guest.request({ method: "GET", url: `http://${data}/v1/holdings/1-1` })).text(1000);

@@ -47,11 +47,11 @@ async function issueFor(
   return { ca: join(directory, ca), certificate: join(directory, certificate), key: join(directory, key) };
 }
 
-/** One for all parts, by an authority of its own. */
+/** One for all nodes, by an authority of its own. */
 async function readyMade(name: string, ageDays = 0): Promise<TlsOptions> {
   const nowMs = clock.wallMs() - ageDays * 86_400_000;
   const authority = await makeAuthority(name, nowMs, 5);
-  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "part", nowMs, days: 5 });
+  const issued = await issue(authority, { names: ["localhost", "127.0.0.1"], use: "master", nowMs, days: 5 });
   const at = (kind: string): string => join(directory, `${name}.${kind}`);
   writeFileSync(at("ca"), authority.certificate);
   writeFileSync(at("pem"), issued.certificate);
@@ -159,9 +159,9 @@ async function refuseOthers(cluster: TestCluster, tls: TlsOptions): Promise<void
 }
 
 async function takeRenewed(masters: string, machine: TlsOptions): Promise<void> {
-  const parts = new MutualTls({ ...machine, clock });
+  const clusterTls = new MutualTls({ ...machine, clock });
   const shown = async (): Promise<string | undefined> =>
-    (await fetchPeerCertificate(parts, parseAddress(masters), 10_000))?.fingerprint256;
+    (await fetchPeerCertificate(clusterTls, parseAddress(masters), 10_000))?.fingerprint256;
   const before = await shown();
   await issueFor("node.internal");
   while ((await shown()) === before) await clock.sleep(200);

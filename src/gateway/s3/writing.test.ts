@@ -39,10 +39,10 @@ import {
 let world: MemoryGateways;
 let client: S3Client;
 const Bucket = "models";
-const uploadRoomBytes = 24 * MiB;
+const uploadCapacityBytes = 24 * MiB;
 
 before(async () => {
-  world = await startMemoryGateways({ s3UploadCapacityBytes: uploadRoomBytes });
+  world = await startMemoryGateways({ s3UploadCapacityBytes: uploadCapacityBytes });
   const credentials = { accessKeyId: "headpond", secretAccessKey: "headpond" };
   client = new S3Client({ endpoint: world.s3, region: "eu-west-1", credentials, forcePathStyle: true, maxAttempts: 1 });
 });

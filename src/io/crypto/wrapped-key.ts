@@ -40,8 +40,8 @@ export class Receiver {
   }
 
   /** Throws `invalid` if the message was not encrypted for this receiver. */
-  unpack(parcel: string): string {
-    const [from = "", body = ""] = parcel.split(".");
+  unpack(wrapped: string): string {
+    const [from = "", body = ""] = wrapped.split(".");
     try {
       const bytes = Buffer.from(body, "base64url");
       const key = sharedKey(this.#privateKey, from, from, this.address);

@@ -42,7 +42,7 @@ export type ConnectOptions = RouteOptions & {
   /** For https. */
   readonly tls: tls.ConnectionOptions;
   /** For http URLs: the cluster's TLS settings, if TLS is on. */
-  readonly parts?: MutualTls | undefined;
+  readonly clusterTls?: MutualTls | undefined;
   /** Opens the connections instead, with their encryption. */
   readonly dial?: Dial | undefined;
   /** Called when a node has accepted the TCP connection, and the cluster's TLS handshake begins. */
@@ -105,7 +105,7 @@ export class HttpClientConnection {
     const route = await openRoute(origin, options);
     if (origin.secure) return this.#dial(origin, options, route, { ...route.tls, ...options.tls });
     const dial = (secure = route.tls): Promise<HttpClientConnection> => this.#dial(origin, options, route, secure);
-    return options.parts === undefined ? dial() : options.parts.reach(origin, dial).catch(asUnavailable);
+    return options.clusterTls === undefined ? dial() : options.clusterTls.reach(origin, dial).catch(asUnavailable);
   }
 
   /** The socket counts as encrypted, so that its descriptor is never read directly. */
@@ -170,7 +170,7 @@ export class HttpClientConnection {
       });
       socket.once(secure !== undefined ? "secureConnect" : "connect", () => {
         signal?.removeEventListener("abort", onAbort);
-        if (secure !== undefined && !origin.secure) options.parts?.watch(socket);
+        if (secure !== undefined && !origin.secure) options.clusterTls?.watch(socket);
         opened.free();
         resolve(opened);
       });

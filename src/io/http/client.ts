@@ -49,7 +49,7 @@ export type HttpClientOptions = {
   /** TLS options for https. */
   readonly tls?: tls.ConnectionOptions;
   /** The cluster's TLS settings, for a client whose http URLs are cluster nodes. */
-  readonly parts?: MutualTls | undefined;
+  readonly clusterTls?: MutualTls | undefined;
   /** Proxies and CAs, for a client of servers outside the cluster. Without them it never uses a proxy. */
   readonly outbound?: OutboundSettings | undefined;
   /** Restricts the addresses that may be dialled. */
@@ -66,7 +66,7 @@ export type HttpClientOptions = {
 type PostableClientOptions = {
   readonly limits: Partial<HttpClientLimits>;
   readonly tls: tls.ConnectionOptions;
-  readonly parts: TlsOptions | undefined;
+  readonly clusterTls: TlsOptions | undefined;
   readonly outbound: OutboundSettings | undefined;
   /** Use the default `AddressGuard`. */
   readonly isGuarded: boolean;
@@ -115,7 +115,7 @@ export class HttpClient {
   readonly #clock: Clock;
   readonly #limits: HttpClientLimits;
   readonly #tls: tls.ConnectionOptions;
-  readonly #parts: MutualTls | undefined;
+  readonly #clusterTls: MutualTls | undefined;
   readonly #outbound: OutboundSettings | undefined;
   readonly #guard: AddressGuard | undefined;
   readonly #dial: Dial | undefined;
@@ -135,7 +135,7 @@ export class HttpClient {
     this.#clock = options.clock;
     this.#limits = { ...defaultLimits, ...options.limits };
     this.#tls = options.tls ?? {};
-    this.#parts = options.parts;
+    this.#clusterTls = options.clusterTls;
     this.#outbound = options.outbound;
     this.#guard = options.guard;
     this.#dial = options.dial;
@@ -245,7 +245,13 @@ export class HttpClient {
 
   #postableOptions(): PostableClientOptions {
     const isGuarded = this.#guard !== undefined;
-    return { limits: this.#limits, tls: this.#tls, parts: this.#parts?.options, outbound: this.#outbound, isGuarded };
+    return {
+      limits: this.#limits,
+      tls: this.#tls,
+      clusterTls: this.#clusterTls?.options,
+      outbound: this.#outbound,
+      isGuarded,
+    };
   }
 
   #pool(url: URL, name = ""): Pool {
@@ -303,7 +309,7 @@ export class HttpClient {
       return await HttpClientConnection.open(pool.origin, {
         readBufferBytes,
         tls: this.#tls,
-        parts: this.#parts,
+        clusterTls: this.#clusterTls,
         outbound: this.#outbound,
         guard: this.#guard,
         dial: this.#dial,
@@ -415,10 +421,15 @@ export const closeHttpClient: Operation<number, void> = {
   },
 };
 
-function counterpartOf({ parts, isGuarded, ...options }: PostableClientOptions): HttpClient {
+function counterpartOf({ clusterTls, isGuarded, ...options }: PostableClientOptions): HttpClient {
   const clock = new NodeClock();
   const guard = isGuarded ? new AddressGuard() : undefined;
-  return new HttpClient({ clock, guard, parts: parts && new MutualTls({ ...parts, clock }), ...options });
+  return new HttpClient({
+    clock,
+    guard,
+    clusterTls: clusterTls && new MutualTls({ ...clusterTls, clock }),
+    ...options,
+  });
 }
 
 function parseUrl(text: string): URL {

@@ -24,7 +24,7 @@ export const drainUrl: Operation<DrainRequest, { bytes: number; seconds: number 
   name: "drain-url",
   async run({ url, headers, tls, durationMs }, { signal }) {
     const clock = new NodeClock();
-    const http = new HttpClient({ clock, headers, parts: tls && new MutualTls({ ...tls, clock }) });
+    const http = new HttpClient({ clock, headers, clusterTls: tls && new MutualTls({ ...tls, clock }) });
     try {
       const timeouts = { connectTimeoutMs: timeoutMs, idleTimeoutMs: timeoutMs };
       const response = await http.request({ method: "GET", url, signal, ...timeouts });

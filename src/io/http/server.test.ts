@@ -299,7 +299,7 @@ test("a browser-facing port lets no served file act as a page of its origin", as
   const handler: HttpHandler = async (_request, response) => {
     response.text(200, "<script>", { "content-type": "text/html" });
   };
-  const headersOf = async (admits: "anyone" | "parts"): Promise<Headers> => {
+  const headersOf = async (admits: "anyone" | "nodes"): Promise<Headers> => {
     const server = new HttpServer({ handler, clock: new PausingClock(), logger: silentLogger, admits });
     context.after(() => server.close(0));
     const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
@@ -312,7 +312,7 @@ test("a browser-facing port lets no served file act as a page of its origin", as
     headers.get("content-security-policy") ?? "",
     /^sandbox(?!.*allow-s).*default-src 'none'.*frame-ancestors 'none'/,
   );
-  assert.equal((await headersOf("parts")).get("content-security-policy"), null);
+  assert.equal((await headersOf("nodes")).get("content-security-policy"), null);
 });
 
 test("a client that reads only after it has sent its whole body gets the error, not a broken pipe", async (context) => {

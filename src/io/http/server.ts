@@ -85,8 +85,8 @@ export class HttpServer {
       onResponseClosed: () => this.#noteDone(),
       onClosed: (connection) => this.#connections.delete(connection),
     };
-    const { tls, admits = "parts" } = options;
-    this.#hasPages = admits !== "parts";
+    const { tls, admits = "nodes" } = options;
+    this.#hasPages = admits !== "nodes";
     this.#tlsListener =
       tls === undefined
         ? undefined

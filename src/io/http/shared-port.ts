@@ -69,7 +69,7 @@ export async function listenShared(address: Address, options: SharedPortOptions)
   const tlsListener =
     tls === undefined
       ? undefined
-      : new TlsListener({ tls, admits: "parts", onSocket, threads, plainException, knowsCallers, connectionsMax });
+      : new TlsListener({ tls, admits: "nodes", onSocket, threads, plainException, knowsCallers, connectionsMax });
   const server = net.createServer({ noDelay: true }, (socket) => {
     if (tlsListener === undefined) onSocket(socket);
     else tlsListener.receive(socket);

@@ -73,7 +73,7 @@ test("an unknown name and a port without TLS are reported with their remedies", 
 test("a private CA is trusted through SSL_CERT_FILE or SSL_CERT_DIR, as the file is at the time", async (t) => {
   const nowMs = clock.wallMs();
   const authority = await makeAuthority("company", nowMs, 10);
-  const { certificate: cert, key } = await issue(authority, { names: ["one.test"], use: "part", nowMs, days: 1 });
+  const { certificate: cert, key } = await issue(authority, { names: ["one.test"], use: "master", nowMs, days: 1 });
   const port = await listen(t, https.createServer({ cert, key }));
   const url = `https://one.test:${port}`;
   const SSL_CERT_FILE = join(directory, "ca.pem");

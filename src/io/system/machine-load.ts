@@ -11,16 +11,16 @@ export type MachineLoad = {
   /** Event loop utilization of the calling thread. */
   readonly thread: number;
   /** CPU time of all threads, relative to all CPUs that the process may use. */
-  readonly processors: number;
+  readonly cpu: number;
   /** Utilization of the busiest network interface in its busier direction, by all processes. */
-  readonly card: number | undefined;
+  readonly network: number | undefined;
 };
 
 type InterfaceBytes = { readonly received: number; readonly sent: number };
 
 export class MachineMeter {
   #utilization = performance.eventLoopUtilization();
-  #processors = process.cpuUsage();
+  #cpuUsage = process.cpuUsage();
   #atMs = performance.now();
   #interfaces: ReadonlyMap<string, InterfaceBytes> = interfaceBytes();
 
@@ -28,21 +28,21 @@ export class MachineMeter {
     const nowMs = performance.now();
     const passedMs = Math.max(1, nowMs - this.#atMs);
     const thread = performance.eventLoopUtilization(this.#utilization).utilization;
-    const { user, system } = process.cpuUsage(this.#processors);
+    const { user, system } = process.cpuUsage(this.#cpuUsage);
     const interfaces = interfaceBytes();
-    let card: number | undefined;
+    let network: number | undefined;
     for (const [name, now] of interfaces) {
       const before = this.#interfaces.get(name);
       const bytesPerSecond = speedOf(name);
       if (before === undefined || bytesPerSecond === undefined) continue;
       const bytes = Math.max(now.received - before.received, now.sent - before.sent);
-      card = Math.max(card ?? 0, ((bytes / passedMs) * 1000) / bytesPerSecond);
+      network = Math.max(network ?? 0, ((bytes / passedMs) * 1000) / bytesPerSecond);
     }
     this.#utilization = performance.eventLoopUtilization();
-    this.#processors = process.cpuUsage();
+    this.#cpuUsage = process.cpuUsage();
     this.#atMs = nowMs;
     this.#interfaces = interfaces;
-    return { thread, processors: (user + system) / 1000 / passedMs / os.availableParallelism(), card };
+    return { thread, cpu: (user + system) / 1000 / passedMs / os.availableParallelism(), network };
   }
 }
 

@@ -16,7 +16,7 @@ const authority = await makeAuthority("an authority", nowMs, 100);
 const names = ["h1.internal", "*.workers.svc", "10.0.0.7", "::1", "2001:db8::10:2", "::ffff:10.0.0.7"];
 
 test("a certificate is for the names and addresses that were asked for, and for no longer than its CA", async () => {
-  const issued = await issue(authority, { names, use: "part", nowMs, days: 3650 });
+  const issued = await issue(authority, { names, use: "master", nowMs, days: 3650 });
   const known = new X509Certificate(issued.certificate);
   for (const name of ["h1.internal", "a.workers.svc"]) assert.ok(known.checkHost(name) !== undefined, name);
   for (const address of ["10.0.0.7", "::1", "2001:db8::10:2"]) assert.ok(known.checkIP(address) !== undefined, address);
@@ -25,7 +25,7 @@ test("a certificate is for the names and addresses that were asked for, and for 
 });
 
 test("invalid names, and CAs that cannot sign, are refused", async () => {
-  const options = { use: "part", nowMs, days: 10 } as const;
+  const options = { use: "master", nowMs, days: 10 } as const;
   for (const name of ["a b", "a/b", "", "x\ny", "*"]) {
     await assert.rejects(issue(authority, { ...options, names: [name] }), {
       code: "invalid",
@@ -59,7 +59,7 @@ test("OpenSSL accepts the certificates in strict mode for their purposes, also i
   const company = { certificate: readFileSync(at("rsa.pem"), "utf8"), key: readFileSync(at("rsa.key"), "utf8") };
   for (const by of [authority, company]) {
     writeFileSync(at("ca.pem"), by.certificate);
-    for (const use of ["part", "client"] as const) {
+    for (const use of ["master", "client"] as const) {
       writeFileSync(at("issued.pem"), (await issue(by, { names, use, nowMs, days: 5 })).certificate);
       for (const purpose of ["sslserver", "sslclient"]) {
         const strict = by === authority ? ["-x509_strict"] : [];
@@ -72,7 +72,7 @@ test("OpenSSL accepts the certificates in strict mode for their purposes, also i
           at("ca.pem"),
           at("issued.pem"),
         );
-        assert.equal(status === 0, use === "part" || purpose === "sslclient", text);
+        assert.equal(status === 0, use === "master" || purpose === "sslclient", text);
       }
     }
   }

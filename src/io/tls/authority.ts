@@ -35,8 +35,8 @@ export type Issued = { readonly certificate: string; readonly key: string };
 export type IssueOptions = {
   /** Host names and IP addresses; the first is the subject. */
   readonly names: readonly string[];
-  /** `part`: a master, which may also act as a worker. `worker`: only a worker. `client`: a user or program. */
-  readonly use: "part" | "worker" | "client";
+  /** `master`: may also act as a worker. `worker`: only a worker. `client`: a user or program. */
+  readonly use: "master" | "worker" | "client";
   readonly nowMs: number;
   readonly days: number;
 };
@@ -116,7 +116,7 @@ export async function renew(der: Uint8Array, authority: Issued, nowMs: number): 
   const current = new X509Certificate(der);
   const { signer, untilMs: authorityUntilMs, known } = openAuthority(authority, nowMs);
   const expiresMs = current.validToDate.getTime();
-  if (!holderOf(current).isPart || current.ca) {
+  if (!holderOf(current).isNode || current.ca) {
     throw new HeadpondError("denied", "only the certificates of masters and workers are renewed");
   }
   if (expiresMs <= nowMs) throw new HeadpondError("denied", "the certificate has expired");

@@ -49,9 +49,9 @@ export function holderOf({ subject, keyUsage: uses }: X509Certificate): PeerCert
   // Like OpenSSL, uses the last of several common names.
   const name = attributes(subject, "CN").at(-1) ?? "";
   // A certificate with serverAuth can act as a master or worker anyway. One without any key usage does not count.
-  const isPart = uses?.includes(serverAuth) ?? false;
-  if (attributes(subject, "OU").includes(workerUnit)) return { name, isPart, limitedTo: "worker" };
-  return uses === undefined || isPart ? { name, isPart } : { name, isPart, limitedTo: "client" };
+  const isNode = uses?.includes(serverAuth) ?? false;
+  if (attributes(subject, "OU").includes(workerUnit)) return { name, isNode, limitedTo: "worker" };
+  return uses === undefined || isNode ? { name, isNode } : { name, isNode, limitedTo: "client" };
 }
 
 /** Node separates attributes by newlines, or by ` + ` within one set, and escapes both in values. */

@@ -27,7 +27,7 @@ async function invite(context: TestContext): Promise<Invitation> {
     clock,
     admit: async ({ publicKey, names }) => ({
       ca: authority.certificate,
-      certificate: await issueTo(publicKey, authority, { names, use: "part", nowMs, days: 5 }),
+      certificate: await issueTo(publicKey, authority, { names, use: "master", nowMs, days: 5 }),
     }),
   });
   context.after(() => invitation.close());

@@ -35,7 +35,7 @@ const ours = await makeAuthority("ours", nowMs, 100);
 const others = await makeAuthority("others", nowMs, 100);
 
 function sign(name: string, options: { by?: Issued; use?: "client"; atMs?: number } = {}): Promise<Issued> {
-  const { by = ours, use = "part", atMs = nowMs } = options;
+  const { by = ours, use = "master", atMs = nowMs } = options;
   return issue(by, { names: name === "localhost" ? [name, "127.0.0.1"] : [name], use, nowMs: atMs, days: 10 });
 }
 
@@ -45,7 +45,7 @@ const person = await sign("localhost", { use: "client" });
 const foreign = await sign("localhost", { by: others });
 const expired = await sign("localhost", { atMs: nowMs - 11 * dayMs });
 
-function part(issued = local, options: { readonly mode?: TlsMode; readonly serverName?: string } = {}): MutualTls {
+function nodeTls(issued = local, options: { readonly mode?: TlsMode; readonly serverName?: string } = {}): MutualTls {
   return new MutualTls({ ...issued, ca: ours.certificate, clock, ...options });
 }
 
@@ -84,40 +84,40 @@ function refused(pattern: RegExp): (error: unknown) => boolean {
 }
 
 test("nodes of one cluster connect over TLS, by name and by address", async (context) => {
-  const port = await echo(context, part());
+  const port = await echo(context, nodeTls());
   for (const host of ["localhost", "127.0.0.1"]) {
-    assert.equal(await say(new TcpNetwork({ tls: part() }), port, "\x8f frame", host), "\x8f frame");
+    assert.equal(await say(new TcpNetwork({ tls: nodeTls() }), port, "\x8f frame", host), "\x8f frame");
   }
   // People and programs may ask, too.
-  assert.equal(await say(new TcpNetwork({ tls: part(person) }), port), "hello");
+  assert.equal(await say(new TcpNetwork({ tls: nodeTls(person) }), port), "hello");
 });
 
 test("a peer with plain text, or a foreign or expired certificate, is refused with the reason", async (context) => {
-  const port = await echo(context, part());
+  const port = await echo(context, nodeTls());
   await assert.rejects(say(new TcpNetwork(), port), refused(/takes TLS only: set tls\.ca/));
   await assert.rejects(
-    say(new TcpNetwork({ tls: part(foreign) }), port),
+    say(new TcpNetwork({ tls: nodeTls(foreign) }), port),
     refused(/shown comes from another authority/),
   );
-  await assert.rejects(say(new TcpNetwork({ tls: part(expired) }), port), refused(/shown has expired: renew it/));
+  await assert.rejects(say(new TcpNetwork({ tls: nodeTls(expired) }), port), refused(/shown has expired: renew it/));
 });
 
 test("a server with a wrong-name, foreign, expired or client certificate is rejected", async (context) => {
-  const network = new TcpNetwork({ tls: part() });
-  const port = await echo(context, part(elsewhere));
+  const network = new TcpNetwork({ tls: nodeTls() });
+  const port = await echo(context, nodeTls(elsewhere));
   await assert.rejects(say(network, port), refused(/is for DNS:elsewhere, not for localhost: .*tls\.serverName/));
-  assert.equal(await say(new TcpNetwork({ tls: part(local, { serverName: "elsewhere" }) }), port), "hello");
+  assert.equal(await say(new TcpNetwork({ tls: nodeTls(local, { serverName: "elsewhere" }) }), port), "hello");
   for (const [issued, why] of [
     [foreign, /the certificate of localhost:\d+ comes from another authority/],
     [expired, /the certificate of localhost:\d+ has expired/],
     [person, /the certificate of localhost:\d+ is not made for this use/],
   ] as const) {
-    await assert.rejects(say(network, await echo(context, part(issued))), refused(why));
+    await assert.rejects(say(network, await echo(context, nodeTls(issued))), refused(why));
   }
 });
 
 test("a cluster switches by rolling restarts: accept mode talks to all nodes, and require mode only to those with TLS", async (context) => {
-  const [off, accept, require] = [undefined, part(local, { mode: "accept" }), part()];
+  const [off, accept, require] = [undefined, nodeTls(local, { mode: "accept" }), nodeTls()];
   const ports = await Promise.all([off, accept, require].map((tls) => echo(context, tls)));
   const [offPort = 0, acceptPort = 0, requirePort = 0] = ports;
   const talk = async (tls: MutualTls | undefined, port: number): Promise<void> => {
@@ -131,8 +131,8 @@ test("a cluster switches by rolling restarts: accept mode talks to all nodes, an
 
   const handler: HttpHandler = async (_request, response) => response.text(200, "plain");
   const server = new HttpServer({ clock, logger: silentLogger, handler });
-  const client = new HttpClient({ clock, parts: accept });
-  const strict = new HttpClient({ clock, parts: require });
+  const client = new HttpClient({ clock, clusterTls: accept });
+  const strict = new HttpClient({ clock, clusterTls: require });
   context.after(() => Promise.all([client.close(), strict.close(), server.close(0)]));
   const url = `http://localhost:${(await server.listen(anyPort)).port}/`;
   assert.equal(await (await client.request({ method: "GET", url })).text(10), "plain");
@@ -146,13 +146,13 @@ test("HTTP and frames share a port under TLS as without", async (context) => {
   const listener = await listenShared(anyPort, {
     http,
     clock,
-    tls: part(),
+    tls: nodeTls(),
     onConnection: (connection) => {
       connection.onData = (chunk) => void connection.write(Buffer.from(chunk));
     },
   });
   const { port } = listener.address;
-  const client = new HttpClient({ clock, parts: part() });
+  const client = new HttpClient({ clock, clusterTls: nodeTls() });
   const stranger = new HttpClient({ clock });
   context.after(async () => {
     await Promise.all([client.close(), stranger.close(), listener.close()]);
@@ -163,7 +163,7 @@ test("HTTP and frames share a port under TLS as without", async (context) => {
     assert.ok((await response.bytes(body.length)).equals(body));
   }
   assert.equal(client.connectionCount, 1);
-  assert.equal(await say(new TcpNetwork({ tls: part() }), port, "\x8f frame"), "\x8f frame");
+  assert.equal(await say(new TcpNetwork({ tls: nodeTls() }), port, "\x8f frame"), "\x8f frame");
   const refusal = await stranger.request({ method: "GET", url: `http://localhost:${port}/` });
   assert.equal(refusal.status, 400);
   assert.match(await refusal.text(10_000), /takes TLS only/);
@@ -172,14 +172,14 @@ test("HTTP and frames share a port under TLS as without", async (context) => {
 /** Answers everything. */
 async function serve(context: TestContext, admits: Admission): Promise<number> {
   const handler: HttpHandler = async (request, response) => response.text(200, request.path);
-  const server = new HttpServer({ clock, logger: silentLogger, tls: part(), admits, handler });
+  const server = new HttpServer({ clock, logger: silentLogger, tls: nodeTls(), admits, handler });
   context.after(() => server.close(0));
   return (await server.listen(anyPort)).port;
 }
 
 test("probes and local programs need no certificate, except to make changes", async (context) => {
   const anonymous = new HttpClient({ clock, tls: { ca: ours.certificate } });
-  const certified = new HttpClient({ clock, parts: part(person) });
+  const certified = new HttpClient({ clock, clusterTls: nodeTls(person) });
   context.after(() => Promise.all([anonymous.close(), certified.close()]));
   const status = async (client: HttpClient, url: string, method = "GET"): Promise<number> => {
     const response = await client.request({ method, url });
@@ -209,7 +209,8 @@ test("a renewed certificate is loaded without a restart, but not half of a pair"
   };
   (await write("first"))();
   const port = await echo(context, new MutualTls({ ca: ours.certificate, certificate, key, clock, checkEveryMs: 0 }));
-  const sees = (serverName: string): Promise<string> => say(new TcpNetwork({ tls: part(local, { serverName }) }), port);
+  const sees = (serverName: string): Promise<string> =>
+    say(new TcpNetwork({ tls: nodeTls(local, { serverName }) }), port);
   assert.equal(await sees("first"), "hello");
   const writeKey = await write("second-one");
   assert.equal(await sees("first"), "hello");
@@ -224,12 +225,12 @@ test("a half-written chain is ignored, and the listener keeps accepting", async 
   const tls = new MutualTls({ ca: ours.certificate, certificate, key: local.key, clock, checkEveryMs: 0 });
   const port = await echo(context, tls);
   writeFileSync(certificate, local.certificate + ours.certificate.slice(0, 300));
-  assert.equal(await say(new TcpNetwork({ tls: part() }), port), "hello");
+  assert.equal(await say(new TcpNetwork({ tls: nodeTls() }), port), "hello");
   assert.equal(tls.identity().cert, local.certificate);
 });
 
 test("a client that sends nothing or abandons its handshake is disconnected", { timeout: 10_000 }, async (context) => {
-  const listener = new TlsListener({ tls: part(), admits: "parts", onSocket: () => {}, greetingTimeoutMs: 50 });
+  const listener = new TlsListener({ tls: nodeTls(), admits: "nodes", onSocket: () => {}, greetingTimeoutMs: 50 });
   const server = net.createServer((socket) => listener.receive(socket));
   await listenOn(server, anyPort);
   context.after(() => server.close());
@@ -257,11 +258,11 @@ test("a certificate is due for renewal in its last month, a short-lived one in i
     [70, 76].map((days) => isOverdue(lasting, nowMs + days * dayMs)),
     [false, true],
   );
-  const port = await echo(context, part());
-  const shown = await fetchPeerCertificate(part(), { host: "localhost", port }, 5000);
+  const port = await echo(context, nodeTls());
+  const shown = await fetchPeerCertificate(nodeTls(), { host: "localhost", port }, 5000);
   assert.equal(shown?.fingerprint256, known.fingerprint256);
   const plain = await echo(context, undefined);
-  const accept = part(local, { mode: "accept" });
+  const accept = nodeTls(local, { mode: "accept" });
   assert.equal(await fetchPeerCertificate(accept, { host: "localhost", port: plain }, 5000), undefined);
 });
 

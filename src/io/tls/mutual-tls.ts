@@ -278,7 +278,7 @@ function withoutCertificate(ca: string): Identity {
   const never = Number.POSITIVE_INFINITY;
   const anchors = trustAnchors(certificatesIn("option ca", ca));
   const times = { expiresMs: never, overdueMs: never, renewalDueMs: never, expiresWithCa: false };
-  return { ca, anchors, cert: "", key: "", holder: { name: "", isPart: false }, ...times };
+  return { ca, anchors, cert: "", key: "", holder: { name: "", isNode: false }, ...times };
 }
 
 function byExpiry(one: X509Certificate, other: X509Certificate): number {

@@ -26,7 +26,7 @@ export type PeerCertificate = {
   /** Its common name. */
   readonly name: string;
   /** Whether it is valid for servers, and so belongs to a master or worker rather than a client. */
-  readonly isPart: boolean;
+  readonly isNode: boolean;
   /** Absent if it may act as a master. */
   readonly limitedTo?: "worker" | "client";
   /** The certificate followed by its issuers, each DER in base64. */

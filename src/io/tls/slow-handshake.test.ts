@@ -15,13 +15,13 @@ import { MutualTls } from "./mutual-tls.ts";
 test("a node's handshake may take as long as its response, and no longer", async (context) => {
   const [clock, manual, host] = [new NodeClock(), new ManualClock(), "127.0.0.1"];
   const authority = await makeAuthority("ours", clock.wallMs(), 2);
-  const issued = await issue(authority, { names: [host], use: "part", nowMs: clock.wallMs(), days: 1 });
+  const issued = await issue(authority, { names: [host], use: "master", nowMs: clock.wallMs(), days: 1 });
   const tls = new MutualTls({ ...issued, ca: authority.certificate, clock });
   const node = new HttpServer({ clock, logger: silentLogger, tls, handler: async (_, out) => out.text(200, "late") });
   const { port } = await node.listen({ host, port: 0 });
   const kernel = net.createServer().listen(0, host);
   await once(kernel, "listening");
-  const client = new HttpClient({ clock: manual, parts: tls });
+  const client = new HttpClient({ clock: manual, clusterTls: tls });
   context.after(() => Promise.all([client.close(), node.close(0), kernel[Symbol.asyncDispose]()]));
   const requestWithDelay = async (delayMs: number): Promise<string> => {
     const url = `http://${host}:${(kernel.address() as net.AddressInfo).port}/`;

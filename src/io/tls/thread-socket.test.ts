@@ -33,10 +33,10 @@ const clock = new PausingClock();
 const anyPort = { host: "127.0.0.1", port: 0 };
 const nowMs = clock.wallMs();
 const ours = await makeAuthority("ours", nowMs, 10);
-const sign = (name: string, use: "part" | "client" = "part", by = ours): Promise<Issued> =>
+const sign = (name: string, use: "master" | "client" = "master", by = ours): Promise<Issued> =>
   issue(by, { names: [name, "127.0.0.1"], use, nowMs, days: 5 });
 const server = await sign("localhost");
-const part = (issued = server): MutualTls => new MutualTls({ ...issued, ca: ours.certificate, clock });
+const nodeTls = (issued = server): MutualTls => new MutualTls({ ...issued, ca: ours.certificate, clock });
 const content = Buffer.from(new Random(3).bytes(12 * MiB + 5));
 fs.writeFileSync(join(directory, "file"), content);
 
@@ -52,7 +52,7 @@ async function serve(
   handler: HttpHandler,
   more: Partial<HttpServerOptions> = {},
 ): Promise<number> {
-  const options = { clock, logger: silentLogger, tls: part(), threads, admits: "anyone", handler } as const;
+  const options = { clock, logger: silentLogger, tls: nodeTls(), threads, admits: "anyone", handler } as const;
   const http = new HttpServer({ ...options, ...more });
   context.after(() => http.close(0));
   return (await http.listen(anyPort)).port;
@@ -73,7 +73,7 @@ async function sendsFile(context: TestContext): Promise<HttpHandler> {
 }
 
 function makeClient(context: TestContext, issued?: Issued): HttpClient {
-  const client = new HttpClient({ clock, tls: { ca: ours.certificate }, parts: issued && part(issued) });
+  const client = new HttpClient({ clock, tls: { ca: ours.certificate }, clusterTls: issued && nodeTls(issued) });
   context.after(() => client.close());
   return client;
 }
@@ -133,20 +133,20 @@ test("a handler gets the client's identity and address, and the listener still r
     const url = `${issued === undefined ? "https" : "http"}://127.0.0.1:${port}/`;
     return (await makeClient(context, issued).request({ method, url })).text(10_000);
   };
-  const parts = await serve(context, threads, handler, { admits: "parts" });
+  const nodes = await serve(context, threads, handler, { admits: "nodes" });
   const known = { host: "127.0.0.1", isEncrypted: true };
-  assert.deepEqual(JSON.parse(await ask(parts, server)), {
-    certificate: { name: "localhost", isPart: true },
+  assert.deepEqual(JSON.parse(await ask(nodes, server)), {
+    certificate: { name: "localhost", isNode: true },
     ...known,
   });
   const person = await sign("ada", "client");
-  assert.deepEqual(JSON.parse(await ask(parts, person)), {
-    certificate: { name: "ada", isPart: false, limitedTo: "client" },
+  assert.deepEqual(JSON.parse(await ask(nodes, person)), {
+    certificate: { name: "ada", isNode: false, limitedTo: "client" },
     ...known,
   });
-  const foreign = await sign("localhost", "part", await makeAuthority("others", nowMs, 10));
-  assert.match(await ask(parts, foreign), /comes from another authority/);
-  assert.match(await ask(parts), /"unauthenticated"/);
+  const foreign = await sign("localhost", "master", await makeAuthority("others", nowMs, 10));
+  assert.match(await ask(nodes, foreign), /comes from another authority/);
+  assert.match(await ask(nodes), /"unauthenticated"/);
 
   const pages = await serve(context, threads, handler, { admits: "pages" });
   assert.match(await ask(pages, person, "POST"), /"ada"/);
@@ -157,14 +157,14 @@ test("frames go both ways on a port that they share with HTTP", { skip }, async 
   const threads = await openThreads(context);
   const http = new HttpServer({ clock, logger: silentLogger, handler: async () => {} });
   const listener = await listenShared(anyPort, {
-    ...{ http, clock, tls: part(), threads },
+    ...{ http, clock, tls: nodeTls(), threads },
     onConnection: (connection) => {
       connection.onData = (chunk) =>
         void connection.write(Buffer.from(`${connection.certificate?.name} ${chunk.length}`));
     },
   });
   context.after(() => listener.close());
-  const connection = await new TcpNetwork({ tls: part() }).connect(listener.address);
+  const connection = await new TcpNetwork({ tls: nodeTls() }).connect(listener.address);
   const answer = new Promise<Uint8Array>((resolve) => (connection.onData = resolve));
   connection.write(Uint8Array.of(0x8f, 1, 2));
   assert.equal(Buffer.from(await answer).toString(), "localhost 3");
@@ -178,7 +178,7 @@ test("the end of an answer reaches a slow reader after the server has closed", {
   const handler = await sendsFile(context);
   let closed: Promise<void> | undefined;
   const http: HttpServer = new HttpServer({
-    ...{ clock, logger: silentLogger, tls: part(), threads, admits: "anyone" },
+    ...{ clock, logger: silentLogger, tls: nodeTls(), threads, admits: "anyone" },
     handler: async (request, response) => {
       await handler(request, response);
       closed = http.close(60_000).then(() => threads.close());

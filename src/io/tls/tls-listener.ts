@@ -2,7 +2,7 @@
  * Accepts connections while TLS is on. The first byte distinguishes TLS from plain text, so one port serves both during
  * a migration. Rejected clients are sent the reason. Once TLS is required, `admits` decides who may connect.
  *
- * `parts`: only TLS clients with a cluster certificate, and those without any while `knowsCallers`.
+ * `nodes`: only TLS clients with a cluster certificate, and those without any while `knowsCallers`.
  *
  * `anyone`: all TLS clients, and plain text from loopback.
  *
@@ -21,14 +21,14 @@ import type { MutualTls } from "./mutual-tls.ts";
 import { needsTls, refusalBytes, whyNotTaken } from "./reasons.ts";
 import { ThreadAcceptor } from "./thread-socket.ts";
 
-export type Admission = "parts" | "anyone" | "pages";
+export type Admission = "nodes" | "anyone" | "pages";
 
 export type PlainException = { readonly prefix: string; readonly onSocket: (socket: net.Socket) => void };
 
 export type TlsListenerOptions = {
   readonly tls: MutualTls;
   readonly admits: Admission;
-  /** For `parts` and `pages`: whether the handler authenticates callers itself. */
+  /** For `nodes` and `pages`: whether the handler authenticates callers itself. */
   readonly knowsCallers?: (() => boolean) | undefined;
   /** Receives each admitted connection, before any of its data is read. */
   readonly onSocket: (socket: net.Socket) => void;
@@ -145,7 +145,7 @@ export class TlsListener {
     tls.watch(socket);
     const { certificate, hasShownCertificate, doubt } = present(handshakeOf(socket), "a handshake");
     if (this.#isClosed) socket.destroy();
-    else if (certificate !== undefined || admits !== "parts") onSocket(socket);
+    else if (certificate !== undefined || admits !== "nodes") onSocket(socket);
     else if (!hasShownCertificate && knowsCallers?.() === true) onSocket(socket);
     else this.#refuse(socket, whyNotTaken(doubt, hasShownCertificate), 403);
   }

@@ -37,7 +37,7 @@ const [first, second] = [await makeAuthority("first", nowMs, 100), await makeAut
 const both = first.certificate + second.certificate;
 let fileCount = 0;
 
-function sign(by: Issued, days = 10, use: IssueOptions["use"] = "part"): Promise<Issued> {
+function sign(by: Issued, days = 10, use: IssueOptions["use"] = "master"): Promise<Issued> {
   return issue(by, { names: ["node", "127.0.0.1"], use, nowMs, days });
 }
 
@@ -113,8 +113,8 @@ for (const hasThreads of [false, true]) {
   const where = hasThreads ? "an I/O thread" : "the main thread";
   const changes: readonly [string, Admission, (nodes: Record<"server" | "client", ReturnType<typeof node>>) => void][] =
     [
-      ["the server removes the client's CA", "parts", ({ server }) => writeFileSync(server.ca, second.certificate)],
-      ["the client removes the server's CA", "parts", ({ client }) => writeFileSync(client.ca, first.certificate)],
+      ["the server removes the client's CA", "nodes", ({ server }) => writeFileSync(server.ca, second.certificate)],
+      ["the client removes the server's CA", "nodes", ({ client }) => writeFileSync(client.ca, first.certificate)],
       ["a gateway's own certificate expires", "anyone", ({ server }) => void (server.clock.aheadMs = 11 * dayMs)],
     ];
   for (const [what, admits, change] of changes) {
@@ -136,7 +136,7 @@ for (const hasThreads of [false, true]) {
         },
       });
       const { port } = await http.listen(anyPort);
-      const reader = new HttpClient({ clock, parts: client.tls });
+      const reader = new HttpClient({ clock, clusterTls: client.tls });
       context.after(async () => {
         await reader.close();
         await http.close(0);
@@ -205,7 +205,7 @@ test("renewal keeps the key, names, role and lifetime, and is refused to clients
   const before = parse((await sign(first, 10, "worker")).certificate);
   const authority = { certificate: second.certificate + first.certificate, key: first.key };
   const renewed = parse(await renew(before.raw, authority, nowMs + 7 * dayMs));
-  assert.deepEqual(holderOf(renewed), { name: "node", isPart: true, limitedTo: "worker" });
+  assert.deepEqual(holderOf(renewed), { name: "node", isNode: true, limitedTo: "worker" });
   assert.equal(renewed.subject, "OU=headpond-worker\nCN=node");
   assert.equal(renewed.subjectAltName, before.subjectAltName);
   assert.ok(renewed.publicKey.equals(before.publicKey) && renewed.verify(parse(first.certificate).publicKey));

@@ -194,8 +194,8 @@ describe(`masters whose connections break (SEED=${seed})`, () => {
     const world = new World();
     const [m1, m2, m3] = (await world.cluster(["m1", "m2", "m3"])) as [TestMaster, TestMaster, TestMaster];
     world.network.vanish("m2");
-    const patienceMs = defaultTcpPeersLimits.keepAliveMs * (defaultTcpPeersLimits.silentTicksMax.control + 1);
-    await world.clock.advance(patienceMs - 2 * defaultTcpPeersLimits.keepAliveMs);
+    const timeoutMs = defaultTcpPeersLimits.keepAliveMs * (defaultTcpPeersLimits.silentTicksMax.control + 1);
+    await world.clock.advance(timeoutMs - 2 * defaultTcpPeersLimits.keepAliveMs);
     assert.deepEqual(m1.unreachable, []);
     await world.clock.advance(2 * defaultTcpPeersLimits.keepAliveMs);
     assert.deepEqual([...new Set(m1.unreachable)], ["m2"]);

@@ -110,13 +110,13 @@ export class SharedJournal<Result> implements Journal<Result> {
   async start(): Promise<void> {
     assert(this.#state === "new", "a journal is started once");
     this.#state = "starting";
-    const { election, isLevel } = this.#options;
+    const { election, isCaughtUp } = this.#options;
     election.onChange(({ leader }) => {
       this.#epoch = Math.max(this.#epoch, leader?.epoch ?? 0);
       this.#members.changed();
       this.#wakeUp.signal();
     });
-    const entering = isLevel ? election.start() : undefined;
+    const entering = isCaughtUp ? election.start() : undefined;
     entering?.catch(() => {});
     try {
       const parts = await openSharedParts<Result>({

@@ -43,7 +43,7 @@ export type SharedJournalOptions<Result> = {
   /** The journal starts and closes it. */
   readonly election: Election;
   /** The state is at or near the end of the log, so this master joins the election while the rest is being opened. */
-  readonly isLevel?: boolean;
+  readonly isCaughtUp?: boolean;
   readonly random: Random;
   /** Asks another master by its RPC address how far its state is: for status. */
   readonly askMember?: AskMember;

@@ -16,7 +16,7 @@ import type { Logger } from "../../io/logger.ts";
 import { type CachedModel, type CachedModelStatus, nodeLabelOf, policyNameOf } from "./cached-model.ts";
 import type { ControllerMetrics } from "./metrics.ts";
 import { applyPolicies } from "./model-policies.ts";
-import { Departures, labelPatch, nameOf, startupGoal, startupTaint } from "./nodes.ts";
+import { DeletedNodes, labelPatch, nameOf, startupGoal, startupTaint } from "./nodes.ts";
 import { Resolutions } from "./resolutions.ts";
 import { type Observation, observe } from "./status.ts";
 
@@ -72,7 +72,7 @@ type Observed = {
 export class Controller {
   readonly #deps: ControllerDependencies;
   readonly #resolutions: Resolutions;
-  readonly #departures = new Departures();
+  readonly #deletedNodes = new DeletedNodes();
   /** Monotonic times by uid: when each status was last written, and when each startup taint was first seen. */
   readonly #writtenMs = new Map<string, number>();
   #taintedMs = new Map<string, number>();
@@ -91,7 +91,7 @@ export class Controller {
   }
 
   nodeDeleted(name: string): void {
-    this.#departures.noteDeleted(name);
+    this.#deletedNodes.noteDeleted(name);
     this.wake();
   }
 
@@ -155,9 +155,9 @@ export class Controller {
     const resolved = (resource: CachedModel) => this.#resolutions.of(resource);
     const applied = await applyPolicies(resources, { policies: client.policies, access, resolved, logger, signal });
     const { workers, awaitsWorkers } = await client.cluster({ signal });
-    await this.#forEach(this.#departures.toForget(nodes, workers), async (worker) => {
+    await this.#forEach(this.#deletedNodes.toForget(nodes, workers), async (worker) => {
       await client.forgetWorker(worker, { signal });
-      this.#departures.noteForgotten(worker);
+      this.#deletedNodes.noteForgotten(worker);
       metrics.workerForgotten();
       logger.info("forgot the worker of a removed Node", { worker });
     });

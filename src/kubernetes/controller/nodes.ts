@@ -44,7 +44,7 @@ export function startupGoal({ spec }: V1Node, keys: readonly string[]): "worker"
  * Only a deletion that this process has seen counts. A worker that merely has no Node may run outside this Kubernetes
  * cluster, and its loss must still be reported.
  */
-export class Departures {
+export class DeletedNodes {
   readonly #deleted = new BoundedMap<string, true>({ entriesMax: deletedNodesMax });
 
   noteDeleted(name: string): void {

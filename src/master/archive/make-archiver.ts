@@ -16,8 +16,8 @@ type Parts = Pick<ArchiveStepsDependencies, "leadership" | "writes" | "stores"> 
   Pick<WorkerParts, "registry" | "blockMap"> & { readonly orders: WorkerOrders };
 
 export function makeArchiver(context: MasterContext, parts: Parts): Archiver {
-  const { id, clusterId, version, partToken, network, metrics, clock, logger, limits } = context;
-  const token = partToken === undefined ? {} : { token: partToken };
+  const { id, clusterId, version, nodeToken, network, metrics, clock, logger, limits } = context;
+  const token = nodeToken === undefined ? {} : { token: nodeToken };
   const self = { software: version, role: "master", name: id, clusterId, ...token };
   const uploads = new WorkerUploads({ ...parts, network, self, clock, logger });
   const steps = new ArchiveSteps({ ...parts, uploads, logger });

@@ -9,7 +9,7 @@ import { digestHex } from "../../io/hash/hash.ts";
 import type { AccessChange } from "../../rpc/access-schemas.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { FakeWorker, partToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { FakeWorker, nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 let test1: TestMaster;
@@ -174,9 +174,9 @@ test("access control is not turned on while a live worker could not authenticate
       code: "invalid",
       message: /worker-1.*access.tokenFile/,
     });
-    const part = master.connect(partToken);
-    await part.call(methods.heartbeat, beat);
-    await part.close();
+    const node = master.connect(nodeToken);
+    await node.call(methods.heartbeat, beat);
+    await node.close();
     await master.client.call(methods.changeAccess, on as AccessChange);
   } finally {
     await older.close();
@@ -189,7 +189,7 @@ test("an access key is encrypted in the journal, sent only to nodes, and encrypt
   const secrets = new SecretKeys([newSecretKey()]);
   const master = await TestMaster.start({ secrets });
   const root = master.connect(tokenOf("root"));
-  const part = master.connect(partToken);
+  const node = master.connect(nodeToken);
   const key = { id: "HPKEY", name: "ann", secret: "signs-requests-of-ann" };
   try {
     await master.client.call(methods.changeAccess, {
@@ -199,7 +199,7 @@ test("an access key is encrypted in the journal, sent only to nodes, and encrypt
     });
     const stored = (): string => JSON.stringify(master.namespace.policy.credentials.get(key.id));
     assert.ok(!stored().includes(key.secret));
-    const { caller, secretAccessKey } = await part.call(methods.identify, { accessKeyId: key.id });
+    const { caller, secretAccessKey } = await node.call(methods.identify, { accessKeyId: key.id });
     assert.deepEqual([caller.name, secretAccessKey], ["ann", key.secret]);
     await assert.rejects(root.call(methods.identify, { accessKeyId: key.id }), { code: "denied" });
     await secrets.replace([newSecretKey(), ...secrets.keys]);
@@ -207,10 +207,10 @@ test("an access key is encrypted in the journal, sent only to nodes, and encrypt
     await root.call(methods.secretKeys, { step: "seal" });
     assert.notEqual(stored(), before);
     await root.call(methods.secretKeys, { step: "forget", id: secrets.id ?? "" });
-    assert.equal((await part.call(methods.identify, { accessKeyId: key.id })).secretAccessKey, key.secret);
+    assert.equal((await node.call(methods.identify, { accessKeyId: key.id })).secretAccessKey, key.secret);
   } finally {
     await root.close();
-    await part.close();
+    await node.close();
     await master.close();
   }
 });

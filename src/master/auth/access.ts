@@ -120,7 +120,7 @@ export type AccessDependencies = {
   /** Decrypts the secrets of access keys. */
   readonly secrets: Pick<SecretKeys, "open">;
   /** Authenticates a cluster node regardless of the policy. */
-  readonly partToken?: string | undefined;
+  readonly nodeToken?: string | undefined;
   /** External token issuers, if any. */
   readonly issuers?: Pick<TokenIssuers, "known" | "check"> | undefined;
   /** Returns the recovery token in this master's directory, if any. */
@@ -247,7 +247,7 @@ export class Access {
   }
 
   /** Whether the caller has authenticated as a master or worker of this cluster. */
-  isPart(context: RequestContext): boolean {
+  isNode(context: RequestContext): boolean {
     try {
       return this.requesterOf(context).caller.isPart;
     } catch {
@@ -304,12 +304,12 @@ export class Access {
 
   #byCertificate({ certificate, peer }: RequestContext): Requester {
     if (certificate === undefined || peer.relayedFor !== undefined) return new Requester(anonymousCaller, this.policy);
-    return new Requester({ name: certificate.name, isPart: certificate.isPart, groups: [] }, this.policy);
+    return new Requester({ name: certificate.name, isPart: certificate.isNode, groups: [] }, this.policy);
   }
 
   #byToken(token: string): Requester {
-    const { partToken } = this.#deps;
-    if (partToken !== undefined && equalSecrets(token, partToken)) {
+    const { nodeToken } = this.#deps;
+    if (nodeToken !== undefined && equalSecrets(token, nodeToken)) {
       return new Requester({ name: "this process", groups: [], isPart: true }, this.policy);
     }
     if (token.startsWith(recoveryPrefix)) return this.#byRecoveryToken(token);

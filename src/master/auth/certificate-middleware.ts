@@ -13,7 +13,7 @@ import { wrapHandlers } from "./rules/rules.ts";
 
 export function limitWithoutCertificate(
   handlers: Handlers<MasterMethods>,
-  access: Pick<Access, "policy" | "isPart">,
+  access: Pick<Access, "policy" | "isNode">,
   tls: MutualTls | undefined,
 ): Handlers<MasterMethods> {
   if (tls?.mode !== "require") return handlers;
@@ -21,7 +21,7 @@ export function limitWithoutCertificate(
     if (context.certificate !== undefined) return handler(request, context);
     // The connection may have outlasted access control.
     if (!access.policy.isOn) throw needsCertificate("with access control off, every caller");
-    if (access.isPart(context)) throw needsCertificate("a node's token");
+    if (access.isNode(context)) throw needsCertificate("a node's token");
     if (name === "secretKeys" && (request as RequestOf<MasterMethods["secretKeys"]>).step !== "report") {
       throw needsCertificate("managing the keys of secrets");
     }

@@ -12,15 +12,15 @@ import { TestMaster } from "../../testing/fixtures/master.ts";
 const { methods } = masterService;
 const clock = new NodeClock();
 
-async function shown(authority: Issued, name: string, use: "part" | "client"): Promise<MutualTls> {
-  const names = use === "part" ? [name, "127.0.0.1"] : [name];
+async function shown(authority: Issued, name: string, use: "master" | "client"): Promise<MutualTls> {
+  const names = use === "master" ? [name, "127.0.0.1"] : [name];
   const { certificate, key } = await issue(authority, { names, use, nowMs: clock.wallMs(), days: 1 });
   return new MutualTls({ ca: authority.certificate, certificate, key, clock });
 }
 
 test("a certificate identifies a user, or a master or worker as a node, and a token takes precedence", async () => {
   const authority = await makeAuthority("test", clock.wallMs(), 2);
-  const master = await TestMaster.start({ tls: await shown(authority, "m1", "part") });
+  const master = await TestMaster.start({ tls: await shown(authority, "m1", "master") });
   const alice = await shown(authority, "alice", "client");
   const client = master.connect(undefined, alice);
   const root = master.connect("hp_root_secret", alice);

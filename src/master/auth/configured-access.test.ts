@@ -5,7 +5,7 @@ import { rootPath } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { parseInitialToken } from "./configured-access.ts";
 import { EnforcedPolicy } from "./enforced-policy.ts";
 
@@ -30,7 +30,7 @@ async function start(context: TestContext) {
     return master.restart();
   };
   const grants = async (): Promise<string[]> =>
-    (await as(partToken).call(methods.access, {})).grants.map(({ to, right, path }) => `${to} ${right} ${path}`).sort();
+    (await as(nodeToken).call(methods.access, {})).grants.map(({ to, right, path }) => `${to} ${right} ${path}`).sort();
   return { as, restart, grants };
 }
 
@@ -51,7 +51,7 @@ test("a revoked initial token stays revoked", async (context) => {
   const { as, restart } = await start(context);
   await restart([]);
   const next = { ...parseInitialToken(`hp_next_${"b".repeat(32)}`), name: "admin" };
-  await as(partToken).call(methods.changeAccess, { addCredentials: [next], removeCredentials: ["first"] });
+  await as(nodeToken).call(methods.changeAccess, { addCredentials: [next], removeCredentials: ["first"] });
   await restart([]);
   await assert.rejects(as(token).call(methods.mkdir, { path: "/a" }), /token first is not known/);
 });

@@ -28,7 +28,7 @@ function start(policy: Policy, record: AccessRecord | undefined, isExpected = fa
   const state = { policy, hasCaughtUp: false, saved: [] as object[] };
   const access = new Access({
     ...{ namespace: state, secrets: new SecretKeys(), clock: new ManualClock(), logger: silentLogger },
-    partToken: "node",
+    nodeToken: "node",
     memory: { record, isExpected, save: async (saved) => void state.saved.push(saved) },
     hasCaughtUp: () => state.hasCaughtUp,
     asLeader: () => "m1",

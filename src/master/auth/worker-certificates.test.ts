@@ -10,7 +10,7 @@ import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { type MasterMethods, masterService } from "../../rpc/master-service.ts";
 import type { Handlers, RequestContext } from "../../rpc/server.ts";
-import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { limitWorkerCertificates } from "./worker-certificates.ts";
 
@@ -26,7 +26,7 @@ async function certified(name: string, use: IssueOptions["use"]): Promise<Mutual
 }
 
 async function start(context: TestContext) {
-  const master = await TestMaster.start({ tls: await certified("m1", "part"), hub });
+  const master = await TestMaster.start({ tls: await certified("m1", "master"), hub });
   const clients: RpcClient[] = [];
   context.after(async () => {
     await Promise.all(clients.map((client) => client.close()));
@@ -46,7 +46,7 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
     names.map((name) => [name, () => "called"]),
   ) as unknown as Handlers<MasterMethods>;
   const limited = limitWorkerCertificates(handlers, {
-    access: { policy: { isOn: false } as never, isPart: () => true },
+    access: { policy: { isOn: false } as never, isNode: () => true },
     registry: { get: () => undefined },
     hub,
     masters: () => [],
@@ -68,21 +68,21 @@ test("of all RPC methods, a worker certificate may call exactly these", () => {
     renewWrite commitWrite abortWrite mkdir symlink remove setAttributes clusterStatus journalStatus serverInfo drains versions
     planLoad load jobs job watchJob leases prepareLease ttl rename persist admitLease admitSite`;
   assert.deepEqual(
-    callable({ name: "gpu", isPart: true, limitedTo: "worker" }).sort(),
+    callable({ name: "gpu", isNode: true, limitedTo: "worker" }).sort(),
     expected.trim().split(/\s+/).sort(),
   );
-  assert.deepEqual(callable({ name: "old", isPart: true }), names);
+  assert.deepEqual(callable({ name: "old", isNode: true }), names);
 });
 
 test("a worker certificate may ask why a load waits on its own worker only", () => {
   const handlers = { attachWorker: () => {}, why: () => "called" } as unknown as Handlers<MasterMethods>;
   const { attachWorker, why } = limitWorkerCertificates(handlers, {
-    access: { policy: { isOn: false } as never, isPart: () => true },
+    access: { policy: { isOn: false } as never, isNode: () => true },
     registry: { get: () => undefined },
     hub,
     masters: () => [],
   }) as unknown as Record<"attachWorker" | "why", (request: object, context: Partial<RequestContext>) => string>;
-  const as = (name: string) => ({ certificate: { name, isPart: true, limitedTo: "worker" } }) as const;
+  const as = (name: string) => ({ certificate: { name, isNode: true, limitedTo: "worker" } }) as const;
   attachWorker({ address: { id: "w1" } }, as("gpu-1"));
   attachWorker({ address: { id: "w2" } }, as("gpu-2"));
   assert.equal(why({ job: 1, worker: "w1" }, as("gpu-1")), "called");
@@ -110,12 +110,12 @@ test("a worker certificate is no administrator, with access control on or off, u
     grant: [{ to: "root", right: "admin", path: "/" }],
   });
   await refusesAdministration(await as("gpu-1", "worker"));
-  await refusesAdministration(await as("gpu-1", "worker", partToken));
+  await refusesAdministration(await as("gpu-1", "worker", nodeToken));
   await assert.rejects((await as("gpu-1", "worker", "hp_root_guess")).call(methods.access, {}), {
     code: "unauthenticated",
   });
   await (await as("gpu-1", "worker", "hp_root_secret")).call(methods.access, {});
-  await (await as("old", "part")).call(methods.access, {});
+  await (await as("old", "master")).call(methods.access, {});
 });
 
 test("a worker certificate mounts only the Hub, and cannot have the master send a file elsewhere", async (context) => {

@@ -17,7 +17,7 @@ import type { WorkerLimit } from "./rules/rule.ts";
 import { wrapHandlers } from "./rules/rules.ts";
 
 export type WorkerCertificateDependencies = {
-  readonly access: Pick<Access, "policy" | "isPart">;
+  readonly access: Pick<Access, "policy" | "isNode">;
   readonly registry: Pick<WorkerRegistry, "get">;
   /** If absent, workers cannot mount the Hub. */
   readonly hub: HubSettings | undefined;
@@ -79,7 +79,7 @@ class WorkerLimits {
   /** A user's token takes precedence, and the access rules verify it. A node's token does not lift the limits. */
   #hasUserToken(context: RequestContext): boolean {
     const { access } = this.#deps;
-    return access.policy.isOn && context.peer.token !== undefined && !access.isPart(context);
+    return access.policy.isOn && context.peer.token !== undefined && !access.isNode(context);
   }
 
   /** A worker certificate takes over another name's worker only if it is lost and had an unrestricted certificate. */
@@ -94,6 +94,6 @@ class WorkerLimits {
         `${certificate.name} may not speak for worker ${id}, which belongs to ${owner.name}: set another worker.id, or issue the certificate with that name first`,
       );
     }
-    if (certificate.isPart) this.#owners.set(id, certificate);
+    if (certificate.isNode) this.#owners.set(id, certificate);
   }
 }

@@ -14,14 +14,14 @@ import type { Access } from "./access.ts";
 
 export class WorkerOwners {
   readonly #registry: Pick<WorkerRegistry, "get" | "all">;
-  readonly #access: Pick<Access, "isPart">;
+  readonly #access: Pick<Access, "isNode">;
   readonly #owners = new WeakMap<RegisteredWorker, string>();
   readonly #unauthenticated = new WeakSet<RegisteredWorker>();
   readonly #older = new WeakSet<RegisteredWorker>();
 
   constructor(parts: {
     readonly registry: Pick<WorkerRegistry, "get" | "all">;
-    readonly access: Pick<Access, "isPart">;
+    readonly access: Pick<Access, "isNode">;
   }) {
     this.#registry = parts.registry;
     this.#access = parts.access;
@@ -40,7 +40,7 @@ export class WorkerOwners {
   record(id: WorkerId, context: RequestContext): void {
     const worker = this.#registry.get(id);
     if (worker === undefined) return;
-    if (this.#access.isPart(context)) this.#unauthenticated.delete(worker);
+    if (this.#access.isNode(context)) this.#unauthenticated.delete(worker);
     else this.#unauthenticated.add(worker);
     // `takesChanges` came in the same release as tickets.
     if (worker.takesChanges) this.#older.delete(worker);

@@ -18,7 +18,7 @@ import {
   signingSecret,
   startHooked,
 } from "../../testing/fixtures/hooks.ts";
-import { partToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 import { LeaderRefresh } from "./leader-refresh.ts";
 import type { StoreRefresh } from "./store-refresh.ts";
 
@@ -71,7 +71,7 @@ test("a standby asks the leader to refresh, and reports when there is none", asy
     journal,
     requireLeader: () => assert.fail("the leader is known"),
   } as unknown as ConstructorParameters<typeof LeaderRefresh>[0]["leadership"];
-  const self = { software: "test", role: "master", name: "m2", token: partToken };
+  const self = { software: "test", role: "master", name: "m2", token: nodeToken };
   const storeRefresh = {} as StoreRefresh;
   const standby = new LeaderRefresh({
     leadership,

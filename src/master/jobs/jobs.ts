@@ -216,7 +216,7 @@ export class Jobs {
   }
 
   /** Active loads that a policy or alias started. */
-  wished(): { readonly id: JobId; readonly wish: string }[] {
+  demanded(): { readonly id: JobId; readonly wish: string }[] {
     const all = [
       ...Array.from(this.#planning, ([id, { wish }]) => ({ id, wish })),
       ...Array.from(this.#running, ([id, { run }]) => ({ id, wish: run.document.wish })),

@@ -18,7 +18,7 @@ import { Jobs, type JobsDependencies } from "./jobs.ts";
 import { type LoadPrices } from "./load-price.ts";
 
 export function makeJobs(
-  { namespace, rates, clock, logger, tracer, limits, network, partToken }: MasterContext,
+  { namespace, rates, clock, logger, tracer, limits, network, nodeToken }: MasterContext,
   { proposer, slices, stores }: StateParts,
   { leadership }: LeaderParts,
   { blockMap, registry }: WorkerParts,
@@ -27,7 +27,7 @@ export function makeJobs(
   orders: WorkerOrders,
   { selections, quotas }: Required<Pick<JobsDependencies, "selections" | "quotas">>,
 ): Jobs {
-  const reader = new FileReader({ stores, leadership, registry, blockMap, network, partToken, clock });
+  const reader = new FileReader({ stores, leadership, registry, blockMap, network, nodeToken, clock });
   const survey = new EncodingSurvey({
     filesOfBase: async ({ path, commit }, max, signal) =>
       commit === undefined ? files.known(path, max, signal) : committedFiles(namespace, path, commit),

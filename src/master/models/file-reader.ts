@@ -20,7 +20,7 @@ export type FileReaderDependencies = {
   readonly registry: Pick<WorkerRegistry, "serving">;
   readonly blockMap: Pick<BlockMap, "isComplete">;
   readonly network: Pick<Network, "tls">;
-  readonly partToken?: string | undefined;
+  readonly nodeToken?: string | undefined;
   readonly clock: Clock;
 };
 
@@ -49,10 +49,10 @@ export class FileReader {
   }
 
   async #fromReplica(file: FileDescriptor, position: number, length: number, signal: AbortSignal): Promise<Uint8Array> {
-    const { registry, blockMap, network, partToken, clock } = this.#deps;
+    const { registry, blockMap, network, nodeToken, clock } = this.#deps;
     const holders = registry.serving().filter(({ id }) => blockMap.isComplete(id, file.inodeId, file.contentVersion));
-    const headers = partToken === undefined ? {} : { [nodeHeader]: partToken };
-    const http = new HttpClient({ clock, parts: network.tls, headers });
+    const headers = nodeToken === undefined ? {} : { [nodeHeader]: nodeToken };
+    const http = new HttpClient({ clock, clusterTls: network.tls, headers });
     let failure: unknown = new HeadpondError("unavailable", `no running worker has a replica of ${file.path}`);
     try {
       for (const { id, address } of holders) {

@@ -38,12 +38,12 @@ export type AutomationParts = Omit<AutomationDependencies, Made> &
 
 export function makeAutomation(parts: AutomationParts): Automation {
   const { namespace, proposer, events, slices, stores, notices, leadership, registry, blockMap, files } = parts;
-  const { revisions, aliases, jobs, held, orders, models, network, partToken, hubRoot, clock, logger } = parts;
+  const { revisions, aliases, jobs, held, orders, models, network, nodeToken, hubRoot, clock, logger } = parts;
   const { budgetWait, isSubscribed, publishingLimits: limits = {} } = parts;
   const documents = () => namespace.documents;
   const versions = new VersionStore({ documents, proposer, isThere: (path) => namespace.find(path) !== undefined });
   const trees = new RevisionTrees({ namespace, blockMap });
-  const reader = new FileReader({ stores, leadership, registry, blockMap, network, partToken, clock });
+  const reader = new FileReader({ stores, leadership, registry, blockMap, network, nodeToken, clock });
   const inspection = new Inspection(reader);
   const publishing = new Publishing({ files, inspection, revisions, trees, versions, notices, clock, logger, limits });
   const ready = new ReadyNotices({

@@ -77,27 +77,27 @@ test("a replacement copy prefers the location of the lost one", () => {
 
 test("copies above the maximum are removed from the fullest workers, and pinned ones stay", () => {
   const holders = ["w1", "w2", "w3"] as WorkerId[];
-  const rooms: Record<string, number> = { w1: 300, w2: 100, w3: 200 };
+  const freeBytes: Record<string, number> = { w1: 300, w2: 100, w3: 200 };
   const surplus = surplusCopies(
     [
       { file: file("/a"), max: 1, holders },
       { file: file("/b"), max: 3, holders },
       { file: file("/c", 1, true), max: 1, holders },
     ],
-    (id) => rooms[id] ?? 0,
+    (id) => freeBytes[id] ?? 0,
   );
   assert.deepEqual(Object.fromEntries(surplus), { w2: ["id:/a"], w3: ["id:/a"] });
 });
 
 test("a file of a model that a client read elsewhere does not cost a whole copy of the model", () => {
-  const rooms: Record<string, number> = { w1: 100, w2: 200, reader: 900 };
+  const freeBytes: Record<string, number> = { w1: 100, w2: 200, reader: 900 };
   const whole = ["w1", "w2"] as WorkerId[];
   const surplus = surplusCopies(
     [
       { file: file("/m/llm/a.safetensors"), max: 2, holders: whole },
       { file: file("/m/llm/config.json"), max: 2, holders: [...whole, "reader" as WorkerId] },
     ],
-    (id) => rooms[id] ?? 0,
+    (id) => freeBytes[id] ?? 0,
   );
   assert.deepEqual(Object.fromEntries(surplus), { reader: ["id:/m/llm/config.json"] });
 });

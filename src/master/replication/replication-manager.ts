@@ -332,7 +332,7 @@ export class ReplicationManager {
     // Workers that registered earlier have not received any unpin orders yet.
     if (!wasKnown && held.isKnown) this.resendPins();
     this.#waitedMs += clock.monotonicMs() - beganMs - costMs;
-    for (const { id, wish } of jobs.wished()) {
+    for (const { id, wish } of jobs.demanded()) {
       if (names.has(wish)) continue;
       logger.info("cancelling a load that no policy or alias needs", { jobId: id, wish });
       await jobs.cancel(id);

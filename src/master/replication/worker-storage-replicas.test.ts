@@ -6,7 +6,7 @@ import { fileVersionId, type WorkerId } from "../../base/ids.ts";
 import { MiB } from "../../base/units.ts";
 import { workersUri } from "../../base/worker-storage.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { FakeWorker, type FakeWorkerOptions, nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 
@@ -49,13 +49,13 @@ describe("workers:// files", () => {
   };
   const keepersOf = async (writer: FakeWorker, path: string, sizeBytes = 100) => {
     const { inodeId, contentVersion } = await test.client.call(methods.create, { path, forWriting: true });
-    const part = test.connect(partToken);
+    const node = test.connect(nodeToken);
     const { id: workerId, incarnation } = writer;
     const id = fileVersionId(inodeId, contentVersion);
     try {
-      return await part.call(methods.keepers, { workerId, incarnation, id, sizeBytes });
+      return await node.call(methods.keepers, { workerId, incarnation, id, sizeBytes });
     } finally {
-      await part.close();
+      await node.close();
     }
   };
   const isKeptBy = (file: FileDescriptor, ...names: readonly string[]): Promise<unknown> =>
@@ -133,10 +133,10 @@ describe("workers:// files", () => {
     assert.deepEqual([freed.files, freed.skippedPinned], [0, 1]);
     await first.restart();
     await test.clock.sleep(100);
-    const isLetGo = workers.some(({ orders }) =>
+    const isReleased = workers.some(({ orders }) =>
       orders.some((order) => order.kind === "pin" && !order.pinned && order.versions.includes(file.id)),
     );
-    assert.ok(!isLetGo, "no worker is ever ordered to release it");
+    assert.ok(!isReleased, "no worker is ever ordered to release it");
     await isKeptBy(file, "w1", "w2");
     await test.client.call(methods.remove, { path: "/runs/a" });
     await test.until("nobody has it any more", () => (first.held.size + second.held.size === 0 ? true : undefined));

@@ -7,7 +7,7 @@ import {
   eventually,
   FakeWorker,
   type FakeWorkerOptions,
-  partToken,
+  nodeToken,
   TestMaster,
 } from "../../testing/fixtures/master.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
@@ -45,12 +45,12 @@ async function write(path: string) {
   const [writer = assert.fail()] = workers;
   const created = await master.client.call(methods.create, { path, forWriting: true, recursive: true });
   const id = fileVersionId(created.inodeId, created.contentVersion);
-  const part = master.connect(partToken);
+  const node = master.connect(nodeToken);
   try {
     const asked = { workerId: writer.id, incarnation: writer.incarnation, id, sizeBytes: 100 };
-    return { ...created, id, copiers: (await part.call(methods.copiers, asked)).workers };
+    return { ...created, id, copiers: (await node.call(methods.copiers, asked)).workers };
   } finally {
-    await part.close();
+    await node.close();
   }
 }
 

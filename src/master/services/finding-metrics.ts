@@ -30,7 +30,7 @@ export function addFindingMetrics(
       },
       ...{ remote: "", peer: { software: "headpond", role: "master", name: "metrics" } },
       // Some handlers filter by caller, and show everything only to a node.
-      certificate: { name: "metrics", isPart: true },
+      certificate: { name: "metrics", isNode: true },
     };
     const cluster = await handlers.clusterStatus({}, context);
     const facts = await collectFacts(

@@ -97,7 +97,7 @@ export type Components = {
 };
 
 export function makeServices(context: MasterContext, parts: Components) {
-  const { id, clusterId, namespace, partToken, issuers, recovery, storeNames, clock, logger, limits, lifecycle } =
+  const { id, clusterId, namespace, nodeToken, issuers, recovery, storeNames, clock, logger, limits, lifecycle } =
     context;
   const { orders, pauses, originLimits, jobs, aliases, selections, automation, hooks } = parts;
   const { proposer, stores, events, clocks, secrets, secretKeys } = parts.state;
@@ -221,7 +221,7 @@ export function makeServices(context: MasterContext, parts: Components) {
   });
   const timeoutMs = limits.housekeeping.sessionTimeoutMs ?? housekeepingLimits.sessionTimeoutMs;
   const access = new Access({
-    ...{ namespace, secrets: secretKeys, partToken, issuers, recovery, clock, logger },
+    ...{ namespace, secrets: secretKeys, nodeToken, issuers, recovery, clock, logger },
     memory: context.accessMemory,
     isRequired: context.configuredAccess?.initialToken !== undefined,
     hasCaughtUp: () => leadership.leads || leadership.journal.cluster?.freshnessMs() !== undefined,

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { WorkerId } from "../../base/ids.ts";
 import { masterService } from "../../rpc/master-service.ts";
-import { eventually, FakeWorker, partToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { eventually, FakeWorker, nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 
 const { methods } = masterService;
 const toGoogle = { from: "aws/us-east-1", to: "gcp/us-central1", dollarsPerGb: 0.05 };
@@ -65,9 +65,9 @@ test("invalid prices are refused by the master itself", () =>
 test("a worker gets the price table when it names another version, and nothing when it names none", () =>
   withMaster(async (master) => {
     const worker = await FakeWorker.attach(master, { id: "w1", place: "aws/us-east-1/a/gpu-1" });
-    const parts = master.connect(partToken);
+    const node = master.connect(nodeToken);
     const beat = (pricesVersion?: number) =>
-      parts.call(methods.heartbeat, {
+      node.call(methods.heartbeat, {
         workerId: "w1" as WorkerId,
         incarnation: worker.incarnation,
         usedBytes: 0,
@@ -84,7 +84,7 @@ test("a worker gets the price table when it names another version, and nothing w
     assert.deepEqual(reported, { version: 1, links: [toGoogle] });
     assert.equal((await beat(1)).prices, undefined);
     assert.equal((await beat()).prices, undefined);
-    await parts.close();
+    await node.close();
     await worker.close();
   }));
 

@@ -20,7 +20,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import type { MachineLoad } from "../../io/system/machine-load.ts";
 import { workerLimits } from "../../worker/limits.ts";
 import type { Worker } from "../../worker/worker.ts";
-import { partToken } from "../fixtures/master.ts";
+import { nodeToken } from "../fixtures/master.ts";
 import { MemoryCluster, type MemoryWorkerOptions } from "../memory/cluster.ts";
 import { FaultyDisk } from "../memory/faulty-disk.ts";
 import { MemoryDisk } from "../memory/memory-disk.ts";
@@ -57,7 +57,7 @@ export class Troubles {
   readonly cluster: MemoryCluster;
   readonly client: HeadpondClient;
   readonly slowDisk = new FaultyDisk({ disk: new MemoryDisk(), clock });
-  machine: MachineLoad = { thread: 0, processors: 0, card: 0 };
+  machine: MachineLoad = { thread: 0, cpu: 0, network: 0 };
   readonly #closing = new AbortController();
   readonly #closers: (() => Promise<unknown>)[] = [];
   readonly #gateways = new Map<string, Promise<string>>();
@@ -186,7 +186,7 @@ export class Troubles {
     const { masters } = this.cluster;
     const client = connect({
       masters,
-      token: partToken,
+      token: nodeToken,
       preferredWorker: worker.address(),
       localReader: worker.reader,
     });
@@ -225,7 +225,7 @@ function limited(cause: WaitCause, machine: Partial<MachineLoad>): Scene {
   const stage: Scene["stage"] = async (troubles, path) => {
     // No more blocks than a disk takes at once, so that none has to queue.
     troubles.put(path, cause === "disk" ? large.subarray(0, 32 * MiB) : large);
-    troubles.machine = { thread: 0, processors: 0, card: 0, ...machine };
+    troubles.machine = { thread: 0, cpu: 0, network: 0, ...machine };
     const effect = { kind: "slow", delayMs: 5000 } as const;
     if (cause === "disk") troubles.slowDisk.inject({ operation: "write", path: /\.data$/, effect });
     const stop = troubles.keepLoading(path, "metered");
@@ -353,7 +353,7 @@ export const scenes: readonly Scene[] = [
 /** They share a worker and its meter, so each must end before the next begins. */
 export const bottleneckScenes: readonly Scene[] = [
   limited("origin-slow", {}),
-  limited("cpu", { processors: 1 }),
-  limited("network", { card: 1 }),
+  limited("cpu", { cpu: 1 }),
+  limited("network", { network: 1 }),
   limited("disk", {}),
 ];

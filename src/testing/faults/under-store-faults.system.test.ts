@@ -12,7 +12,7 @@ import { sha256, type TestCluster, withCluster } from "../processes/cluster.ts";
 import { type Fault, FaultOrigin } from "../processes/fault-origin.ts";
 
 /** Nothing hangs: every question is answered, or its connection cut, within this time. */
-const patienceMs = 90_000;
+const timeoutMs = 90_000;
 
 async function withOrigin(use: (origin: FaultOrigin) => Promise<void>): Promise<void> {
   const origin = await FaultOrigin.start();
@@ -69,7 +69,7 @@ test("a load during which an owner of its blocks is killed reads at most 1.05 of
 type Answer = { readonly status: number; readonly retryAfter: string | null; readonly text: string };
 
 async function ask(url: string): Promise<Answer> {
-  const response = await fetch(url, { signal: AbortSignal.timeout(patienceMs) });
+  const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs) });
   return { status: response.status, retryAfter: response.headers.get("retry-after"), text: await response.text() };
 }
 
@@ -238,7 +238,7 @@ async function readUntilBroken(
     } else {
       const url =
         door === "hf" ? `${hf}/org/hf/resolve/main/model.safetensors` : `${files}/models/org/files/model.safetensors`;
-      const response = await fetch(url, { signal: AbortSignal.timeout(patienceMs) });
+      const response = await fetch(url, { signal: AbortSignal.timeout(timeoutMs) });
       assert.equal(response.status, 200);
       await take(response.body ?? assert.fail());
     }

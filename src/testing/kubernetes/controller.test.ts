@@ -23,7 +23,7 @@ import {
 import { type ControlledObjects, Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { nameOf, startupTaint } from "../../kubernetes/controller/nodes.ts";
-import { eventually, FakeWorker, type FakeWorkerOptions, partToken, TestMaster } from "../fixtures/master.ts";
+import { eventually, FakeWorker, type FakeWorkerOptions, nodeToken, TestMaster } from "../fixtures/master.ts";
 
 const otherTaint = "startup-taint.cluster-autoscaler.kubernetes.io/headpond";
 
@@ -68,7 +68,7 @@ async function start(context: TestContext) {
   for (const name of ["chat/v1", "secret/v1"])
     master.memory.put(`${name}/model.safetensors`, Buffer.from(name.padEnd(100)));
   await master.mount({ sync: "20ms" });
-  const client = connect({ masters: formatAddress(master.master.rpcAddress), token: partToken });
+  const client = connect({ masters: formatAddress(master.master.rpcAddress), token: nodeToken });
   const grant = (right: Right) => client.permissions.change({ grant: [{ to: team, right, path: "/m/chat" }] });
   await client.permissions.change({
     isOn: true,

@@ -20,7 +20,7 @@ export type HistoryClientsOptions = {
   readonly ids: readonly string[];
   readonly random: Random;
   readonly clients?: number;
-  readonly lanesPerClient?: number;
+  readonly loopsPerClient?: number;
 };
 
 /** Paths that are worked on at a time, in pairs that are renamed to each other. */
@@ -29,7 +29,7 @@ const pairs = 12;
 const operationsPerPair = 300;
 const changeTimeoutMs = 4000;
 const readTimeoutMs = 4000;
-/** Of a read that only one master may answer, which may be dead: it must not keep its lane from the others. */
+/** Of a read that only one master may answer, which may be dead: it must not keep its loop from the others. */
 const pinnedReadTimeoutMs = 300;
 const pauseMsMax = 12;
 /** How a call may end while masters come and go, beside the answers of the model. */
@@ -47,7 +47,7 @@ export class HistoryClients {
   readonly #random: Random;
   readonly #ids: readonly string[];
   readonly #clients: readonly HeadpondClient[];
-  readonly #lanes: Promise<void>[] = [];
+  readonly #loops: Promise<void>[] = [];
   readonly #pairs: { name: string; left: number }[] = [];
   /** When the last version of a path was told, for changes with a condition. */
   readonly #versions = new Map<string, number>();
@@ -72,8 +72,8 @@ export class HistoryClients {
     const started = new HistoryClients(options);
     await started.#clients[0]?.mkdir("/h");
     for (const [number, client] of started.#clients.entries()) {
-      for (let lane = 0; lane < (options.lanesPerClient ?? 4); lane++) {
-        started.#lanes.push(started.#work(client, `c${number}.${lane}`));
+      for (let loop = 0; loop < (options.loopsPerClient ?? 4); loop++) {
+        started.#loops.push(started.#work(client, `c${number}.${loop}`));
       }
     }
     return started;
@@ -111,7 +111,7 @@ export class HistoryClients {
   /** Ends when every call has been answered. */
   async stop(): Promise<void> {
     this.#stopped = true;
-    await Promise.all(this.#lanes);
+    await Promise.all(this.#loops);
     await Promise.all(this.#clients.map((client) => client.close()));
   }
 

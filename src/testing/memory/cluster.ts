@@ -25,7 +25,7 @@ import type { MasterConnection } from "../../worker/masters/master-link.ts";
 import { RpcMaster } from "../../worker/masters/rpc-master.ts";
 import type { WorkerOptions } from "../../worker/options.ts";
 import { Worker } from "../../worker/worker.ts";
-import { eventually, partToken, TestMaster } from "../fixtures/master.ts";
+import { eventually, nodeToken, TestMaster } from "../fixtures/master.ts";
 import { FaultyUnderStore } from "../under-stores/faulty.ts";
 import { MemoryUnderStore, type MemoryUnderStoreDependencies } from "../under-stores/memory.ts";
 import { MemoryDisk } from "./memory-disk.ts";
@@ -149,7 +149,7 @@ export class MemoryCluster {
       logger: silentLogger,
       metrics: new Metrics(),
       masters: [announcing(wire, this.master)],
-      partToken,
+      nodeToken,
       relayTo: { network: new TcpNetwork(), masters: [this.master.master.rpcAddress] },
       openUnderStore: ({ uri, options }) => this.#openUnderStore(uri, options),
       data: { host: "127.0.0.1", port: 0 },
@@ -230,7 +230,7 @@ function storeIn(stores: ReadonlyMap<string, MountedStore>, uri: string): Mounte
 
 /** Wraps the master so that the worker announces the proxy instead of its own port. */
 function announcing(wire: Wire, { master }: TestMaster): MasterConnection {
-  const self = { software: "test", role: "worker", name: "worker", token: partToken };
+  const self = { software: "test", role: "worker", name: "worker", token: nodeToken };
   const connection = new RpcMaster({
     address: master.rpcAddress,
     network: new TcpNetwork(),

@@ -20,7 +20,7 @@ export type Account = { readonly account: string; readonly id: string; readonly 
 export async function makeClusterSecurity(directory: string) {
   const nowMs = Date.now();
   const authority = await makeAuthority("test", nowMs, 2);
-  const tlsOf = async (name: string, use: "part" | "worker" | "client") => {
+  const tlsOf = async (name: string, use: "master" | "worker" | "client") => {
     const { certificate, key } = await issue(authority, { names: [name, serverName], use, nowMs, days: 1 });
     return { ca: authority.certificate, certificate, key, serverName };
   };
@@ -39,7 +39,7 @@ export async function makeClusterSecurity(directory: string) {
   });
   const onWorker = await variablesOf("worker", workerTls);
   return {
-    master: { tls: await tlsOf("master", "part"), access: { initialTokenFile } },
+    master: { tls: await tlsOf("master", "master"), access: { initialTokenFile } },
     worker: { tls: workerTls },
     client: { token, tls },
     environment: { ...(await variablesOf("admin", tls)), HEADPOND_TOKEN: token },

@@ -128,12 +128,12 @@ async function main(masters: string, life: number, seed: number): Promise<void> 
   const client = connect({ masters: masters.split(","), clientName: `life ${life}` });
   let id = 0;
   const nextId = (): number => ++id;
-  const lanes = Array.from({ length: plainLoops + writeLoops }, (_, number) => {
+  const loops = Array.from({ length: plainLoops + writeLoops }, (_, number) => {
     const writes = number >= plainLoops;
-    const directory = `${writes ? "/models/out" : "/work"}/life-${life}-lane-${number}`;
+    const directory = `${writes ? "/models/out" : "/work"}/life-${life}-loop-${number}`;
     return new Loop({ client, random: new Random(seed * 1000 + number), directory, writes, nextId });
   });
-  await Promise.all(lanes.map((lane) => lane.run()));
+  await Promise.all(loops.map((loop) => loop.run()));
 }
 
 if (import.meta.main) {

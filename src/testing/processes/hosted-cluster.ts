@@ -36,7 +36,7 @@ export async function startHostedCluster(
   };
   const authority = await makeAuthority(host, Date.now(), 2);
   const ca = await save("ca.crt", authority.certificate);
-  const tlsOf = async (use: "part" | "worker" | "client") => {
+  const tlsOf = async (use: "master" | "worker" | "client") => {
     const issued = await issue(authority, { names: [use, serverName], use, nowMs: Date.now(), days: 1 });
     const [certificate, key] = [await save(`${use}.crt`, issued.certificate), await save(`${use}.key`, issued.key)];
     return { mode: "require", ca, certificate, key, serverName } as const;
@@ -51,7 +51,7 @@ export async function startHostedCluster(
       cluster: { name: host },
       master: { dir: join(directory, "master"), rpc: masters[0], http: `${ip}:7071`, secretsFile },
       access: { initialTokenFile: await save("token", token) },
-      tls: await tlsOf("part"),
+      tls: await tlsOf("master"),
       ...settings,
     },
     options,

@@ -97,12 +97,12 @@ export class Stage {
       const leader = await this.leader();
       const committed = (await leader.status())?.masters.find(({ id }) => id === leader.id)?.appliedIndex;
       const statuses = await Promise.all(this.group.nodes.map((node) => node.status()));
-      const isLevel = this.group.nodes.every(({ id }, i) => {
+      const isCaughtUp = this.group.nodes.every(({ id }, i) => {
         const own = statuses[i]?.masters.find((master) => master.id === id);
         const knowsAll = statuses[i]?.masters.every(({ reachable }) => reachable !== false) === true;
         return committed !== undefined && own !== undefined && knowsAll && committed - own.appliedIndex < 2000;
       });
-      if (isLevel) return;
+      if (isCaughtUp) return;
       if (performance.now() > endMs) throw new Error(`masters are not level: ${JSON.stringify(statuses)}`);
       await sleep(100);
     }

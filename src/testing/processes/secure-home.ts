@@ -26,7 +26,7 @@ const host = "127.0.0.1";
 export async function startSecureHome(directory: string, store: string, workerCount: number): Promise<SecureHome> {
   await mkdir(directory, { recursive: true });
   const authority = await makeAuthority("home", Date.now(), 2);
-  const tlsOf = async (name: string, use: "part" | "worker" | "client") => {
+  const tlsOf = async (name: string, use: "master" | "worker" | "client") => {
     const issued = await issue(authority, { names: [name, serverName], use, nowMs: Date.now(), days: 1 });
     return { ca: authority.certificate, ...issued, serverName };
   };
@@ -43,7 +43,7 @@ export async function startSecureHome(directory: string, store: string, workerCo
   };
   try {
     const master = { dir: join(directory, "master"), rpc: masters[0], http: `${host}:${ports.pop()}` };
-    const config = { master, tls: await tlsOf("m", "part"), access: { initialTokenFile } };
+    const config = { master, tls: await tlsOf("m", "master"), access: { initialTokenFile } };
     roles.push(await startConfiguredRole("master", "master", directory, config));
     const dataAddresses = ports.splice(0, workerCount).map((port) => ({ host, port }));
     for (const [index, { port }] of dataAddresses.entries()) {

@@ -16,7 +16,7 @@ import type { SimWorld } from "./sim-world.ts";
 
 const unlimitedBytes = 2 ** 50;
 const operatorMs = 200;
-const patienceMs = 4000;
+const timeoutMs = 4000;
 
 export type MasterFaultsOptions = {
   readonly world: SimWorld;
@@ -419,7 +419,7 @@ export class MasterFaults {
     this.counts.changes++;
     world.note(`${leader.id} is asked to ${change.kind} ${change.id}`);
     const deadline = new AbortController();
-    world.events.after(patienceMs, () => deadline.abort(new Error("the operator timed out")));
+    world.events.after(timeoutMs, () => deadline.abort(new Error("the operator timed out")));
     let isOver = false;
     const end = (text: string): void => {
       if (isOver) return;
@@ -429,7 +429,7 @@ export class MasterFaults {
     };
     // A master that dies never responds.
     life.process.onDeath(() => world.events.after(1, () => end("it died")));
-    world.events.after(patienceMs + 500, () => end("no answer"));
+    world.events.after(timeoutMs + 500, () => end("no answer"));
     journal.cluster.changeMembers(change, deadline.signal).then(
       () => end("done"),
       (error: unknown) => {

@@ -83,7 +83,7 @@ class SharedSimulation {
     misled: 0,
     transfers: 0,
     checkpoints: 0,
-    reigns: 0,
+    epochs: 0,
     rebuilds: 0,
     ends: 0,
   };
@@ -164,7 +164,7 @@ class SharedSimulation {
         onDiverged: (machine, reason) => this.#fail(`${machine.id} found that states differ: ${reason}`),
         onApplied: (machine, entries) => this.#applied(machine, entries),
         onLog: (machine, level, message, fields) => {
-          if (message === "leads") this.#counts.reigns++;
+          if (message === "leads") this.#counts.epochs++;
           if (message.startsWith("the state is replaced")) this.#counts.rebuilds++;
           if (this.#options.verbose === true)
             this.#world.note(`${machine.id} ${level}: ${message} ${JSON.stringify(fields ?? {})}`);

@@ -19,10 +19,10 @@ async function runSeeds(first: number, count: number): Promise<SharedSimulationR
 test("24 fixed seeds violate no invariant of the shared journal", async (t) => {
   const results = await runSeeds(1, 24);
   const sum = (what: string): number => results.reduce((total, { counts }) => total + (counts[what] ?? 0), 0);
-  const counted = ["acknowledged", "unknown", "reads", "standbyReads", "reigns", "kills", "pauses", "rebuilds"];
+  const counted = ["acknowledged", "unknown", "reads", "standbyReads", "epochs", "kills", "pauses", "rebuilds"];
   t.diagnostic(`seeds 1-24: ${counted.map((what) => `${what} ${sum(what)}`).join(", ")}`);
   // Histories in which nothing happens would prove nothing.
-  assert.ok(sum("acknowledged") > 3000 && sum("reigns") > 40 && sum("standbyReads") > 500);
+  assert.ok(sum("acknowledged") > 3000 && sum("epochs") > 40 && sum("standbyReads") > 500);
   for (const what of ["unknown", "kills", "powerLosses", "pauses", "outages", "full", "transfers", "rebuilds"]) {
     assert.ok(sum(what) > 0, `${what} occur`);
   }

@@ -77,7 +77,7 @@ describe("a site with access control on", () => {
     const authority = await makeAuthority("home", clock.wallMs(), 100);
     const issued = await issue(authority, {
       names: ["m1", "127.0.0.1"],
-      use: "part",
+      use: "master",
       nowMs: clock.wallMs(),
       days: 100,
     });

@@ -14,7 +14,7 @@ import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { connectRemote } from "../../under-store/cluster/remote.ts";
 import { openUnderStore } from "../../under-store/open.ts";
-import { partToken } from "../fixtures/master.ts";
+import { nodeToken } from "../fixtures/master.ts";
 import { Balancer } from "../memory/balancer.ts";
 import { MemoryCluster } from "../memory/cluster.ts";
 import { MemoryDisk } from "../memory/memory-disk.ts";
@@ -137,7 +137,7 @@ test("while the link is cut for longer than the timeout, cached files are served
 test("other paths, other methods and a node's token are refused", async () => {
   home.put("/private/key", "secret");
   const { file } = await root.call(methods.open, { path: "/private/key" });
-  const [asSite, asRoot, asNode] = [remoteAs("hp_site_site"), remoteAs("hp_root_root"), remoteAs(partToken)];
+  const [asSite, asRoot, asNode] = [remoteAs("hp_site_site"), remoteAs("hp_root_root"), remoteAs(nodeToken)];
   try {
     await assert.rejects(asSite.call(methods.stat, { path: "/private/key" }), { code: "denied" });
     await assert.rejects(asSite.call(methods.describe, { id: file.id }), { code: "denied" });

@@ -64,7 +64,7 @@ test("the site verifies home's CA and an optional name, and the worker's certifi
 
 test("without a certificate, the data port offers nothing but the relay", async () => {
   const { network } = remoteWith({});
-  const http = new HttpClient({ clock, parts: network.tls });
+  const http = new HttpClient({ clock, clusterTls: network.tls });
   const self = { software: "test", role: "client", name: "site", token: home.siteToken };
   const address = parseAddress(balancer.address);
   const rpc = new RpcClient({ network, address, service: workerService, self, clock, logger: silentLogger });

@@ -61,7 +61,7 @@ async function openHeadpond(opening: Opening): Promise<UnderStore> {
       ...defined({ place: near }),
     }),
     // Extra connections keep liveness probes from queueing behind the block reads that they check on.
-    http: httpClient(dependencies, 2 * requestsMax, { parts: network.tls }),
+    http: httpClient(dependencies, 2 * requestsMax, { clusterTls: network.tls }),
     gate: requestGate(opening, formatClusterUri(place), place.masters.join()),
     clock,
     metrics,

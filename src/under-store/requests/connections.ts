@@ -25,7 +25,7 @@ export function requestGate({ options, random, dependencies }: Opening, store: s
 export function httpClient(
   { clock, threads, guard }: Pick<OpenUnderStoreDependencies, "clock" | "threads" | "guard">,
   requestsMax: number,
-  servers: { readonly outbound: OutboundSettings | undefined } | { readonly parts: MutualTls | undefined },
+  servers: { readonly outbound: OutboundSettings | undefined } | { readonly clusterTls: MutualTls | undefined },
 ): HttpClient {
   return new HttpClient({ clock, threads, guard, limits: { connectionsPerOriginMax: requestsMax }, ...servers });
 }

@@ -93,7 +93,7 @@ export class ClaimSession {
   #coordinator: WorkerId | undefined;
   #coordinators = 0;
   /** The coordinator whose table is known. */
-  #told = 0;
+  #knownCoordinator = 0;
   #leaving = false;
   #sequence = 0;
   #gapMs = 0;
@@ -131,7 +131,7 @@ export class ClaimSession {
 
   /** Resolves when a coordinator has answered, or the session is over. */
   async answered(): Promise<void> {
-    while (this.#told === 0 && !this.isClosed) await this.changed(this.#closing.signal).catch(() => {});
+    while (this.#knownCoordinator === 0 && !this.isClosed) await this.changed(this.#closing.signal).catch(() => {});
   }
 
   /** Resolves at the next update, or rejects with the signal's reason. */
@@ -280,16 +280,16 @@ export class ClaimSession {
       this.#coordinator = asked;
       this.#coordinators++;
     }
-    const turn = this.#coordinators;
+    const generation = this.#coordinators;
     try {
       const reply = await ask(asked, this.#request(skipped, waitMs), signal);
       members.trust(asked);
       this.#answeredMs = this.#deps.clock.monotonicMs();
-      if (turn !== this.#coordinators) return;
+      if (generation !== this.#coordinators) return;
       this.#gapMs = reply.gapMs;
       // The view has moved to another table since the request, so it no longer has the ring that this reply leaves out.
       if (reply.ringSince !== undefined && (reply.table !== this.view.table || this.#version < reply.ringSince)) return;
-      this.#told = turn;
+      this.#knownCoordinator = generation;
       if (reply.table !== this.view.table) {
         this.#version = 0;
         // Only the old coordinator may have known the holders.
@@ -358,7 +358,7 @@ export class ClaimSession {
       have: Buffer.from(file.bitmap()).toString("base64"),
       reading: [...reading].slice(0, listedMax),
       // The current coordinator has not responded yet, and may differ from the previous one.
-      ...(this.#told === this.#coordinators ? {} : { peers: [...this.view.participants] }),
+      ...(this.#knownCoordinator === this.#coordinators ? {} : { peers: [...this.view.participants] }),
       arriving: inFlightNow
         .filter(({ bytes }) => bytes > 0)
         .slice(0, listedMax)

@@ -23,7 +23,7 @@ type CountedFile = Pick<FileDescriptor, "mountId" | "path">;
 
 export type AllowanceLimits = {
   /** How long a read waits for an allowance. */
-  readonly patienceMs: number;
+  readonly waitMsMax: number;
   /** An allowance that is unused for this long is returned. */
   readonly idleMs: number;
   /** How long a refusal is cached before the masters are asked again. */
@@ -33,7 +33,7 @@ export type AllowanceLimits = {
 };
 
 export const allowanceLimits: AllowanceLimits = {
-  patienceMs: 10_000,
+  waitMsMax: 10_000,
   idleMs: 30_000,
   refusedMs: 3000,
   aheadFactor: 8,
@@ -198,7 +198,7 @@ export class Allowances {
 
   async #enter({ file, from, bytes, read, priority, signal }: Entry): Promise<() => void> {
     const { clock, limits, self, onDemand } = this.#deps;
-    const deadlineMs = clock.monotonicMs() + limits.patienceMs;
+    const deadlineMs = clock.monotonicMs() + limits.waitMsMax;
     for (;;) {
       const accounts = this.#of(file, from, self);
       const nowMs = clock.monotonicMs();

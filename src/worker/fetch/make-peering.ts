@@ -13,13 +13,13 @@ import { PeerClient } from "./peer-client.ts";
 export type PeeringParts = ReturnType<typeof makePeering>;
 
 export function makePeering(context: WorkerContext) {
-  const { id, place, clock, random, limits, threads, tls: clusterTls, metrics, links, partToken } = context;
+  const { id, place, clock, random, limits, threads, tls: clusterTls, metrics, links, nodeToken } = context;
   const members = new Members({ self: id, place, clock });
   const few = { connectionsPerOriginMax: limits.peerControlConnectionsMax };
-  const headers = partToken === undefined ? {} : { [nodeHeader]: partToken };
+  const headers = nodeToken === undefined ? {} : { [nodeHeader]: nodeToken };
   const many = { connectionsPerOriginMax: limits.peerConnectionsMax, keptMs: limits.peerIdleMs };
-  const bulk = new HttpClient({ clock, parts: clusterTls, headers, threads, limits: many });
-  const control = new HttpClient({ clock, parts: clusterTls, headers, limits: few });
+  const bulk = new HttpClient({ clock, clusterTls, headers, threads, limits: many });
+  const control = new HttpClient({ clock, clusterTls, headers, limits: few });
   const onBytes = (bytes: number): void => metrics.peerBytesIn(bytes);
   const plainBlocks =
     clusterTls !== undefined && context.hasPlainBlocks === true

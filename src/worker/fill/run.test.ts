@@ -121,19 +121,19 @@ for (const countMax of [2, 0]) {
       // A token bucket cannot be faster than its rate, however slow the machine is.
       const peerRate = 2 * bytes.length;
       const limited = { ...options, worker: { ...options.worker, peerRate } };
-      for (const [at, [giver, taker]] of [
+      for (const [at, [upstream, downstream]] of [
         [limited, options],
         [options, limited],
       ].entries()) {
         const copy = { ...file, id: `${900 + at}-1` } as FileDescriptor;
         cluster.master.descriptors.set(copy.id, copy);
-        const first = await cluster.addWorker(`giver${at}`, giver);
+        const first = await cluster.addWorker(`upstream${at}`, upstream);
         await allStored(await startWhole(first, copy));
         await cluster.until(
           "the master knows",
           () => cluster.master.holdings.get(first.id)?.get(copy.id)?.complete === true,
         );
-        const second = await cluster.addWorker(`taker${at}`, taker);
+        const second = await cluster.addWorker(`downstream${at}`, downstream);
         const [beganMs, requests] = [cluster.clock.monotonicMs(), ranges().length];
         assert.ok((await cluster.getBytes(second, copy.id)).equals(bytes));
         assert.ok(cluster.clock.monotonicMs() - beganMs > 200);

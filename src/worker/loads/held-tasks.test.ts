@@ -13,7 +13,7 @@ const budget: EgressBudget = {
 
 test("files whose budget is spent block no others, and load as soon as it is raised", async () => {
   await withCluster(async (cluster) => {
-    const allowances = { ...testLimits.allowances, patienceMs: 20 };
+    const allowances = { ...testLimits.allowances, waitMsMax: 20 };
     const loads = { ...testLimits.loads, budgetRetryMs: 50 };
     const worker = await cluster.addWorker("w1", { limits: { allowances, loads } });
     const mount = { id: mountId, path: "/m" as Path, uri: "memory://test", readOnly: false, options: {} };

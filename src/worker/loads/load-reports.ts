@@ -27,7 +27,7 @@ export class LoadReports {
   readonly #options: LoadReportsOptions;
   #retry: Timer | undefined;
   #gathering: Timer | undefined;
-  #toldMs = Number.NEGATIVE_INFINITY;
+  #reportedMs = Number.NEGATIVE_INFINITY;
   readonly #outcomes: { readonly jobId: JobId; readonly outcome: FileOutcome }[] = [];
   #sending: Promise<void> | undefined;
 
@@ -40,14 +40,14 @@ export class LoadReports {
     this.#outcomes.push({ jobId, outcome });
     if (this.#outcomes.length > outcomesMax) this.#outcomes.shift();
     if (this.#gathering !== undefined) return;
-    const leftMs = this.#toldMs + gatherMs - this.#options.clock.monotonicMs();
+    const leftMs = this.#reportedMs + gatherMs - this.#options.clock.monotonicMs();
     if (leftMs <= 0) this.#startSending();
     else this.#gathering = this.#options.clock.timer(leftMs, () => this.#startSending());
   }
 
   #startSending(): void {
     this.#gathering = undefined;
-    this.#toldMs = this.#options.clock.monotonicMs();
+    this.#reportedMs = this.#options.clock.monotonicMs();
     this.#options.onReport();
     this.flush();
   }

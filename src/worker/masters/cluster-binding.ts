@@ -70,7 +70,7 @@ export class ClusterBinding {
 async function isKnown(held: FileDescriptor, describe: Describe): Promise<boolean> {
   try {
     const { file, places = [] } = await describe(held.id);
-    return [file, ...places].some((told) => hasSameContent(held, told));
+    return [file, ...places].some((known) => hasSameContent(held, known));
   } catch (error) {
     if (isHeadpondError(error, "not-found")) return false;
     throw error;

@@ -69,7 +69,7 @@ export class PlainBlocks {
 
   /** `GET /v1/plain-token`. */
   serveToken(request: HttpRequest, response: HttpResponse): void {
-    if (request.certificate?.isPart !== true) {
+    if (request.certificate?.isNode !== true) {
       throw new HeadpondError("unauthenticated", "only workers of this cluster get a token, and only over TLS");
     }
     const nowMs = this.#deps.clock.monotonicMs();

@@ -13,13 +13,13 @@ const lastShare = 0.3;
 type Throughput = { bytesPerMs: number; blocks: number };
 
 export class SourceThroughput {
-  readonly #paces = new Map<string, Throughput>();
+  readonly #bySource = new Map<string, Throughput>();
   readonly #passedUntilMs = new Map<string, number>();
 
   /** Records a block's throughput, measured from its first byte. */
   record(source: string, bytesPerMs: number): void {
-    const throughput = this.#paces.get(source);
-    if (throughput === undefined) this.#paces.set(source, { bytesPerMs, blocks: 1 });
+    const throughput = this.#bySource.get(source);
+    if (throughput === undefined) this.#bySource.set(source, { bytesPerMs, blocks: 1 });
     else {
       throughput.bytesPerMs += lastShare * (bytesPerMs - throughput.bytesPerMs);
       throughput.blocks++;
@@ -29,7 +29,7 @@ export class SourceThroughput {
   /** Whether a block arriving at this rate should be fetched from one of the others instead. */
   isSlow(source: string, bytesPerMs: number, others: readonly string[]): boolean {
     return others.some((other) => {
-      const throughput = other === source ? undefined : this.#paces.get(other);
+      const throughput = other === source ? undefined : this.#bySource.get(other);
       return (
         throughput !== undefined && throughput.blocks >= blocksMin && bytesPerMs < slowShare * throughput.bytesPerMs
       );
@@ -39,7 +39,7 @@ export class SourceThroughput {
   skip(source: string, untilMs: number): void {
     this.#passedUntilMs.set(source, untilMs);
     // Its throughput may differ on the next try.
-    this.#paces.delete(source);
+    this.#bySource.delete(source);
   }
 
   /** The sources that are currently skipped. */

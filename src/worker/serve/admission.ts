@@ -22,7 +22,7 @@ const revocationsMax = 10_000;
 /** The credentials of a request. */
 export type Shown = {
   readonly certificate: PeerCertificate | undefined;
-  readonly part: string | undefined;
+  readonly token: string | undefined;
   readonly ticket: string | undefined;
 };
 
@@ -44,16 +44,16 @@ type Transfer = { readonly holder: TicketHolder | undefined; readonly cut: () =>
 
 export class Admission {
   readonly #clock: Clock;
-  readonly #partToken: string | undefined;
+  readonly #nodeToken: string | undefined;
   readonly #state: AccessState;
   readonly #keys = new BoundedMap<string, TicketKey>({ entriesMax: keysMax });
   /** The policy version that revoked each basis. */
   readonly #revoked = new Map<string, number>();
   readonly #transfers = new Set<Transfer>();
 
-  constructor(parts: { readonly clock: Clock; readonly state: AccessState; readonly partToken?: string | undefined }) {
+  constructor(parts: { readonly clock: Clock; readonly state: AccessState; readonly nodeToken?: string | undefined }) {
     this.#clock = parts.clock;
-    this.#partToken = parts.partToken;
+    this.#nodeToken = parts.nodeToken;
     this.#state = parts.state;
     parts.state.onChange(() => this.#cutRevoked());
   }
@@ -75,9 +75,9 @@ export class Admission {
 
   /** Serves a request if its credentials allow it. Rejects with `unauthenticated`, or `unavailable` if that is unknown. */
   admit<T>(request: AdmittedRequest<T>): Promise<T> {
-    const { certificate, part } = request.shown;
-    const hasSecret = part !== undefined && this.#partToken !== undefined && equalSecrets(part, this.#partToken);
-    return hasSecret || certificate?.isPart === true ? request.serve(unchanged) : this.#admitClient(request);
+    const { certificate, token } = request.shown;
+    const hasSecret = token !== undefined && this.#nodeToken !== undefined && equalSecrets(token, this.#nodeToken);
+    return hasSecret || certificate?.isNode === true ? request.serve(unchanged) : this.#admitClient(request);
   }
 
   /** Whether clients need a ticket. A starting worker first waits for a master's answer. */

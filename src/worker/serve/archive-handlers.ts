@@ -48,7 +48,7 @@ export function archiveHandlers(deps: Dependencies): Pick<Handlers<WorkerMethods
       };
       const upload = { mountId, key, handle, sha256, sizeBytes, signal, file: undefined, ifAbsent: false };
       const staged = admission.admit({
-        shown: { certificate, part: peer.token, ticket: undefined },
+        shown: { certificate, token: peer.token, ticket: undefined },
         subject: undefined,
         serve: () => objects.put({ ...upload, body: body() }),
       });

@@ -19,7 +19,7 @@ export function benchHandlers(id: WorkerId, admission: Admission, bench: WorkerB
       refuseWorker(certificate, "measure");
       const revoked = new AbortController();
       return admission.admit({
-        shown: { certificate, part: peer.token, ticket: request.ticket },
+        shown: { certificate, token: peer.token, ticket: request.ticket },
         subject: { bench: true },
         serve: async () => {
           if (request.worker === id) return serve(request, AbortSignal.any([signal, revoked.signal]));

@@ -15,7 +15,7 @@ test("a read without a certificate is refused if a starting worker learns that a
   const clock = new NodeClock();
   const authority = await makeAuthority("home", clock.wallMs(), 2);
   const ca = authority.certificate;
-  const issued = await issue(authority, { names: ["w1", "127.0.0.1"], use: "part", nowMs: clock.wallMs(), days: 1 });
+  const issued = await issue(authority, { names: ["w1", "127.0.0.1"], use: "master", nowMs: clock.wallMs(), days: 1 });
   const state = {
     isOn: true,
     onChange: () => {},
@@ -34,7 +34,7 @@ test("a read without a certificate is refused if a starting worker learns that a
     rpc: Object.fromEntries(Object.keys(workerService.methods).map((name) => [name, assert.fail])),
   } as never);
   const { port } = await server.listen({ host: "127.0.0.1", port: 0 });
-  const http = new HttpClient({ clock, parts: MutualTls.trusting({ ca, clock, logger }) });
+  const http = new HttpClient({ clock, clusterTls: MutualTls.trusting({ ca, clock, logger }) });
   t.after(() => Promise.all([http.close(), server.close(0)]));
   const response = await http.request({ method: "GET", url: `http://127.0.0.1:${port}/v1/files/1-1` });
   response.destroy();

@@ -158,7 +158,7 @@ export class DataServer {
     if (subject === undefined || !this.#options.isAccessOn()) this.#requireCertificate(certificate);
     if (kind === "alive" && isRead && first === undefined) return peers.serveAlive(request, response);
     return admission.admit({
-      shown: { certificate, part: headers[nodeHeader], ticket: headers[ticketHeader] },
+      shown: { certificate, token: headers[nodeHeader], ticket: headers[ticketHeader] },
       subject,
       serve: (redact, ticketHolder) => {
         // A starting worker may have learned meanwhile that access control is off, and then no ticket was checked.

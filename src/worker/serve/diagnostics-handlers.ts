@@ -19,7 +19,7 @@ export function diagnosticsHandlers(
   ): Promise<Diagnostics> => {
     refuseWorker(certificate, "diagnose");
     return admission.admit({
-      shown: { certificate, part: peer.token, ticket: request.ticket },
+      shown: { certificate, token: peer.token, ticket: request.ticket },
       subject: { diagnose: request.level ?? "read" },
       serve: async () => {
         if (request.worker !== id) {

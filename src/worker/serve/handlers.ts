@@ -37,12 +37,12 @@ export function workerHandlers({
     serve: () => Promise<T>,
   ): Promise<T> => {
     refuseWorker(certificate, method);
-    return admission.admit({ shown: { certificate, part: peer.token, ticket: undefined }, subject: undefined, serve });
+    return admission.admit({ shown: { certificate, token: peer.token, ticket: undefined }, subject: undefined, serve });
   };
   return {
     read: ({ id, position, length, ticket, reader: readerId }, { signal, certificate, peer, remote }) =>
       admission.admit({
-        shown: { certificate, part: peer.token, ticket },
+        shown: { certificate, token: peer.token, ticket },
         subject: { read: id },
         serve: async () => {
           const file = await descriptors.findForReader(id, readerId !== undefined);

@@ -35,7 +35,7 @@ export function leaseHandlers({ id, admission, files, report, askLeader }: Depen
   return {
     acquireLease: ({ worker, ticket, ...request }, { certificate, peer }) =>
       admission.admit({
-        shown: { certificate, part: peer.token, ticket },
+        shown: { certificate, token: peer.token, ticket },
         subject: { lease: request.path, isPermanent: request.kind === "permanent" },
         serve: async (_redact, owner) => {
           // Only a node, or any client while access control is off, is admitted without a ticket and believed.

@@ -71,7 +71,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     sender,
     threads,
     tls: context.tls?.options,
-    headers: context.partToken === undefined ? {} : { [nodeHeader]: context.partToken },
+    headers: context.nodeToken === undefined ? {} : { [nodeHeader]: context.nodeToken },
     prices,
     readsMax: limits.fetcher.originReadsMax,
     keepsModelsTogether: context.files !== undefined,

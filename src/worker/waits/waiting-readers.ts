@@ -148,8 +148,8 @@ export class WaitingReaders implements ReadObserver {
     this.#failedFiles = new Set();
     for (const [key, reader] of this.#readers) {
       const { failure } = reader;
-      const isMended = failure?.cause.cause === "no-leader" && this.#deps.hasLeader();
-      if (failure !== undefined && (nowMs - failure.atMs >= failedMs || isMended)) reader.failure = undefined;
+      const isResolved = failure?.cause.cause === "no-leader" && this.#deps.hasLeader();
+      if (failure !== undefined && (nowMs - failure.atMs >= failedMs || isResolved)) reader.failure = undefined;
       if (reader.failure !== undefined) this.#failedFiles.add(reader.failure.file);
       if (nowMs - reader.sampledMs < gapMs) continue;
       reader.samples.length = 0;
