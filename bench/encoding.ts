@@ -5,7 +5,7 @@
 
 import { copyFile, readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { unpackRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
+import { buildRelease, whyNoRelease } from "../src/testing/processes/earlier-release.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
 import { type Benchmark, type BenchmarkContext, bySize, emitBeside } from "./lib/benchmark.ts";
 import { downloadWeights, randomized, readTensors, stepped, syntheticTensors, writeModel } from "./lib/checkpoints.ts";
@@ -32,7 +32,7 @@ async function run({ size, only, emit, note }: BenchmarkContext, directory: stri
   const workersPerRegion = isSmoke ? 1 : 3;
   const linkBytesPerSecond = bySize(size, { full: 10e6, quick: 10e6, smoke: 100e6 });
   const shared = { directory: join(directory, "run"), models, workersPerRegion, linkBytesPerSecond };
-  const old = isSmoke ? [] : ((await unpackRelease(reference.commit, directory)).prefix ?? []);
+  const old = isSmoke ? [] : ((await buildRelease(reference.commit)).prefix ?? []);
 
   const plainSeconds = new Map<EncodingCase, number>();
   const measure = (system: string, given: Pick<EncodingRun, "cases"> & Partial<EncodingRun>): Promise<void> =>

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { runCli, writeModel } from "../../testing/processes/cluster.ts";
-import { unpackRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
+import { buildRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
 import {
   freePorts,
   type StartedRole,
@@ -46,7 +46,7 @@ async function startCluster(t: TestContext, nodes: Readonly<Record<string, Relea
   const traced = { ...collector.environment, OTEL_EXPORTER_OTLP_HEADERS: "x-team=PLANTED-header" };
   const programs = new Map<Release, StartOptions>();
   for (const release of new Set(Object.values(nodes))) {
-    programs.set(release, release === "today" ? {} : await unpackRelease(releases[release], directory));
+    programs.set(release, release === "today" ? {} : await buildRelease(releases[release]));
   }
   const any = "127.0.0.1:0";
   const start = async ([id, release]: [string, Release]): Promise<void> => {

@@ -1,13 +1,10 @@
 import assert from "node:assert/strict";
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { test } from "node:test";
 import { MiB } from "../../base/units.ts";
 import { readerInContainer, readSteadily } from "../../testing/fuse/container.ts";
 import { whyNoFuse } from "../../testing/fuse/mount-namespace.ts";
 import { MountStage, until } from "../../testing/fuse/mount-stage.ts";
-import { unpackRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
+import { buildRelease, whyNoRelease } from "../../testing/processes/earlier-release.ts";
 
 /** Release 0.3.0. */
 const commit = "5da5c874";
@@ -17,9 +14,7 @@ test(
   "must hold 16: upgrading worker and keeper from 0.3.0, in either order, fails no call in a container, with and without passthrough",
   options,
   async (t) => {
-    const sources = await mkdtemp(join(tmpdir(), "headpond-release-"));
-    t.after(() => rm(sources, { recursive: true }));
-    const { prefix: asOld = [] } = await unpackRelease(commit, sources);
+    const { prefix: asOld = [] } = await buildRelease(commit);
     let prefix = asOld;
     await MountStage.with(1, { prefix: () => prefix }, async (stage) => {
       const { cluster, origin, client } = stage;

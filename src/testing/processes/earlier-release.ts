@@ -1,15 +1,19 @@
 /** Runs masters and workers of an earlier release, taken from the repository's history. */
 
-import { execFileSync, spawnSync } from "node:child_process";
-import { mkdir, symlink } from "node:fs/promises";
+import { execFile, spawnSync } from "node:child_process";
+import { existsSync } from "node:fs";
+import { mkdir, rm, symlink, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
+import { cacheDirectory, madeOnce } from "./made-once.ts";
 import { installNode } from "./node-releases.ts";
 import type { StartOptions } from "./role-process.ts";
 
 /** Releases 0.3.0 and 0.4.0 crash on Node 26.15. */
 const earlierNode = "24.0.0";
 const root = fileURLToPath(new URL("../../..", import.meta.url));
+const run = promisify(execFile);
 
 /** The reason to skip a test, or false. */
 export function whyNoRelease(commit: string): string | false {
@@ -17,13 +21,27 @@ export function whyNoRelease(commit: string): string | false {
   return !isKnown && `the history of this checkout lacks ${commit}`;
 }
 
-/** Unpacks the release below `directory`, and returns the options with which `startConfiguredRole` runs it. */
-export async function unpackRelease(commit: string, directory: string): Promise<StartOptions> {
+/** Builds the release once, with its own build script, and returns the options with which `startRole` runs it. */
+export async function buildRelease(commit: string): Promise<StartOptions> {
   const node = await installNode(earlierNode);
-  const target = join(directory, commit);
-  await mkdir(target);
-  execFileSync("bash", ["-c", 'git archive "$0" bin src package.json | tar -x -C "$1"', commit, target], { cwd: root });
-  await symlink(join(root, "node_modules"), join(target, "node_modules"));
+  const directory = join(cacheDirectory, "releases", commit);
+  const program = join(directory, "built", "bin", "headpond");
+  const marker = join(directory, "complete");
+  await madeOnce(
+    `release-${commit}`,
+    () => (existsSync(marker) ? program : undefined),
+    async () => {
+      await rm(directory, { recursive: true, force: true });
+      await mkdir(directory, { recursive: true });
+      const unpack = 'git archive "$0" bin scripts src package.json LICENSE | tar -x -C "$1"';
+      await run("bash", ["-c", unpack, commit, directory], { cwd: root });
+      await symlink(join(root, "node_modules"), join(directory, "node_modules"));
+      const build = 'await (await import("./scripts/build.mjs")).buildProgram(process.cwd() + "/built")';
+      await run(process.execPath, ["--input-type=module", "--eval", build], { cwd: directory });
+      await writeFile(marker, "");
+      return program;
+    },
+  );
   // Replaces the first two words of the command line: `node PROGRAM ARGS`.
-  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', node, join(target, "bin", "headpond")] };
+  return { prefix: ["bash", "-c", 'exec "$0" "$1" "${@:4}"', node, program] };
 }
