@@ -17,6 +17,8 @@ const built = join(root, "dist", "cli", "main.js");
 process.env.UV_THREADPOOL_SIZE ??= ["master", "worker", "up"].includes(process.argv[2]) ? "208" : "80";
 
 cacheCompiledCode();
+// The cache is written when a process exits, but a server may be killed instead.
+setTimeout(() => nodeModule.flushCompileCache(), 10_000).unref();
 // Stack traces name the sources that the few files of the program were built from; at a price, for Node reads the maps at the first
 // connection that fails. NODE_OPTIONS=--enable-source-maps asks for them, too.
 if (process.argv.some((word) => word === "-v" || word === "--verbose")) {
@@ -41,8 +43,5 @@ function cacheCompiledCode() {
     nodeModule.enableCompileCache(directory);
   } catch {
     // No home, or none that we may write to.
-    return;
   }
-  // It is written at the end of a process, but a server may be killed instead.
-  setTimeout(() => nodeModule.flushCompileCache(), 10_000).unref();
 }
