@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { kernelNames } from "../fuse/kernels.ts";
 import type { MountProduct } from "../fuse/sim-mount.ts";
+import { findPlantedBug } from "../simulators/find-planted-bug.ts";
 import { plantCopy } from "../simulators/planted-copy.ts";
 import { mountMutations } from "./mutations.ts";
 import { simulateMounts } from "./simulation.ts";
@@ -35,20 +36,18 @@ test("a seed determines the history, in which writers conflict", async () => {
 });
 
 for (const { name, edit, programs, symptom, kernel = "current" } of mountMutations) {
-  test(`the checker finds that ${name}`, async () => {
+  test(`the checker finds that ${name}`, async (t) => {
     const load = plantCopy(name, [edit]);
     const product = {
       ...(await load<Pick<MountProduct, "Session">>("gateway/fuse/session.ts")),
       ...(await load<Pick<MountProduct, "WritableFileSystem">>("gateway/fuse/write/writable-file-system.ts")),
     };
-    for (let seed = 1; seed <= plantedSeedsMax; seed++) {
-      const options = { seed, kernel, programs, hasFaults: false };
-      const { violation } = await simulateMounts({ ...options, product });
-      if (violation === undefined) continue;
-      assert.match(violation, symptom);
-      assert.equal((await simulateMounts(options)).violation, undefined, `seed ${seed} passes without the bug`);
-      return;
-    }
-    assert.fail(`${plantedSeedsMax} seeds show no violation`);
+    const options = { kernel, programs, hasFaults: false };
+    const violation = await findPlantedBug(t, {
+      seedsMax: plantedSeedsMax,
+      withBug: (seed) => simulateMounts({ ...options, seed, product }),
+      withoutBug: (seed) => simulateMounts({ ...options, seed }),
+    });
+    assert.match(violation, symptom);
   });
 }

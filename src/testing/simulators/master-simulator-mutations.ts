@@ -14,7 +14,7 @@ export type MasterMutation = {
   readonly edits: readonly Edit[];
   /** A profile that exposes the bug sooner than random histories do. */
   readonly profile?: Partial<Profile>;
-  /** The seed that last found the bug, if earlier ones do not. The search starts there. */
+  /** See `findPlantedBug`. */
   readonly firstSeed?: number;
 };
 

@@ -13,6 +13,8 @@ export type Mutation = {
   readonly edits: readonly Edit[];
   /** A profile that exposes the bug sooner than random histories do. */
   readonly profile?: Partial<Profile>;
+  /** See `findPlantedBug`. */
+  readonly firstSeed?: number;
 };
 
 /** `file`: of the core. */
@@ -47,6 +49,7 @@ const noWaitAfterRestart = edit(
 export const mutations: readonly Mutation[] = [
   {
     name: "a vote leaves before it is durable",
+    firstSeed: 48,
     edits: [
       noWaitAfterRestart,
       edit("election", 'outbox.hold({ type: "vote-reply", ...reply', 'outbox.send({ type: "vote-reply", ...reply'),
@@ -54,6 +57,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "a candidacy begins before it is durable",
+    firstSeed: 252,
     edits: [
       edit("election", 'outbox.hold({ type: "vote", from', 'outbox.send({ type: "vote", from'),
       edit("election", 'outbox.hold({ type: "vote-reply", from: id', 'outbox.send({ type: "vote-reply", from: id'),
@@ -73,6 +77,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "heartbeats sent before a read confirm it",
+    firstSeed: 18,
     edits: [edit("reads", "this.#asked.push({ ...read, round })", "this.#asked.push({ ...read, round: round - 1 })")],
   },
   {
@@ -86,6 +91,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "the lease counts from the response, not from the request",
+    firstSeed: 61,
     edits: [
       edit("raft", "onHeartbeatOk(message)", "onHeartbeatOk({ ...message, sentAtMs: this.#nowMs })"),
       edit("raft", "onAppendOk(message)", "onAppendOk({ ...message, sentAtMs: this.#nowMs })"),
@@ -93,6 +99,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "a restarted voter votes at once",
+    firstSeed: 34,
     edits: [noWaitAfterRestart],
     profile: {
       ...deafMember,
@@ -106,6 +113,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "the lease continues after leadership was offered to another",
+    firstSeed: 70,
     edits: [edit("leadership", "    this.#leaseEnded = true;\n", "")],
   },
   {
@@ -127,6 +135,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "a flush that ended makes overwritten entries durable (ABA)",
+    firstSeed: 29,
     edits: [edit("log", "write.lastIndex = Math.min(write.lastIndex, from - 1)", "void write")],
   },
   {
@@ -145,6 +154,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "a truncated configuration stays in force",
+    firstSeed: 59,
     edits: [
       edit(
         "following",
@@ -166,6 +176,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "the vote is forgotten in a crash",
+    firstSeed: 40,
     edits: [
       noWaitAfterRestart,
       edit(
@@ -195,6 +206,7 @@ export const mutations: readonly Mutation[] = [
   },
   {
     name: "what got lost is never sent again",
+    firstSeed: 16,
     edits: [edit("progress", "    this.#nudged = true;\n", "")],
   },
 ];

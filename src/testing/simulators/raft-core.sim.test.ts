@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
+import { findPlantedBug } from "./find-planted-bug.ts";
 import { mutations, plant } from "./raft-core-mutations.ts";
-import { type SimulationOptions, type SimulationResult, simulate } from "./raft-core-simulator.ts";
+import { type SimulationResult, simulate } from "./raft-core-simulator.ts";
 
 const ticks = 20_000;
 
@@ -43,16 +44,12 @@ const seedsMax = 300;
 for (const mutation of mutations) {
   test(`the simulator detects when ${mutation.name}`, async (t) => {
     const Raft = await plant(mutation);
-    const { profile } = mutation;
-    for (let seed = 1; seed <= seedsMax; seed++) {
-      const options: SimulationOptions = { seed, ticks, Raft, ...(profile === undefined ? {} : { profile }) };
-      const { violation } = simulate(options);
-      if (violation === undefined) continue;
-      t.diagnostic(`seed ${seed}: ${violation.split("\n")[0]}`);
-      // The same history passes without the bug, so the violation is due to the bug.
-      assert.equal(simulate({ seed, ticks, ...(profile === undefined ? {} : { profile }) }).violation, undefined);
-      return;
-    }
-    assert.fail(`not found in ${seedsMax} seeds`);
+    const options = { ticks, profile: mutation.profile };
+    await findPlantedBug(t, {
+      firstSeed: mutation.firstSeed,
+      seedsMax,
+      withBug: (seed) => simulate({ ...options, seed, Raft }),
+      withoutBug: (seed) => simulate({ ...options, seed }),
+    });
   });
 }

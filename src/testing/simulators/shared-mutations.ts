@@ -10,6 +10,8 @@ export type SharedMutation = {
   readonly edits: readonly Edit[];
   /** A profile that exposes the bug sooner than random histories do. */
   readonly profile: Partial<SharedProfile>;
+  /** See `findPlantedBug`. */
+  readonly firstSeed?: number;
 };
 
 const never = Number.POSITIVE_INFINITY;

@@ -8,6 +8,8 @@ export type WriteMutation = {
   readonly edits: readonly Edit[];
   /** Makes the bug show sooner. */
   readonly profile: Partial<WriteProfile>;
+  /** See `findPlantedBug`. */
+  readonly firstSeed?: number;
 };
 
 const never = Number.POSITIVE_INFINITY;
@@ -31,6 +33,7 @@ export const writeMutations: readonly WriteMutation[] = [
   },
   {
     name: "a commit does not wait for a delete of its path",
+    firstSeed: 13,
     edits: [
       edit("namespace/apply/writes", "if (busy !== undefined) return busy;", ""),
       edit("master/leader/staged-writes", "await intents.idle(path, context.remainingMs());", ""),
@@ -49,6 +52,7 @@ export const writeMutations: readonly WriteMutation[] = [
   },
   {
     name: "the client reports a commit with an unknown outcome as failed",
+    firstSeed: 12,
     edits: [
       edit(
         "client/writer",

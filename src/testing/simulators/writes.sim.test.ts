@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
+import { findPlantedBug } from "./find-planted-bug.ts";
 import { simulateWrites } from "./write-simulator.ts";
 import { plantInWrites, writeMutations } from "./write-simulator-mutations.ts";
 
@@ -26,16 +27,12 @@ test("a seed always gives the same history of writes", async () => {
 for (const mutation of writeMutations) {
   test(`the write simulator detects when ${mutation.name}`, async (t) => {
     const parts = await plantInWrites(mutation);
-    const { profile } = mutation;
-    for (let seed = 1; seed <= 40; seed++) {
-      const options = { seed, ticks: 2000, profile };
-      const { violation } = await simulateWrites({ ...options, parts });
-      if (violation === undefined) continue;
-      t.diagnostic(`seed ${seed}: ${violation.split("\n")[0]?.slice(0, 200)}`);
-      // The same seed passes without the bug, so the violation is due to the bug.
-      assert.equal((await simulateWrites(options)).violation, undefined);
-      return;
-    }
-    assert.fail("not found in 40 seeds");
+    const options = { ticks: 2000, profile: mutation.profile };
+    await findPlantedBug(t, {
+      firstSeed: mutation.firstSeed,
+      seedsMax: 40,
+      withBug: (seed) => simulateWrites({ ...options, seed, parts }),
+      withoutBug: (seed) => simulateWrites({ ...options, seed }),
+    });
   });
 }
