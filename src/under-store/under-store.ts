@@ -46,7 +46,7 @@ export type ListPage = {
 
 export type ListOptions = {
   readonly continuation?: string | undefined;
-  /** Maximum entries per page, capped at `listPageMax`. The store may return fewer. */
+  /** Maximum entries per page, capped by `pageLimit`. The store may return fewer. */
   readonly limit?: number;
   readonly signal?: AbortSignal | undefined;
 };
@@ -164,8 +164,6 @@ export type AccessNotes = Readonly<Record<string, string>>;
 
 export type UnderStoreTraits = {
   readonly writable: boolean;
-  /** Whether `ifAbsent` has exactly one winner. */
-  readonly exclusiveWrites: boolean;
   /** `atomic`: one step. `copy`: a crash may leave both names. `none`: not supported. */
   readonly rename: "atomic" | "copy" | "none";
   /** Whether `head` may return a digest that `list` omits. */
@@ -175,9 +173,6 @@ export type UnderStoreTraits = {
    * another. Absent: the whole store is one repository.
    */
   readonly repositoryDepth?: number;
-  readonly listPageMax: number;
-  /** The read size at which the store is efficient. */
-  readonly readBytesPreferred: number;
   /** `receive` gets only bytes of the wanted version, so the start of a long range may be used before its end. */
   readonly streamsRanges?: boolean;
   /** The store is another cluster, and takes `ReadOptions.encoding`. */
@@ -370,4 +365,12 @@ export function isValidName(name: string): boolean {
   } catch {
     return false;
   }
+}
+
+/** The limit of S3 and Google Cloud Storage. Azure allows 5000, but such pages can be slow. */
+const listPageMax = 1000;
+
+/** The number of entries in a page for `ListOptions.limit`. */
+export function pageLimit(limit = listPageMax): number {
+  return Math.max(1, Math.min(limit, listPageMax));
 }

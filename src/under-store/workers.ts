@@ -5,7 +5,6 @@
  */
 
 import { HeadpondError } from "../base/errors.ts";
-import { MiB } from "../base/units.ts";
 import { workersUri } from "../base/worker-storage.ts";
 import type { Clock } from "../io/clock.ts";
 import { digestHex } from "../io/hash/hash.ts";
@@ -15,11 +14,8 @@ export class WorkersUnderStore implements UnderStore {
   readonly uri = workersUri;
   readonly traits: UnderStoreTraits = {
     writable: true,
-    exclusiveWrites: true,
     rename: "atomic",
     digestsByHead: false,
-    listPageMax: 1000,
-    readBytesPreferred: 4 * MiB,
   };
   readonly #clock: Pick<Clock, "wallMs">;
 

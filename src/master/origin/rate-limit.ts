@@ -20,7 +20,7 @@ import {
   originRateNames,
 } from "../../base/origin-lease.ts";
 import { fairShares, wholeShares } from "./fair-division.ts";
-import { OriginThrottle, type ThrottleLimits } from "./throttle.ts";
+import { OriginThrottle } from "./throttle.ts";
 
 export type OriginBudgetLimits = {
   /** Fraction of the limit reserved for workers that cannot reach a leader. */
@@ -89,7 +89,7 @@ type Division = {
 export class OriginRateLimit {
   readonly #limits: OriginBudgetLimits;
   readonly #configured: OriginRates;
-  readonly #throttle: OriginThrottle;
+  readonly #throttle = new OriginThrottle();
   readonly #grantor: string;
   /** Until this time, unknown leases of the previous leader may be in force. */
   readonly #inheritsUntilMs: number;
@@ -106,12 +106,10 @@ export class OriginRateLimit {
     readonly nowMs: number;
     readonly workerCount: number;
     readonly limits?: Partial<OriginBudgetLimits>;
-    readonly throttleLimits?: Partial<ThrottleLimits>;
   }) {
     this.#limits = { ...originBudgetLimits, ...options.limits };
     this.#configured = options.configured;
     this.#grantor = options.grantor;
-    this.#throttle = new OriginThrottle(options.throttleLimits);
     this.#inheritsUntilMs = options.nowMs + this.#renewMs(options.workerCount) * this.#limits.renewalsPerLease;
   }
 

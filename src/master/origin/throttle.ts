@@ -7,29 +7,18 @@
 
 import type { OriginRates } from "../../base/origin-lease.ts";
 
-export type ThrottleLimits = {
-  /** Multiplies the concurrency at which the store throttled. */
-  readonly decreaseFactor: number;
-  /** Growth per second, as a fraction of that concurrency. */
-  readonly increasePerSecond: number;
-  /** Throttling this soon after the last, or after its pause, belongs to the same episode. */
-  readonly episodeMs: number;
-  /** The limit is lifted after this long without throttling. */
-  readonly forgetMs: number;
-  /** Maximum pause that a store can impose at once. */
-  readonly pauseMaxMs: number;
-};
-
-export const throttleLimits: ThrottleLimits = {
-  decreaseFactor: 0.5,
-  increasePerSecond: 0.02,
-  episodeMs: 2000,
-  forgetMs: 120_000,
-  pauseMaxMs: 60_000,
-};
+/** Multiplies the concurrency at which the store throttled. */
+const decreaseFactor = 0.5;
+/** Growth per second, as a fraction of that concurrency. */
+const increasePerSecond = 0.02;
+/** Throttling this soon after the last, or after its pause, belongs to the same episode. */
+const episodeMs = 2000;
+/** The limit is lifted after this long without throttling. */
+const forgetMs = 120_000;
+/** Maximum pause that a store can impose at once. */
+const pauseMaxMs = 60_000;
 
 export class OriginThrottle {
-  readonly #limits: ThrottleLimits;
   /** The concurrency at which the store throttled, and the limit as of `#atMs`. */
   #peak = 0;
   #level: number | undefined;
@@ -38,10 +27,6 @@ export class OriginThrottle {
   #pausedUntilMs = 0;
   #episodes = 0;
 
-  constructor(limits: Partial<ThrottleLimits> = {}) {
-    this.#limits = { ...throttleLimits, ...limits };
-  }
-
   /** Number of throttling episodes. */
   get episodeCount(): number {
     return this.#episodes;
@@ -49,7 +34,6 @@ export class OriginThrottle {
 
   /** Records that the store throttled a worker and asked for `pauseMs`. `used` is the recent cluster-wide usage. */
   complained(nowMs: number, pauseMs: number, used: OriginRates): void {
-    const { decreaseFactor, episodeMs, pauseMaxMs } = this.#limits;
     const pauseEndMs = nowMs + Math.min(pauseMs, pauseMaxMs);
     this.#pausedUntilMs = Math.max(this.#pausedUntilMs, pauseEndMs);
     if (nowMs < this.#episodeEndMs) return;
@@ -75,11 +59,11 @@ export class OriginThrottle {
     const level = this.#level;
     if (level === undefined) return undefined;
     const quietMs = Math.max(0, nowMs - this.#atMs);
-    if (quietMs > this.#limits.forgetMs) {
+    if (quietMs > forgetMs) {
       this.#level = undefined;
       return undefined;
     }
-    return level + Math.max(this.#peak, growthOfMin) * (quietMs / 1000) * this.#limits.increasePerSecond;
+    return level + Math.max(this.#peak, growthOfMin) * (quietMs / 1000) * increasePerSecond;
   }
 }
 

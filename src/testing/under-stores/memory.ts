@@ -87,6 +87,7 @@ export class MemoryUnderStore implements UnderStore {
   #lastHandle = 0;
   readonly #clock: Clock;
   readonly #chunkSizeBytes: number;
+  readonly #listPageMax: number;
   readonly #objects = new Map<string, StoredObject>();
   /** Children of each directory; a directory exists when it has an entry here. */
   readonly #directories = new Map<string, Map<string, "file" | "directory">>([["", new Map()]]);
@@ -104,14 +105,12 @@ export class MemoryUnderStore implements UnderStore {
     this.#clock = clock;
     this.#chunkSizeBytes = chunkSizeBytes;
     this.uri = `memory://${name}`;
+    this.#listPageMax = listPageMax;
     this.traits = {
       writable: true,
-      exclusiveWrites: true,
       rename: "atomic",
       digestsByHead,
       ...(repositoryDepth === undefined ? {} : { repositoryDepth }),
-      listPageMax,
-      readBytesPreferred: 4 * 1024 * 1024,
     };
   }
 
@@ -146,7 +145,7 @@ export class MemoryUnderStore implements UnderStore {
     checkKey(directoryKey);
     const entries = this.#sortedEntries(directoryKey);
     const start = options.continuation === undefined ? 0 : indexAfter(entries, options.continuation);
-    const end = start + Math.max(1, Math.min(options.limit ?? this.traits.listPageMax, this.traits.listPageMax));
+    const end = start + Math.max(1, Math.min(options.limit ?? this.#listPageMax, this.#listPageMax));
     const page = entries.slice(start, end);
     const last = page.at(-1);
     return {

@@ -43,8 +43,6 @@ const copyPollMinMs = 100;
 const copyPollMaxMs = 5000;
 
 export class AzureBlobs implements ObjectProtocol {
-  /** Azure allows 5000, but such pages can be slow. */
-  readonly listPageMax = 1000;
   readonly digestsByHead = false;
   readonly #settings: AzureSettings;
   readonly #requests: ObjectRequests;

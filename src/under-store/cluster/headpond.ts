@@ -6,7 +6,6 @@
  * versions never mix. Remote modes, attributes and pins are not exposed.
  */
 
-import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
@@ -33,6 +32,7 @@ import {
   type ListOptions,
   type ListPage,
   type ObjectInfo,
+  pageLimit,
   type ReadOptions,
   type UnderStore,
   type UnderStoreTraits,
@@ -76,7 +76,6 @@ type MasterCall = { readonly signal: AbortSignal; readonly timeoutMs: number; re
  * each other's digests, so files share cached bytes only after `confirm`.
  */
 const repositoryDepth = 4096;
-const listPageMax = 1000;
 /** Timeout of the cycle check across all chained clusters. */
 const chainMsMax = 4000;
 
@@ -110,15 +109,12 @@ export class HeadpondUnderStore implements UnderStore {
     this.traits = {
       // The remote cluster refuses writes to its own read-only mounts.
       writable: true,
-      exclusiveWrites: true,
       // The remote under store may rename by copying.
       rename: "copy",
       // The remote masters fetch the digest when a file larger than one block is opened.
       digestsByHead: true,
       encodesBlocks: true,
       repositoryDepth,
-      listPageMax,
-      readBytesPreferred: blockSizeBytesDefault,
       silenceMsMax: requestTimeoutMs,
     };
     this.#chain = new HeadpondChain({ ask: () => this.checkChain("", []), clock });
@@ -150,7 +146,7 @@ export class HeadpondUnderStore implements UnderStore {
 
   async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {
     checkKey(directoryKey);
-    const limited = Math.max(1, Math.min(limit ?? listPageMax, listPageMax));
+    const limited = pageLimit(limit);
     return this.#call("list", signal, async (options) => {
       try {
         const page = await this.#listings.page({ directoryKey, continuation, limit: limited, signal: options.signal });

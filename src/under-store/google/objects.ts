@@ -50,8 +50,6 @@ type Page = {
 const foldersMark = "folders:";
 
 export class GoogleObjects implements ObjectProtocol {
-  /** Google's own limit. */
-  readonly listPageMax = 1000;
   readonly digestsByHead = false;
   readonly #settings: GoogleSettings;
   readonly #requests: ObjectRequests;

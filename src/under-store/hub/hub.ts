@@ -29,6 +29,7 @@ import {
   type ListEntry,
   type ListOptions,
   type ListPage,
+  pageLimit,
   type ReadOptions,
   type StoreRef,
   type UnderStore,
@@ -64,7 +65,6 @@ type ParsedKey =
 type Refs = HubTree & { readonly refs: readonly StoreRef[] | undefined };
 type CommitTree = { readonly tree: HubTree; readonly modifiedMs: number };
 
-const listPageMax = 1000;
 /** Approximate memory limit for cached trees. */
 const treesBytesMax = 64 * MiB;
 const treeItemBytes = 300;
@@ -121,12 +121,9 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     });
     this.traits = {
       writable: false,
-      exclusiveWrites: false,
       rename: "none",
       digestsByHead: false,
       repositoryDepth: place.repository === undefined ? 1 : 0,
-      listPageMax,
-      readBytesPreferred: 16 * MiB,
       streamsRanges: true,
       silenceMsMax: requestTimeoutMs,
     };
@@ -272,10 +269,10 @@ export class HubUnderStore extends ReadOnlyStore implements UnderStore {
     key: string,
     all: readonly TreeEntry[],
     skipped: number,
-    { continuation, limit = listPageMax }: ListOptions,
+    { continuation, limit }: ListOptions,
     modifiedMs = 0,
   ): ListPage {
-    const { entries, next } = treePage(all, continuation, Math.max(1, Math.min(limit, listPageMax)));
+    const { entries, next } = treePage(all, continuation, pageLimit(limit));
     const skippedNow = continuation === undefined ? skipped : 0;
     if (skippedNow > 0) this.#metrics.skippedNames(skippedNow, { store: this.uri });
     return {

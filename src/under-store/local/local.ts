@@ -13,7 +13,6 @@
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
 import { isWithin } from "../../base/path.ts";
-import { MiB } from "../../base/units.ts";
 import type { Disk, FileStat } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
@@ -27,6 +26,7 @@ import {
   type ListPage,
   lastName,
   type ObjectInfo,
+  pageLimit,
   type ReadOptions,
   type UnderStore,
   type UnderStoreTraits,
@@ -41,7 +41,6 @@ import { fill, LocalStaging } from "./staging.ts";
 
 export type LocalUnderStoreDependencies = LocalRootOptions & { readonly logger: Logger };
 
-const listPageMax = 1000;
 /** Concurrent `stat` calls per listing page. */
 const statsActiveMax = 32;
 
@@ -49,12 +48,9 @@ export class LocalUnderStore implements UnderStore {
   readonly uri: string;
   readonly traits: UnderStoreTraits = {
     writable: true,
-    exclusiveWrites: true,
     rename: "atomic",
     digestsByHead: false,
     streamsRanges: true,
-    listPageMax,
-    readBytesPreferred: 4 * MiB,
   };
   readonly staging: ObjectStaging;
   readonly #root: LocalRoot;
@@ -84,7 +80,7 @@ export class LocalUnderStore implements UnderStore {
     try {
       if (directoryKey === "") await this.#root.checkPresent();
       const directory = await this.#root.resolve(directoryKey);
-      const limit = Math.max(1, Math.min(options.limit ?? listPageMax, listPageMax));
+      const limit = pageLimit(options.limit);
       const { names, next, unreadable } = await this.#listings.page(directory, options.continuation, limit);
       const entries: ListEntry[] = [];
       let skipped = unreadable;

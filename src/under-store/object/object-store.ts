@@ -7,7 +7,6 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { MiB } from "../../base/units.ts";
 import type { HttpClientResponse } from "../../io/http/client-response.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
@@ -31,6 +30,7 @@ import {
   type ListPage,
   lastName,
   type ObjectInfo,
+  pageLimit,
   type ReadOptions,
   type UnderStore,
   type UnderStoreTraits,
@@ -87,7 +87,6 @@ export type RangeResponse = {
 
 /** The provider-specific requests. Keys are full object keys; directory keys end with a slash. */
 export interface ObjectProtocol {
-  readonly listPageMax: number;
   readonly digestsByHead: boolean;
   /** In key order. */
   list(prefix: string, options: ObjectListOptions): Promise<ObjectPage>;
@@ -146,11 +145,8 @@ export class ObjectUnderStore implements UnderStore {
     this.staging = this.#makeStaging();
     this.traits = {
       writable: true,
-      exclusiveWrites: true,
       rename: "copy",
       digestsByHead: protocol.digestsByHead,
-      listPageMax: protocol.listPageMax,
-      readBytesPreferred: 16 * MiB,
       streamsRanges: true,
       silenceMsMax: requestTimeoutMs,
     };
@@ -160,8 +156,7 @@ export class ObjectUnderStore implements UnderStore {
     checkKey(directoryKey);
     const position = this.#listing.resume(continuation);
     const prefix = this.#directory(directoryKey);
-    const { listPageMax } = this.#protocol;
-    const asked = { limit: Math.max(1, Math.min(limit ?? listPageMax, listPageMax)), isDeep: false, signal };
+    const asked = { limit: pageLimit(limit), isDeep: false, signal };
     const page = await this.#protocol.list(prefix, { ...asked, from: position.from });
     return this.#listing.page({ directoryKey, prefix }, page, position);
   }
@@ -321,7 +316,7 @@ export class ObjectUnderStore implements UnderStore {
     if (hasMarker && from !== to) await this.#protocol.makeDirectory(target, signal);
     let wasThere = hasMarker;
     for (let at: string | undefined; ; ) {
-      const limit = this.#protocol.listPageMax;
+      const limit = pageLimit();
       const { files, directories, next } = await this.#protocol.list(source, { limit, isDeep: true, from: at, signal });
       wasThere ||= files.length + directories.length > 0;
       if (wasThere && from === to) return;

@@ -63,8 +63,6 @@ export class S3UnderStore extends ObjectUnderStore {
 }
 
 class S3Objects implements ObjectProtocol {
-  /** S3's own limit. */
-  readonly listPageMax = 1000;
   readonly digestsByHead = true;
   readonly #connection: S3Connection;
   readonly #gate: RequestGate;

@@ -32,6 +32,7 @@ import {
   type ListOptions,
   type ListPage,
   type ObjectInfo,
+  pageLimit,
   type ReadOptions,
   type UnderStore,
   type UnderStoreTraits,
@@ -57,7 +58,6 @@ type Answer = { readonly response: HttpClientResponse; readonly url: URL };
 
 const redirectsMax = 5;
 const indexBytesMax = 32 * MiB;
-const listPageMax = 1000;
 /** Concurrent HEAD requests per listing page. */
 const headsActiveMax = 16;
 
@@ -72,23 +72,20 @@ export class HttpUnderStore extends ReadOnlyStore implements UnderStore {
     this.uri = dependencies.base.href;
     this.traits = {
       writable: false,
-      exclusiveWrites: false,
       rename: "none",
       digestsByHead: false,
-      listPageMax,
-      readBytesPreferred: 16 * MiB,
       streamsRanges: true,
       silenceMsMax: dependencies.requestTimeoutMs,
     };
   }
 
-  async list(directoryKey: string, { continuation, limit = listPageMax, signal }: ListOptions = {}): Promise<ListPage> {
+  async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {
     checkKey(directoryKey);
     const { entries, impossible } = await this.#index(directoryKey, signal);
     // Indexes are not paginated, so each page is cut from a fresh copy of the whole index.
     const start = continuation === undefined ? 0 : entries.findIndex((entry) => isBehind(entry, continuation));
     const rest = start === -1 ? [] : entries.slice(start);
-    const page = rest.slice(0, Math.max(1, Math.min(limit, listPageMax)));
+    const page = rest.slice(0, pageLimit(limit));
     const found: ListEntry[] = [];
     let skipped = continuation === undefined ? impossible : 0;
     for (let at = 0; at < page.length; at += headsActiveMax) {
