@@ -98,6 +98,13 @@ export function isHeadpondError(error: unknown, ...codes: readonly ErrorCode[]):
   return error instanceof HeadpondError && (codes.length === 0 || codes.includes(error.code));
 }
 
+/** A handler for `catch` that turns errors with these codes into `undefined`, and throws all others. */
+export function ignoring(...codes: readonly [ErrorCode, ...ErrorCode[]]): (error: unknown) => undefined {
+  return (error) => {
+    if (!isHeadpondError(error, ...codes)) throw error;
+  };
+}
+
 /** Deserializes an error. Unknown codes become `internal`. */
 export function errorFromDocument(document: unknown): HeadpondError {
   const { code, message, retryable, outcome, details } = (document ?? {}) as Partial<ErrorDocument>;

@@ -8,7 +8,7 @@
  */
 
 import { defined } from "../base/defined.ts";
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../base/file.ts";
 import { mayHaveAlias } from "../base/models/aliases.ts";
 import { baseName, type Path, pathNames } from "../base/path.ts";
@@ -248,9 +248,7 @@ function locationOf({ path, kind }: FileStatus, request: HttpRequest): string {
 
 /** The file's etag, if the `If-Match` header lists it. Otherwise the header itself, which fails unless it is `*`. */
 async function etagToMatch(client: GatewayClient, path: Path, ifMatch: string, call: CallOptions): Promise<string> {
-  const status = await client.stat(path, call).catch((error: unknown) => {
-    if (!isHeadpondError(error, "not-found")) throw error;
-  });
+  const status = await client.stat(path, call).catch(ignoring("not-found"));
   const listed = ifMatch.split(",").map((each) => each.trim());
   return status?.etag !== undefined && listed.includes(quoteEtag(status.etag)) ? status.etag : ifMatch;
 }

@@ -7,7 +7,7 @@ import { createReadStream } from "node:fs";
 import { mkdir, mkdtemp, open, readdir, rm, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { shareLineage } from "../base/cluster-lineage.ts";
-import { HeadpondError, isHeadpondError } from "../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../base/errors.ts";
 import { MiB } from "../base/units.ts";
 import { NodeDisk } from "../io/disk/node-disk.ts";
 import { silentLogger } from "../io/logger.ts";
@@ -92,7 +92,7 @@ export class BackupStore implements AsyncDisposable {
     for (const name of removed) {
       const files = (await this.#files(name)).sort((a, b) => Number(isAbout(b)) - Number(isAbout(a)));
       for (const { key } of files) await this.#store.remove(key, { signal });
-      await this.#store.removeDirectory(name, { signal }).catch(unlessNotFound);
+      await this.#store.removeDirectory(name, { signal }).catch(ignoring("not-found"));
     }
     return removed;
   }
@@ -178,8 +178,4 @@ function baseOf({ key }: ObjectInfo): string {
 
 function isAbout(file: ObjectInfo): boolean {
   return baseOf(file) === aboutName;
-}
-
-function unlessNotFound(error: unknown): void {
-  if (!isHeadpondError(error, "not-found")) throw error;
 }

@@ -6,7 +6,7 @@
  * wins, and all learn which. Data left by a crash is invisible, and expires after a day.
  */
 
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { joinPath, type Path, parentPath, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import type { HeadpondClient, HeadpondFile } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -190,9 +190,7 @@ export class ArtifactSets {
 
   async remove({ path }: ArtifactSet): Promise<void> {
     // Remove the manifest first, so that a partly removed set is never visible.
-    await this.#client.remove(joinPath(path, manifestName), { signal: this.#signal }).catch((error: unknown) => {
-      if (!isHeadpondError(error, "not-found")) throw error;
-    });
+    await this.#client.remove(joinPath(path, manifestName), { signal: this.#signal }).catch(ignoring("not-found"));
     await this.#client.remove(path, { recursive: true, signal: this.#signal });
   }
 
@@ -200,9 +198,7 @@ export class ArtifactSets {
   async #requireMount(): Promise<void> {
     const signal = this.#signal;
     for (let path: Path | undefined = this.#root; path !== undefined; path = parentPath(path)) {
-      const status = await this.#client.stat(path, { signal }).catch((error: unknown) => {
-        if (!isHeadpondError(error, "not-found")) throw error;
-      });
+      const status = await this.#client.stat(path, { signal }).catch(ignoring("not-found"));
       if (status?.mount !== undefined) return;
       if (status !== undefined) break;
     }

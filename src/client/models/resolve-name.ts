@@ -4,7 +4,7 @@
  */
 
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { parseModelPath } from "../../base/models/aliases.ts";
 import { hidesRepository, isHubRefusal } from "../../base/models/hub-errors.ts";
@@ -175,7 +175,9 @@ async function locate(lookup: Lookup, named: RepositoryName): Promise<Located> {
   }
   const isKnown =
     offline &&
-    (await statIfExists(client, hub.directory(repository), { ...call, consistency: "local" }).catch(ignoreDenied));
+    (await statIfExists(client, hub.directory(repository), { ...call, consistency: "local" }).catch(
+      ignoring("denied"),
+    ));
   if (isKnown) return unresolvedOnHub(hub.directory(repository), revision);
   return { path, source: "cluster", repository: parseModelPath(repository.name, root) };
 }
@@ -263,7 +265,7 @@ async function findOnHub(
   local: Path | undefined,
 ): Promise<HubSnapshot | undefined> {
   const { call, settings, offline, token, checksAccess } = lookup;
-  if (offline) return hub.find(repository, revision, { ...call, consistency: "local" }).catch(ignoreDenied);
+  if (offline) return hub.find(repository, revision, { ...call, consistency: "local" }).catch(ignoring("denied"));
   if (settings.endpoint === "off") return undefined;
   try {
     const snapshot = await hub.snapshot(repository, revision).catch(async (error: unknown) => {
@@ -310,9 +312,4 @@ function explained(error: unknown, { name }: HubRepository, local: Path | undefi
   const details = error.details === undefined ? {} : { details: error.details };
   if (isMissing) return new HeadpondError("not-found", message, { cause: error, ...details });
   return new HeadpondError(error.code, message, { cause: error, retryable: error.retryable, ...details });
-}
-
-function ignoreDenied(error: unknown): undefined {
-  if (!isHeadpondError(error, "denied")) throw error;
-  return undefined;
 }

@@ -11,7 +11,7 @@
  */
 
 import type { Revision } from "../../base/cluster.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { directoryOfRepository, isCachedRepository } from "../../base/models/hub-layout.ts";
 import { formatHubUri, type HubRepository } from "../../base/models/hub-uri.ts";
@@ -157,9 +157,7 @@ export class ModelResolver {
     if (aliased !== undefined) return foundByMasters(directory, revision, aliased);
     const cache = this.cacheDirectory(repository);
     // A caller with grants on an organisation and on the Hub need not have any on the root.
-    const status = await this.#stat(cache).catch((error: unknown) => {
-      if (!isHeadpondError(error, "denied")) throw error;
-    });
+    const status = await this.#stat(cache).catch(ignoring("denied"));
     if (status === undefined) return "no-repository";
     return (await this.#findInCache(cache, revision)) ?? "no-revision";
   }

@@ -6,7 +6,7 @@
  */
 
 import { compareCodePoints } from "../../base/compare.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring } from "../../base/errors.ts";
 import { baseName, isWithin, joinPath, nameBytesMax, type Path, parentPath, pathBytesMax } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Directories } from "./directories.ts";
@@ -312,7 +312,4 @@ export class FileSystem implements Operations {
 }
 
 /** Undefined if the path no longer names a file. */
-function orReplaced(error: unknown): undefined {
-  if (isHeadpondError(error, "not-found", "is-a-directory", "not-a-directory")) return undefined;
-  throw error;
-}
+const orReplaced = ignoring("not-found", "is-a-directory", "not-a-directory");

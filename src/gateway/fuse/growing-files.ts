@@ -4,7 +4,7 @@
  * The bytes are compared, so it does not matter who has written the file, or how. Pure.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring } from "../../base/errors.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -108,9 +108,7 @@ async function beginsWith(longer: Pick<Content, "read">, start: OpenContent, sig
   const wanted =
     known?.algorithm === "sha256"
       ? known.value
-      : await digestOf(start, sizeBytes, signal).catch((error: unknown) => {
-          if (!isHeadpondError(error, "version-mismatch", "not-found")) throw error;
-        });
+      : await digestOf(start, sizeBytes, signal).catch(ignoring("version-mismatch", "not-found"));
   return wanted !== undefined && wanted === (await digestOf(longer, sizeBytes, signal));
 }
 

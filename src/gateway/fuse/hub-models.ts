@@ -6,7 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import type { Revision } from "../../base/cluster.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import { getOrRequest } from "../../base/maps.ts";
 import { directoryOfRepository, repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
@@ -66,9 +66,7 @@ export class HubModels {
           (await this.#isIn(mount.path, name)) ? mount.find(repository, asked) : undefined,
       },
     });
-    const found = await resolver.find({ kind: "model", name }, revision).catch((error: unknown) => {
-      if (!isHeadpondError(error, "not-found", "invalid")) throw error;
-    });
+    const found = await resolver.find({ kind: "model", name }, revision).catch(ignoring("not-found", "invalid"));
     if (found === undefined) return undefined;
     caller.require("read", found.listed?.path ?? found.path);
     return found;
@@ -94,9 +92,7 @@ export class HubModels {
     const { client } = await this.#access.caller();
     const path = `${cache}/${directoryOfRepository({ kind: "model", name })}`;
     const status = await statIfExists(client, path, cache === this.#hubRoot ? {} : { consistency: "local" }).catch(
-      (error: unknown) => {
-        if (!isHeadpondError(error, "denied")) throw error;
-      },
+      ignoring("denied"),
     );
     return status !== undefined;
   }

@@ -4,7 +4,7 @@
  */
 
 import { type ContentMetadata, metadataOf } from "../../base/content-metadata.ts";
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import { contentType } from "../content-type.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import type { StoredObject } from "./object-facts.ts";
@@ -119,10 +119,7 @@ export async function keepNotes(
       if (isHeadpondError(error, "not-found")) return;
       if (!isHeadpondError(error, "version-mismatch") || attempt === attemptsMax) throw error;
     }
-    const now = await client.stat(path).catch((error: unknown) => {
-      if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
-      throw error;
-    });
+    const now = await client.stat(path).catch(ignoring("not-found", "not-a-directory"));
     if (now?.contentVersion !== contentVersion) return;
     ifVersion = now.version;
   }

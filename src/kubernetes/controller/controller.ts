@@ -8,7 +8,7 @@
 import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { type HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { type HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type PendingPod, podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -142,9 +142,9 @@ export class Controller {
     const problem = this.#failure?.message.slice(0, podLimits.detailCharactersMax);
     const report = { pods: [...objects.pendingPods], ...defined({ problem }) };
     // Briefly, so that an outage of the masters does not delay startup taints any further.
-    await client.reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs }).catch((error: unknown) => {
-      if (!isHeadpondError(error, "unsupported")) throw error;
-    });
+    await client
+      .reportKubernetes(report, { signal, timeoutMs: controllerLimits.reportMs })
+      .catch(ignoring("unsupported"));
   }
 
   /** Undefined while a new leader waits for its workers: their absence would look like lost copies. */

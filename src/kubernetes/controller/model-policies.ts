@@ -4,7 +4,7 @@
  */
 
 import { mayDo } from "../../base/auth/access.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import type { Path } from "../../base/path.ts";
@@ -51,9 +51,7 @@ export async function applyPolicies(
   }
   for (const { name, owner } of stored.values()) {
     if (owner?.startsWith(ownerPrefix) !== true || staying.has(name)) continue;
-    await policies.remove(name, { signal }).catch((error: unknown) => {
-      if (!isHeadpondError(error, "not-found")) throw error;
-    });
+    await policies.remove(name, { signal }).catch(ignoring("not-found"));
     logger.info("removed a policy", { policy: name, owner });
   }
   return applied;

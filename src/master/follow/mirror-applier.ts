@@ -5,7 +5,7 @@
  * serve, and the site's own aliases, are never changed.
  */
 
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type Alias, isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
 import { isHubRefusal } from "../../base/models/hub-errors.ts";
@@ -128,9 +128,7 @@ export class MirrorApplier {
     for (const name of [repository.name, directoryOfRepository(repository)]) {
       const directory = parsePath(`${hubRoot}/${name}`);
       if (!mirror.covers(directory)) continue;
-      await leadership.statFresh(directory).catch((error: unknown) => {
-        if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
-      });
+      await leadership.statFresh(directory).catch(ignoring("not-found", "not-a-directory"));
     }
   }
 

@@ -9,7 +9,7 @@
  * A leader that has tracked cluster time as a standby or leader steps only if most machines agree that it is behind.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { ignoring } from "../../base/errors.ts";
 import type { SessionId } from "../../base/ids.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -113,6 +113,4 @@ export class Pauses {
 }
 
 /** A TTL that can no longer be set, e.g. above a newer mount, would not delete anything on expiry either. */
-function ignoreRefused(error: unknown): undefined {
-  if (!isHeadpondError(error, "invalid", "read-only", "not-found")) throw error as Error;
-}
+const ignoreRefused = ignoring("invalid", "read-only", "not-found");

@@ -6,7 +6,7 @@
  * path then. That holds for the namespace's etag, and for one from the store if `fence` passes after it was read.
  */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { ObjectInfo, UnderStore } from "../../under-store/under-store.ts";
 
@@ -37,7 +37,7 @@ export async function removeFile(change: StoreChange, key: string, known: KnownF
 export async function removeTree(change: StoreChange, key: string, removalsAtOnce: number): Promise<void> {
   const { store, signal, fence } = change;
   for (;;) {
-    const page = await store.list(key, { signal }).catch(undefinedIfAbsent);
+    const page = await store.list(key, { signal }).catch(ignoring("not-found"));
     if (page === undefined) return;
     let { entries, next: continuation } = page;
     while (entries.length === 0 && continuation !== undefined) {
@@ -127,9 +127,4 @@ async function findsOtherVersion(request: Promise<void>): Promise<boolean> {
     if (isHeadpondError(error, "version-mismatch")) return true;
     throw error;
   }
-}
-
-function undefinedIfAbsent(error: unknown): undefined {
-  if (!isHeadpondError(error, "not-found")) throw error;
-  return undefined;
 }

@@ -2,7 +2,7 @@
 
 import type { ModelStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
 import type {
   PlannedStep,
@@ -121,9 +121,7 @@ export class PolicyService {
     for (const base of automation.rootsOf(rules)) {
       await this.#deps.files
         .follow(base, signal, { maxAgeMs: this.#deps.files.maxAgeMs(base) })
-        .catch((error: unknown) => {
-          if (!isHeadpondError(error, "not-found")) throw error;
-        });
+        .catch(ignoring("not-found"));
     }
     const decisions = await automation.decide(rules, signal, { assumeValid: true });
     const tasks = replication.plan(automation.demandsOf(decisions));

@@ -4,7 +4,7 @@
  * has led for a full session timeout, because clients could not renew them earlier.
  */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -152,6 +152,4 @@ export class Housekeeping {
 }
 
 /** The path was removed before it could be freed; the dead version sweep frees it. */
-function ignoreGone(error: unknown): void {
-  if (!isHeadpondError(error, "not-found")) throw error as Error;
-}
+const ignoreGone = ignoring("not-found");

@@ -8,7 +8,7 @@
 
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type ClusterId, fileVersionId } from "../../base/ids.ts";
 import { isWithin, type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
@@ -322,9 +322,7 @@ export class HeadpondUnderStore implements UnderStore {
       }
       requireVersion(key, status, condition);
       const ifEtag = condition.ifEtag !== undefined && status.etag ? { ifEtag: status.etag } : {};
-      await this.#client.remove(status.path, { ...options, ...ifEtag }).catch((error: unknown) => {
-        if (!isHeadpondError(error, "not-found")) throw error;
-      });
+      await this.#client.remove(status.path, { ...options, ...ifEtag }).catch(ignoring("not-found"));
     });
   }
 
@@ -361,10 +359,7 @@ export class HeadpondUnderStore implements UnderStore {
   /** An unmounted remote path must not look like an empty directory, or sync would delete every local entry. */
   async #checkRoot(options: MasterCall): Promise<void> {
     const root = this.#root;
-    const status = await this.#client.stat(root, options).catch((error: unknown) => {
-      if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
-      return undefined;
-    });
+    const status = await this.#client.stat(root, options).catch(ignoring("not-found", "not-a-directory"));
     if (status?.kind === "file") throw new HeadpondError("not-a-directory", `${root} is a file: mount its directory`);
     if (status?.mount !== undefined) return;
     const mounts = status === undefined ? [] : await this.#client.mounts(options);

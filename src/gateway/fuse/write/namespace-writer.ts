@@ -5,7 +5,7 @@
 
 import { type ContentMetadata, metadataOf } from "../../../base/content-metadata.ts";
 import { defined } from "../../../base/defined.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../../base/errors.ts";
 import type { FileStatus, MountInfo } from "../../../base/file.ts";
 import { isWithin, type Path } from "../../../base/path.ts";
 import { Slots } from "../../../base/slots.ts";
@@ -366,7 +366,4 @@ export class NamespaceWriter {
   }
 }
 
-export function unlessAbsent(error: unknown): undefined {
-  if (isHeadpondError(error, "not-found", "not-a-directory")) return undefined;
-  throw error;
-}
+export const unlessAbsent = ignoring("not-found", "not-a-directory");
