@@ -1,4 +1,4 @@
-/** String orders that do not depend on the locale. */
+/** Orders of strings, which do not depend on the locale, and of ranks. */
 
 /** Compares by UTF-16 code units, as `<` does. */
 export function compareText(a: string, b: string): number {
@@ -14,6 +14,15 @@ export function compareCodePoints(a: string, b: string): number {
     if (x !== y) return orderOfUnit(x) - orderOfUnit(y);
   }
   return a.length - b.length;
+}
+
+/** Compares lists of equal length: the first difference decides. */
+export function compareRanks(a: readonly number[], b: readonly number[]): number {
+  for (let i = 0; i < a.length; i++) {
+    const difference = (a[i] as number) - (b[i] as number);
+    if (difference !== 0) return difference;
+  }
+  return 0;
 }
 
 function orderOfUnit(unit: number): number {

@@ -37,6 +37,9 @@ export const errorTable = {
   internal: { retryable: false, exitCode: 1, httpStatus: 500 },
 } as const satisfies Record<string, ErrorTraits>;
 
+/** The exit code of a command that did only a part of its work. */
+export const partlyDone = 5;
+
 /** Programs branch on the code, never on the message. */
 export type ErrorCode = keyof typeof errorTable;
 

@@ -1,8 +1,8 @@
 /** Parses points in time: `7d` (ago), `2026-12`, `2026-12-01`, `2026-12-01T14:00Z`. The default zone is UTC. */
 
-import { dayMs, periodAt, periodStartMs } from "./egress/periods.ts";
+import { periodAt, periodStartMs } from "./egress/periods.ts";
 import { HeadpondError } from "./errors.ts";
-import { parseDurationMs } from "./units.ts";
+import { dayMs, parseDurationMs } from "./units.ts";
 
 /** As an `end`, a day or month is included in full. Throws `invalid`. */
 export function parseMoment(text: string, nowMs: number, edge: "start" | "end"): number {

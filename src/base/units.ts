@@ -6,6 +6,8 @@ export const KiB = 1024;
 export const MiB = 1024 * KiB;
 export const GiB = 1024 * MiB;
 export const TiB = 1024 * GiB;
+export const hourMs = 3_600_000;
+export const dayMs = 24 * hourMs;
 
 const sizeUnits: Readonly<Record<string, number>> = {
   B: 1,

@@ -5,6 +5,7 @@
  */
 
 import type { WorkerAddress } from "../base/cluster.ts";
+import { compareRanks } from "../base/compare.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../base/ids.ts";
 import { nearness, type Place } from "../base/place.ts";
 import { ownerOrder } from "../base/rendezvous.ts";
@@ -48,12 +49,4 @@ export function chooseWorkers(request: WorkerChoiceRequest): readonly WorkerAddr
     .sort((a, b) => compareRanks(a.rank, b.rank))
     .slice(0, candidatesMax)
     .map(({ worker }) => worker);
-}
-
-function compareRanks(a: readonly number[], b: readonly number[]): number {
-  for (let i = 0; i < a.length; i++) {
-    const difference = (a[i] as number) - (b[i] as number);
-    if (difference !== 0) return difference;
-  }
-  return 0;
 }

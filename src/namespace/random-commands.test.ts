@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { dayMs } from "../base/egress/periods.ts";
 import type { SessionId } from "../base/ids.ts";
 import type { Path } from "../base/path.ts";
 import { Random } from "../base/random.ts";
+import { dayMs } from "../base/units.ts";
 import { MemoryStore } from "../testing/memory/memory-store.ts";
 import { code, NamespaceHarness, ok, Shell } from "../testing/namespace-harness.ts";
 import { changeBelowMounts, problemsOfContents } from "../testing/namespace-listings.ts";

@@ -9,6 +9,7 @@ import { dirname, join } from "node:path";
 import { parseAddress } from "../base/address.ts";
 import type { Config } from "../base/config.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import { dayMs } from "../base/units.ts";
 import { certificatesIn } from "../io/tls/certificates.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { isPemText } from "../io/tls/pem-file.ts";
@@ -27,7 +28,6 @@ export type CertificateRenewalOptions = Pick<Runtime, "clock" | "logger" | "netw
 type Failure = { readonly address: string; readonly error: HeadpondError };
 
 const checkEveryMs = 5000;
-const dayMs = 86_400_000;
 /** A failed renewal is retried after a tenth of the remaining validity, but at least this often. */
 const retryMsMax = 600_000;
 const askTimeoutMs = 5000;

@@ -1,9 +1,8 @@
 /** Ledger periods: hours, days and months, numbered from 1970 and always in UTC. */
 
-export type PeriodKind = "hour" | "day" | "month";
+import { dayMs, hourMs } from "../units.ts";
 
-export const hourMs = 3_600_000;
-export const dayMs = 24 * hourMs;
+export type PeriodKind = "hour" | "day" | "month";
 
 /** The period that contains `timeMs`. */
 export function periodAt(kind: PeriodKind, timeMs: number): number {

@@ -43,6 +43,10 @@ export function parseHubUri(uri: string): HubUri {
   return { repository: { kind: prefixed ?? "model", name: parts.join("/") }, revision };
 }
 
+export function isHubMount({ uri }: { readonly uri: string }): boolean {
+  return uri.startsWith("hf://");
+}
+
 export function formatHubUri({ repository, revision }: HubUri): string {
   if (repository === undefined) return "hf://";
   const { kind, name } = repository;

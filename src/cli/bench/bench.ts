@@ -4,7 +4,7 @@
  */
 
 import { createInterface } from "node:readline/promises";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, partlyDone } from "../../base/errors.ts";
 import { formatBytes, formatDuration, MiB, parseDurationMs, parseSizeBytes } from "../../base/units.ts";
 import { probeDurationMaxMs } from "../../rpc/bench-schemas.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -18,8 +18,6 @@ import { judge } from "./verdict.ts";
 
 const sizeMin = 4 * MiB;
 const loadTimeoutMaxMs = 24 * 3_600_000;
-/** Exit code if some measurements failed. */
-const partlyDone = 5;
 
 export function addBench({ program, signal }: Commands): void {
   leaf(

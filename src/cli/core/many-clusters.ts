@@ -3,7 +3,7 @@
  * row with the reason and does not delay the others. The same command code serves one cluster or many.
  */
 
-import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, partlyDone, toHeadpondError } from "../../base/errors.ts";
 import type { NamedCluster } from "./clusters-file.ts";
 import { Context } from "./context.ts";
 import type { Column, Output } from "./output.ts";
@@ -25,7 +25,6 @@ export type ClusterQuery<T, Row> = {
   readonly order?: (a: Row, b: Row) => number;
 };
 
-const partlyDone = 5;
 const unavailable = 4;
 
 /** Prints the result of one or all clusters. Returns the exit code: 5 if some failed, 4 if all did. */

@@ -8,7 +8,7 @@ import { lstat, mkdir, open, rename, stat, unlink } from "node:fs/promises";
 import { homedir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, partlyDone } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { markerRank } from "../../base/marker-files.ts";
 import { baseName, isWithin, joinPath, type Path, parsePath, relativePath } from "../../base/path.ts";
@@ -50,9 +50,6 @@ export function addFsCopy({ fs, signal }: Commands): void {
       return copy.finish();
     });
 }
-
-/** Exit code for partial success. */
-const partlyDone = 5;
 
 /** Copies one file or creates one directory. The size is undefined for standard input. A higher `rank` comes later. */
 type Step = { readonly sizeBytes: number | undefined; readonly rank?: number; readonly run: () => Promise<unknown> };

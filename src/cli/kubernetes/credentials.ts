@@ -1,14 +1,12 @@
 /** `kubernetes credentials`: creates and renews the Secrets of a Helm release. */
 
 import { HeadpondError } from "../../base/errors.ts";
-import { parseDurationMs } from "../../base/units.ts";
+import { dayMs, parseDurationMs } from "../../base/units.ts";
 import { newSecretKey } from "../../io/crypto/seal.ts";
 import type { WantedCertificate } from "../../kubernetes/credentials.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import { drawToken } from "../security/new-tokens.ts";
 import { kubernetesGroup } from "./group.ts";
-
-const dayMs = 86_400_000;
 
 export function addKubernetesCredentials({ program, signal }: Commands): void {
   leaf(

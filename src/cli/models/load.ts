@@ -9,7 +9,7 @@ import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { describeMissedSaving, describeWireTraffic } from "../../base/egress/savings.ts";
 import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, isHeadpondError, partlyDone } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
@@ -36,8 +36,6 @@ const leaseDefault = "10m";
 /** The plan mentions `--weights auto` if that saves at least this share. */
 const autoSavingMin = 0.01;
 const failuresShownMax = 20;
-/** Exit code for partial success. */
-const partlyDone = 5;
 
 export function addLoad({ program, signal }: Commands): void {
   const command = leaf(

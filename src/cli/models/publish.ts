@@ -5,7 +5,7 @@ import { open, stat } from "node:fs/promises";
 import { homedir } from "node:os";
 import { basename, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, partlyDone } from "../../base/errors.ts";
 import { Inspection } from "../../base/models/inspection.ts";
 import { belongsToModel, isModelWeights, unfinishedFile } from "../../base/models/model-files.ts";
 import { essentialAmong, missingFile } from "../../base/models/uploads.ts";
@@ -21,9 +21,6 @@ import { ProgressBar } from "../core/progress.ts";
 import { transferWithDeadline, waitWithDeadline } from "../core/wait-deadline.ts";
 
 type LocalFile = { readonly name: string; readonly path: string; readonly sizeBytes: number };
-
-/** The version was uploaded, but not rolled out. */
-const partlyDone = 5;
 
 export function addPublish({ program, signal }: Commands): void {
   const example = "headpond publish ./checkpoint acme/chat --wait";

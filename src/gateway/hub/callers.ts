@@ -6,6 +6,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { isOutage } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
+import { isHubMount } from "../../base/models/hub-uri.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -40,7 +41,7 @@ export class HubCallers {
     const mounts = await this.#client.mounts({ timeoutMs: this.#timeoutMs });
     const holding = mounts.filter((mount) => isWithin(path, mount.path));
     const innermost = holding.toSorted((a, b) => b.path.length - a.path.length)[0];
-    return innermost?.uri.startsWith("hf://") === true ? innermost : undefined;
+    return innermost !== undefined && isHubMount(innermost) ? innermost : undefined;
   }
 
   /** Drops the caller's cached verdict, so that the next check presents its token to the leader again. */

@@ -6,6 +6,7 @@
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountInfo } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
+import { isHubMount } from "../../base/models/hub-uri.ts";
 import { baseName, joinPath, type Path, relativePath } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -34,7 +35,7 @@ export class HubConsents {
   /** `token` is the caller's Hub token, if any. */
   of(token: string | undefined): HubConsent {
     return {
-      isWanted: async () => (await this.#all()).some(isOfHub),
+      isWanted: async () => (await this.#all()).some(isHubMount),
       // Files outside mounts have no data.
       require: (path, mount, to) =>
         mount === undefined || mount === 0 || this.#others.has(mount)
@@ -46,7 +47,7 @@ export class HubConsents {
   async #require(path: Path, named: MountId | Path, caller: HubCaller): Promise<void> {
     const mount = await this.#mount(named);
     if (mount === undefined) throw new HeadpondError("not-found", `${path}: its mount is gone`);
-    if (!isOfHub(mount)) this.#others.add(mount.id);
+    if (!isHubMount(mount)) this.#others.add(mount.id);
     const repository = repositoryAt(path, mount);
     if (repository === undefined) return;
     try {
@@ -77,13 +78,9 @@ export class HubConsents {
   }
 }
 
-function isOfHub({ uri }: MountInfo): boolean {
-  return uri.startsWith("hf://");
-}
-
 /** Returns the directory of the Hub repository that contains `path`, if any. */
 function repositoryAt(path: Path, mount: MountInfo): Path | undefined {
-  if (!isOfHub(mount)) return undefined;
+  if (!isHubMount(mount)) return undefined;
   // A mount has either one repository or the whole Hub.
   if (mount.uri !== "hf://") return mount.path;
   const [name] = path === mount.path ? [] : relativePath(path, mount.path).split("/");

@@ -4,6 +4,7 @@
  * at any key without scanning the earlier ones.
  */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { baseName, type Path } from "../../base/path.ts";
@@ -53,7 +54,7 @@ async function* keysWithin(
   query: KeyQuery,
 ): AsyncGenerator<KeyRow, void, undefined> {
   const { key, status } = directory;
-  const isWanted = key.startsWith(query.prefix) && compareKeys(key, query.after) > 0;
+  const isWanted = key.startsWith(query.prefix) && compareCodePoints(key, query.after) > 0;
   const isMarked = hasMarker(status);
   if (isWanted && isMarked) yield directory;
   let isEmpty = true;
@@ -77,16 +78,16 @@ async function* keysBelow(
   query: KeyQuery,
 ): AsyncGenerator<KeyRow, void, undefined> {
   const { after, signal } = query;
-  if (!after.startsWith(base) && compareKeys(after, base) > 0) return;
+  if (!after.startsWith(base) && compareCodePoints(after, base) > 0) return;
   const prefix = query.prefix.slice(base.length);
-  const from = compareKeys(after, base) > 0 ? after.slice(base.length) : "";
-  const bound = compareKeys(from, prefix) > 0 ? from : prefix;
+  const from = compareCodePoints(after, base) > 0 ? after.slice(base.length) : "";
+  const bound = compareCodePoints(from, prefix) > 0 ? from : prefix;
   const boundName = bound.split("/", 1)[0] ?? "";
   const isWanted = ({ key }: KeyRow): boolean =>
-    key.startsWith(query.prefix) && (compareKeys(key, after) > 0 || (key.endsWith("/") && after.startsWith(key)));
+    key.startsWith(query.prefix) && (compareCodePoints(key, after) > 0 || (key.endsWith("/") && after.startsWith(key)));
   const open = async function* (row: KeyRow): AsyncGenerator<KeyRow, void, undefined> {
     if (row.status.kind === "directory" && query.descends(row.key)) yield* keysWithin(client, row, query);
-    else if (compareKeys(row.key, after) > 0) yield row;
+    else if (compareCodePoints(row.key, after) > 0) yield row;
   };
   /** Directories deferred until the names that sort before their slash have been listed, in order. */
   let waiting = (await rowsBefore(client, directory, base, boundName, signal)).filter(isWanted);
@@ -97,11 +98,12 @@ async function* keysBelow(
     const row = rowOf(base, status);
     if (row === undefined) continue;
     const name = base + baseName(status.path as Path);
-    if (!name.startsWith(query.prefix) && compareKeys(name, query.prefix) > 0) break;
-    while (waiting[0] !== undefined && compareKeys(waiting[0].key, name) < 0) yield* open(waiting.shift() as KeyRow);
+    if (!name.startsWith(query.prefix) && compareCodePoints(name, query.prefix) > 0) break;
+    while (waiting[0] !== undefined && compareCodePoints(waiting[0].key, name) < 0)
+      yield* open(waiting.shift() as KeyRow);
     if (!isWanted(row)) continue;
     if (status.kind === "file") yield row;
-    else waiting = [...waiting, row].sort((a, b) => compareKeys(a.key, b.key));
+    else waiting = [...waiting, row].sort((a, b) => compareCodePoints(a.key, b.key));
   }
   for (const row of waiting) yield* open(row);
 }
@@ -129,7 +131,7 @@ async function rowsBefore(
       return status === undefined || (each !== name && status.kind === "file") ? undefined : rowOf(base, status);
     }),
   );
-  return found.filter((row) => row !== undefined).sort((a, b) => compareKeys(a.key, b.key));
+  return found.filter((row) => row !== undefined).sort((a, b) => compareCodePoints(a.key, b.key));
 }
 
 const slashCode = "/".charCodeAt(0);
@@ -146,20 +148,4 @@ function rowOf(base: string, status: FileStatus): KeyRow | undefined {
 async function hasChildren(client: GatewayClient, path: Path, signal: AbortSignal): Promise<boolean> {
   for await (const _ of client.list(path, { limit: 1, signal })) return true;
   return false;
-}
-
-/** Compares in UTF-8 byte order. In UTF-16, surrogate pairs would sort before U+E000 to U+FFFF. */
-export function compareKeys(a: string, b: string): number {
-  const length = Math.min(a.length, b.length);
-  for (let i = 0; i < length; i++) {
-    const left = a.charCodeAt(i);
-    const right = b.charCodeAt(i);
-    if (left !== right) return rank(left) - rank(right);
-  }
-  return a.length - b.length;
-}
-
-function rank(code: number): number {
-  if (code < 0xd800) return code;
-  return code < 0xe000 ? code + 0x2000 : code - 0x800;
 }

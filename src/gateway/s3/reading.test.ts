@@ -13,6 +13,7 @@ import {
   type ListObjectsV2CommandInput,
   S3Client,
 } from "@aws-sdk/client-s3";
+import { compareCodePoints } from "../../base/compare.ts";
 import { MiB } from "../../base/units.ts";
 import { type MemoryGateways, startMemoryGateways } from "../../testing/memory/gateways.ts";
 import {
@@ -23,7 +24,6 @@ import {
   sendSigned,
   signHead,
 } from "../../testing/signed-s3-requests.ts";
-import { compareKeys } from "./key-order.ts";
 
 let world: MemoryGateways;
 let client: S3Client;
@@ -145,7 +145,7 @@ async function listAll(input: Partial<ListObjectsV2CommandInput>): Promise<{ key
 function expected(prefix: string, delimiter: string, startAfter: string): { keys: string[]; prefixes: string[] } {
   const found = { keys: [] as string[], prefixes: new Set<string>() };
   for (const key of sorted) {
-    if (!key.startsWith(prefix) || compareKeys(key, startAfter) <= 0) continue;
+    if (!key.startsWith(prefix) || compareCodePoints(key, startAfter) <= 0) continue;
     const at = delimiter === "" ? -1 : key.indexOf(delimiter, prefix.length);
     const common = key.slice(0, at + delimiter.length);
     if (at === -1) found.keys.push(key);

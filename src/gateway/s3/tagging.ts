@@ -1,10 +1,10 @@
 /** Reads and changes the tags of objects and buckets. */
 
+import { compareCodePoints } from "../../base/compare.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { Path } from "../../base/path.ts";
 import type { GatewayClient } from "../gateway-client.ts";
 import { refuseConditions } from "./conditions.ts";
-import { compareKeys } from "./key-order.ts";
 import { checkTags, keepNotes, type ObjectTags, tagsOf } from "./object-notes.ts";
 import { RequestBody } from "./request-body.ts";
 import { S3Error } from "./s3-error.ts";
@@ -42,7 +42,7 @@ export async function serveTags(
 
 function taggingDocument(tags: ObjectTags): string {
   const elements = Object.entries(tags)
-    .sort(([a], [b]) => compareKeys(a, b))
+    .sort(([a], [b]) => compareCodePoints(a, b))
     .map(([key, value]) => xmlElement("Tag", xmlText("Key", key), xmlText("Value", value)));
   return xmlDocument("Tagging", xmlElement("TagSet", ...elements));
 }

@@ -26,6 +26,7 @@ import {
   RelativeDistinguishedNames,
 } from "pkijs";
 import { HeadpondError } from "../../base/errors.ts";
+import { dayMs } from "../../base/units.ts";
 import { certificatesIn, holderOf, isIssuedBy, workerUnit } from "./certificates.ts";
 import { newKeyPair } from "./key-pair.ts";
 
@@ -48,7 +49,6 @@ type Signer = {
   readonly certificate: Certificate | undefined;
 };
 
-const dayMs = 86_400_000;
 /** Certificates are backdated by this much to tolerate clock skew. */
 const earlierMs = 3_600_000;
 const subjectKeyId = "2.5.29.14";

@@ -4,13 +4,13 @@ import type { X509Certificate } from "node:crypto";
 import type tls from "node:tls";
 import { type Address, formatAddress } from "../../base/address.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { dayMs } from "../../base/units.ts";
 import type { SecureDial } from "./options.ts";
 
 type Dialer = {
   reach<T>(address: Address, attempt: (options: SecureDial | undefined) => Promise<T>): Promise<T>;
 };
 
-const dayMs = 86_400_000;
 const warnedDays = 30;
 
 export function daysLeft({ validToDate }: X509Certificate, nowMs: number): number {

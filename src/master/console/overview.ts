@@ -3,7 +3,7 @@
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { checkCluster, type Finding, worstFindings } from "../../base/status/checks.ts";
 import type { Wait } from "../../base/status/waits.ts";
-import { formatBytes, formatCount } from "../../base/units.ts";
+import { dayMs, formatBytes, formatCount } from "../../base/units.ts";
 import { collectFacts } from "../../rpc/cluster-facts.ts";
 import { hitRateChart, rate, throughputChart } from "./chart.ts";
 import {
@@ -35,7 +35,6 @@ const eventsShownMax = 6;
 const resultsShownMax = 10;
 const jobsRead = 100;
 const clientCharactersMax = 500;
-const dayMs = 86_400_000;
 /** Besides the whole history, which is an hour. */
 const chartRanges: ReadonlyMap<string, number> = new Map([
   ["5m", 300_000],

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { EgressCount, EgressStatement } from "../../base/egress/egress.ts";
-import { hourMs } from "../../base/egress/periods.ts";
 import type { Path } from "../../base/path.ts";
+import { hourMs } from "../../base/units.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster } from "../../testing/fixtures/master.ts";
 

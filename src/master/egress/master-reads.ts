@@ -5,9 +5,9 @@
  */
 
 import type { EgressCount } from "../../base/egress/egress.ts";
-import { hourMs } from "../../base/egress/periods.ts";
 import { locationOfPlace, microDollars, type PriceView } from "../../base/egress/prices.ts";
 import { type Path, parentPath, rootPath } from "../../base/path.ts";
+import { hourMs } from "../../base/units.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { locationOfMount } from "../state/mount-options.ts";

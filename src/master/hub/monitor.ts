@@ -4,6 +4,7 @@
  * reader. It also tells workers when refs may have moved.
  */
 
+import { isHubMount } from "../../base/models/hub-uri.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -12,7 +13,7 @@ import type { MountRow } from "../../namespace/registry.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { EventLog } from "../state/events.ts";
 import { type HubAccess, missingWarning } from "./access.ts";
-import { type HubRecords, isHubMount, mountedRepositories } from "./records.ts";
+import { type HubRecords, mountedRepositories } from "./records.ts";
 
 export type HubMonitorLimits = {
   /** Interval of the search for repositories that are due. */

@@ -1,10 +1,10 @@
 /** Finds a Hub repository's directories. The Hub accepts any case and former names, but its webhooks use the current one. */
 
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
-import { type HubRepository, parseHubUri } from "../../base/models/hub-uri.ts";
+import { type HubRepository, isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { Leadership } from "../leader/leadership.ts";
-import { HubRecords, isHubMount, mountedRepositories } from "./records.ts";
+import { HubRecords, mountedRepositories } from "./records.ts";
 
 /** A former name is recognised once the leader has checked the repository after its move (monitor.ts). */
 export function directoriesOf(

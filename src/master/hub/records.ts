@@ -69,10 +69,6 @@ export class HubRecords {
   }
 }
 
-export function isHubMount({ uri }: Pick<MountRow, "uri">): boolean {
-  return uri.startsWith("hf://");
-}
-
 /** The repositories of a Hub mount that the namespace knows. */
 export function mountedRepositories(
   { id: mountId, path, repositoryDepth }: MountRow,

@@ -18,7 +18,7 @@ export type Retrier = Charged & { readonly mayRead?: (path: Path) => boolean };
 /** `wish` names a policy's demand. */
 export type JobRequest = LoadRequest & Charged & { readonly wish?: string | undefined };
 
-const priorityDefault = 5;
+export const priorityDefault = 5;
 
 /** Throws `invalid` for a malformed path, target or selection. */
 export function seedOf(request: JobRequest): JobSeed {

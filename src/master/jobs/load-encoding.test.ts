@@ -4,10 +4,9 @@ import assert from "node:assert/strict";
 import { afterEach, test } from "node:test";
 import type { JobStatus, WorkerOrder } from "../../base/cluster.ts";
 import { type EgressCount, movedBytes } from "../../base/egress/egress.ts";
-import { hourMs } from "../../base/egress/periods.ts";
 import type { JobId } from "../../base/ids.ts";
 import { rootPath } from "../../base/path.ts";
-import { MiB } from "../../base/units.ts";
+import { hourMs, MiB } from "../../base/units.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import {

@@ -6,6 +6,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
 import { repositoryOfDirectory, snapshotOf } from "../../base/models/hub-layout.ts";
+import { isHubMount } from "../../base/models/hub-uri.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
 import { Digest } from "../../io/hash/hash.ts";
@@ -26,7 +27,7 @@ export function commitOf(
 ): { readonly commit: string; readonly isProvisional?: boolean } {
   const first = files[0]?.file;
   const uri = first === undefined ? "" : (sources.mountById(first.mountId as MountId)?.uri ?? "");
-  if (uri.startsWith("hf://")) return { commit: hubCommitOf(files) ?? digestOf(files) };
+  if (isHubMount({ uri })) return { commit: hubCommitOf(files) ?? digestOf(files) };
   const digest = digestOf(files);
   if (!uri.startsWith("headpond://")) return { commit: digest };
   const noted = sources.namespace.find(directory)?.attributes[homeCommitsAttribute];

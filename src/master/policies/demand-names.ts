@@ -2,8 +2,6 @@
 
 import type { Version } from "./decisions.ts";
 
-export const priorityDefault = 5;
-
 /** The name of a version's demands. Stored in job documents as `wish`. */
 export function nameOf({ path, commit, ownedPolicy }: Pick<Version, "path" | "commit" | "ownedPolicy">): string {
   return ownedPolicy === undefined ? `${commit} ${path}` : `${commit}:${ownedPolicy} ${path}`;

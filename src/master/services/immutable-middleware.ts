@@ -7,7 +7,7 @@
 
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
-import { parseHubUri } from "../../base/models/hub-uri.ts";
+import { isHubMount, parseHubUri } from "../../base/models/hub-uri.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { isWithin, parsePath, relativePath } from "../../base/path.ts";
 import type { MountRow } from "../../namespace/registry.ts";
@@ -47,7 +47,7 @@ function markIf<Reply>(reply: Reply | Promise<Reply>, holds: (reply: Reply) => b
 type Subject = "entry" | "contents";
 
 function isImmutable(requested: string, mount: MountRow | undefined, what: Subject): boolean {
-  if (mount?.uri.startsWith("hf://") !== true || mayHaveAlias(requested)) return false;
+  if (mount === undefined || !isHubMount(mount) || mayHaveAlias(requested)) return false;
   const path = parsePath(requested);
   if (!isWithin(path, mount.path)) return false;
   const { repository, revision = "main" } = parseHubUri(mount.uri);

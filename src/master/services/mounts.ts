@@ -5,6 +5,7 @@ import { type ClusterLink, chainWith, isChainError } from "../../base/cluster-ch
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
+import { isHubMount } from "../../base/models/hub-uri.ts";
 import { type Path, parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
@@ -18,7 +19,6 @@ import { locationOfStore } from "../../under-store/location.ts";
 import type { ReadOptions, UnderStore } from "../../under-store/under-store.ts";
 import { checkArchiveOptions } from "../archive/archive-target.ts";
 import type { HubAccess } from "../hub/access.ts";
-import { isHubMount } from "../hub/records.ts";
 import { RemoteAccess } from "../hub/remote-access.ts";
 import type { VacantNames } from "../hub/vacant-names.ts";
 import { type Leadership, stampOf } from "../leader/leadership.ts";

@@ -15,8 +15,9 @@ import {
   encodingAmountNames,
   otherSubjects,
 } from "../../base/egress/egress.ts";
-import { dayMs, type PeriodKind, periodAt, periodStartMs } from "../../base/egress/periods.ts";
+import { type PeriodKind, periodAt, periodStartMs } from "../../base/egress/periods.ts";
 import { quote } from "../../base/quote.ts";
+import { dayMs } from "../../base/units.ts";
 import {
   type CommandOf,
   egressAsideMax,

@@ -14,6 +14,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { BlockBitmap } from "../../base/blocks.ts";
+import { compareRanks } from "../../base/compare.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { ClaimLateness } from "./lateness.ts";
 import { ClaimLead } from "./lead.ts";
@@ -570,7 +571,7 @@ export class ClaimTable {
       if (done || quiet || claims.size + runBlocks > claimsMax) continue;
       const isFeeder = feeders === undefined || feeders.has(participant.worker);
       const rank = [apart ? 1 : 0, -bytes, isFeeder ? 0 : 1, claims.size, granted];
-      if (best === undefined || isBefore(rank, bestRank)) [best, bestRank] = [participant, rank];
+      if (best === undefined || compareRanks(rank, bestRank) < 0) [best, bestRank] = [participant, rank];
     }
     return best;
   }
@@ -607,12 +608,4 @@ export class ClaimTable {
       .map(({ worker }) => worker);
     this.#planVersion = ++this.#version;
   }
-}
-
-function isBefore(a: readonly number[], b: readonly number[]): boolean {
-  for (let i = 0; i < a.length; i++) {
-    const difference = (a[i] as number) - (b[i] as number);
-    if (difference !== 0) return difference < 0;
-  }
-  return false;
 }

@@ -1,12 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { EgressReport } from "../../base/egress/egress.ts";
-import { hourMs } from "../../base/egress/periods.ts";
 import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import type { MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
-import { MiB } from "../../base/units.ts";
+import { hourMs, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";

@@ -10,12 +10,11 @@
  */
 
 import { type EgressCount, type EgressReport, type EgressWay, otherSubjects } from "../../base/egress/egress.ts";
-import { hourMs } from "../../base/egress/periods.ts";
 import { microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { MountId } from "../../base/ids.ts";
-import { KiB, MiB } from "../../base/units.ts";
+import { hourMs, KiB, MiB } from "../../base/units.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Allowances } from "./allowances.ts";
 import type { EgressStore } from "./store.ts";

@@ -1,7 +1,7 @@
 /** ListMultipartUploads and ListParts. */
 
+import { compareCodePoints } from "../../../base/compare.ts";
 import type { HttpRequest } from "../../../io/http/request.ts";
-import { compareKeys } from "../key-order.ts";
 import { ownerElement } from "../listing.ts";
 import { checksumElement, xmlTime } from "../object-facts.ts";
 import { readCount } from "../query-numbers.ts";
@@ -38,13 +38,13 @@ export async function listUploads(
     }
   }
   const isAfterMarker = ({ key, id }: Row): boolean => {
-    const order = compareKeys(key, keyMarker);
+    const order = compareCodePoints(key, keyMarker);
     return order > 0 || (order === 0 && idMarker !== "" && id > idMarker);
   };
   // An upload that is moving can be on two workers.
   const found = [...new Map(rows.map((row) => [row.id, row])).values()]
     .filter((row) => row.key.startsWith(prefix) && (keyMarker === "" || isAfterMarker(row)))
-    .sort((a, b) => compareKeys(a.key, b.key) || (a.id < b.id ? -1 : 1));
+    .sort((a, b) => compareCodePoints(a.key, b.key) || (a.id < b.id ? -1 : 1));
   const delimiter = query.get("delimiter") ?? "";
   const commonOf = ({ key }: Row): string | undefined => {
     const at = delimiter === "" ? -1 : key.indexOf(delimiter, prefix.length);
