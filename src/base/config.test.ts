@@ -2,7 +2,8 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { formatAddress } from "./address.ts";
-import { environmentName, loadConfig, shownSetting } from "./config.ts";
+import { environmentName, shownSetting } from "./config.ts";
+import { loadConfig } from "./config-loader.ts";
 import { configurationReference } from "./config-reference.ts";
 import { TiB } from "./units.ts";
 

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SecretRedactor, secretsIn } from "./auth/secret-redaction.ts";
-import { loadConfig, type SettingKey, secretsOf, settings, shownSetting } from "./config.ts";
+import { type SettingKey, secretsOf, settings, shownSetting } from "./config.ts";
+import { loadConfig } from "./config-loader.ts";
 
 const planted = "PLANTED";
 const pem = `-----BEGIN EC PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\n\n${planted}\n-----END EC PRIVATE KEY-----\n`;

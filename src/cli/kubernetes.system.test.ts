@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { parseAllDocuments } from "yaml";
-import { loadConfig } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import { pythonClient, run } from "../testing/processes/hf-clients.ts";
 
 const directory = fileURLToPath(new URL("../../deploy/kubernetes", import.meta.url));

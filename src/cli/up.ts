@@ -9,14 +9,8 @@ import { homedir } from "node:os";
 import { join, resolve } from "node:path";
 import { isDeepStrictEqual } from "node:util";
 import { formatAddress } from "../base/address.ts";
-import {
-  type Config,
-  type ConfigInput,
-  environmentName,
-  type LoadedConfig,
-  loadConfig,
-  type SettingKey,
-} from "../base/config.ts";
+import { type Config, environmentName, type SettingKey } from "../base/config.ts";
+import { type ConfigInput, type LoadedConfig, loadConfig } from "../base/config-loader.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { parsePath } from "../base/path.ts";
 import { type ConnectOptions, connect } from "../client/connect.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { loadConfig } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import { checkLabels, labelsMax } from "../base/labels.ts";
 import { parsePlace } from "../base/place.ts";
 import { isInitialized, labelsOfNode, placeOfNode } from "./node-identity.ts";

@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { before, describe, test } from "node:test";
 import type { V1ConfigMap, V1PodSpec, V1Service } from "@kubernetes/client-node";
 import { parse, parseAllDocuments } from "yaml";
-import { loadConfig } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import { readTraceSettings } from "../io/tracing/settings.ts";
 import { chartDirectory, type Values } from "../testing/kubernetes/release.ts";
 import { installTools, run, toolsDirectory, whyNoCluster } from "../testing/kubernetes/scripts.ts";

@@ -13,7 +13,8 @@
 
 import { randomBytes, randomUUID } from "node:crypto";
 import type { MasterStatus } from "../base/cluster.ts";
-import { type Config, withSettings } from "../base/config.ts";
+import type { Config } from "../base/config.ts";
+import { withSettings } from "../base/config-loader.ts";
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
 import { type ClusterId, type MasterId, parseClusterId } from "../base/ids.ts";
 import { connect } from "../client/connect.ts";

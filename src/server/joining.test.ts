@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { loadConfig } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import { type LogFields, silentLogger } from "../io/logger.ts";
 import { Joining } from "./joining.ts";
 import { makeRuntime } from "./serve.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { loadConfig } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import { withListenFamily } from "./listen-family.ts";
 
 function hosts(addresses: readonly string[], flags = {}): (string | undefined)[] {

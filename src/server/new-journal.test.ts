@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Config, loadConfig } from "../base/config.ts";
+import type { Config } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import { journalOfFirstStart, journalToFormat } from "./new-journal.ts";
 
 const three = { m1: "h1:7072", m2: "h2:7072", m3: "h3:7072" };

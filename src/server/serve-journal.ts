@@ -6,7 +6,8 @@
 import { randomBytes, randomUUID } from "node:crypto";
 import { join } from "node:path";
 import { formatAddress, parseAddressSetting } from "../base/address.ts";
-import { type Config, withSettings } from "../base/config.ts";
+import type { Config } from "../base/config.ts";
+import { withSettings } from "../base/config-loader.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { ClusterId } from "../base/ids.ts";
 import { Random } from "../base/random.ts";

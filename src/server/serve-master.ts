@@ -9,7 +9,8 @@ import { formatAddress, isLoopback, isWildcardHost, parseAddressSetting } from "
 import type { TokenIssuer } from "../base/auth/access.ts";
 import { exposureWarning } from "../base/auth/exposure.ts";
 import { checkIssuers, issuerWarnings } from "../base/auth/issuers.ts";
-import { type Config, withSettings } from "../base/config.ts";
+import type { Config } from "../base/config.ts";
+import { withSettings } from "../base/config-loader.ts";
 import { defined } from "../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { ClusterId, MasterId } from "../base/ids.ts";

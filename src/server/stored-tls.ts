@@ -6,7 +6,8 @@
 
 import { accessSync, constants, existsSync, readFileSync } from "node:fs";
 import { dirname, join, resolve } from "node:path";
-import type { Config, StoredSettings } from "../base/config.ts";
+import type { Config } from "../base/config.ts";
+import type { StoredSettings } from "../base/config-loader.ts";
 import { HeadpondError } from "../base/errors.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { isPemText } from "../io/tls/pem-file.ts";

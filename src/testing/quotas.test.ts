@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { parseAddress } from "../base/address.ts";
-import { loadConfig } from "../base/config.ts";
+import { loadConfig } from "../base/config-loader.ts";
 import type { WorkerId } from "../base/ids.ts";
 import { parsePath } from "../base/path.ts";
 import { checkCluster } from "../base/status/checks.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { loadConfig } from "../config.ts";
+import { loadConfig } from "../config-loader.ts";
 import type { TokenIssuer } from "./access.ts";
 import { issuerWarnings, ownerOf } from "./issuers.ts";
 

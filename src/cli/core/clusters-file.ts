@@ -6,7 +6,8 @@
 import { readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { dirname, resolve } from "node:path";
-import { type Config, loadConfig, settings } from "../../base/config.ts";
+import { type Config, settings } from "../../base/config.ts";
+import { loadConfig } from "../../base/config-loader.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { nearestName } from "../../base/nearest-name.ts";
 import { decodeTextFile } from "../../base/text-file.ts";

@@ -1,6 +1,7 @@
 /** Loads the configuration of `master`, `worker` and `up`. A setting or option that would have no effect is an error. */
 
-import { type Config, type ConfigInput, type LoadedConfig, loadConfig } from "../../base/config.ts";
+import type { Config } from "../../base/config.ts";
+import { type ConfigInput, type LoadedConfig, loadConfig } from "../../base/config-loader.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { withListenFamily } from "../../server/listen-family.ts";
 import { type Role, storedForRole } from "../../server/stored-tls.ts";

@@ -3,7 +3,8 @@
 import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import { formatAddress, parseAddressSetting } from "../../base/address.ts";
-import type { LoadedConfig, SettingKey } from "../../base/config.ts";
+import type { SettingKey } from "../../base/config.ts";
+import type { LoadedConfig } from "../../base/config-loader.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JournalType, MoveSettings } from "../../journal/migration.ts";
 import { wildcardHost } from "../../server/listen-family.ts";

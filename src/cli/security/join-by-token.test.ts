@@ -5,7 +5,8 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync }
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
-import { type Config, loadConfig, type StoredSettings } from "../../base/config.ts";
+import type { Config } from "../../base/config.ts";
+import { loadConfig, type StoredSettings } from "../../base/config-loader.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { issueTo, makeAuthority } from "../../io/tls/authority.ts";
 import { Invitation } from "../../io/tls/invitation.ts";

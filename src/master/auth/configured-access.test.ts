@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { loadConfig } from "../../base/config.ts";
+import { loadConfig } from "../../base/config-loader.ts";
 import { rootPath } from "../../base/path.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { RpcClient } from "../../rpc/client.ts";

@@ -10,7 +10,7 @@ import { mkdir } from "node:fs/promises";
 import { join, relative, resolve } from "node:path";
 import { fileURLToPath, pathToFileURL } from "node:url";
 import { parseArgs } from "node:util";
-import { loadConfig } from "../../base/config.ts";
+import { loadConfig } from "../../base/config-loader.ts";
 import { formatBytes } from "../../base/units.ts";
 import { compare, digestOverHttp, digestsOfHub, digestTree, type FileDigest } from "./digests.ts";
 import { type Fleet, say, showResult, step, withFleet, workerCount } from "./fleet.ts";

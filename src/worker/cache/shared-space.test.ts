@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { loadConfig } from "../../base/config.ts";
+import { loadConfig } from "../../base/config-loader.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId, InodeId, MountId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
