@@ -9,7 +9,7 @@ import { createHash } from "node:crypto";
 import { cp, mkdir, readdir, readFile, rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { JobStatus } from "../../src/base/cluster.ts";
+import type { JobStatus } from "../../src/base/jobs.ts";
 import { mountMemory, until } from "../../src/testing/processes/shaped-cluster.ts";
 import { startTwoRegions, type TwoRegions, type TwoRegionsOptions } from "./two-regions.ts";
 

@@ -7,10 +7,10 @@
 
 import { readFileSync } from "node:fs";
 import { parseAddressSetting } from "../../src/base/address.ts";
-import type { Holding } from "../../src/base/cluster.ts";
 import type { FileVersionId, WorkerId } from "../../src/base/ids.ts";
 import type { Place } from "../../src/base/place.ts";
 import { Random } from "../../src/base/random.ts";
+import type { Holding } from "../../src/base/worker-messages.ts";
 import { silentLogger } from "../../src/io/logger.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { TcpNetwork } from "../../src/io/tcp-network.ts";

@@ -12,7 +12,7 @@ import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
-import type { JobStatus } from "../../src/base/cluster.ts";
+import type { JobStatus } from "../../src/base/jobs.ts";
 import { MiB } from "../../src/base/units.ts";
 import { Balancer } from "../../src/testing/memory/balancer.ts";
 import { headpondBin, startConfiguredRole } from "../../src/testing/processes/role-process.ts";

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { ListedWorker, WorkerListChanges } from "./cluster.ts";
 import type { WorkerId } from "./ids.ts";
 import { ListedWorkers } from "./listed-workers.ts";
 import type { Place } from "./place.ts";
 import { Random } from "./random.ts";
+import type { ListedWorker, WorkerListChanges } from "./worker-messages.ts";
 
 function workerOf(number: number, more: Partial<ListedWorker> = {}): ListedWorker {
   const id = `worker-${number}` as WorkerId;

@@ -5,8 +5,8 @@
  * The checksums detect accidents, not forgery: a node that may send the list is trusted.
  */
 
-import type { ListedWorker, WorkerListChanges } from "./cluster.ts";
 import { hashText } from "./rendezvous.ts";
+import type { ListedWorker, WorkerListChanges } from "./worker-messages.ts";
 
 /**
  * Workers are hashed into this many partitions. The count and the seeds are part of the format

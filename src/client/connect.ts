@@ -33,18 +33,8 @@ export type {
   ClusterStatus,
   DrainStatus,
   FeatureLevelChange,
-  JobFailure,
-  JobState,
-  JobStatus,
-  JobWorkerProgress,
-  LoadPlan,
   MasterStatus,
-  ModelStatus,
-  ReadyState,
-  Revision,
-  SelectionStatus,
   WorkerAddress,
-  WorkerList,
   WorkerState,
   WorkerStatus,
 } from "../base/cluster.ts";
@@ -61,11 +51,13 @@ export type {
   TtlAction,
 } from "../base/file.ts";
 export type { ClusterId, FileVersionId, InodeId, JobId, MasterId, MountId, WorkerId } from "../base/ids.ts";
+export type { JobFailure, JobState, JobStatus, JobWorkerProgress, LoadPlan } from "../base/jobs.ts";
 export type { ReadFrom } from "../base/masters.ts";
 export type { Alias, AliasSwitch, ModelVersion } from "../base/models/aliases.ts";
 export type { LoadEstimate, WorkerEstimate } from "../base/models/estimate.ts";
 export type { HubSettings } from "../base/models/hub-settings.ts";
 export type { LeaseKind, LeaseStatus } from "../base/models/leases.ts";
+export type { ModelStatus, ReadyState, Revision, SelectionStatus } from "../base/models/model-status.ts";
 export type {
   PlannedStep,
   Policy,
@@ -81,6 +73,7 @@ export type { Place } from "../base/place.ts";
 export type { ArchiveStatus } from "../base/status/archives.ts";
 export type { HomeStatus, SiteMembership, SiteStatus } from "../base/status/site-membership.ts";
 export type { Wait, WaitCause } from "../base/status/waits.ts";
+export type { WorkerList } from "../base/worker-messages.ts";
 export type { Clock, Timer } from "../io/clock.ts";
 export type { LogFields, Logger } from "../io/logger.ts";
 export type { Connection, Listener, Network } from "../io/network.ts";

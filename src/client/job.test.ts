@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { JobState } from "../base/cluster.ts";
 import { type ErrorCode, HeadpondError } from "../base/errors.ts";
 import type { JobId } from "../base/ids.ts";
+import type { JobState } from "../base/jobs.ts";
 import { watchJob } from "./job.ts";
 import type { MasterCalls } from "./master-calls.ts";
 

@@ -1,8 +1,8 @@
 /** A handle to a load job: its plan, progress and result. */
 
-import type { JobStatus, LoadPlan } from "../base/cluster.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { JobId } from "../base/ids.ts";
+import type { JobStatus, LoadPlan } from "../base/jobs.ts";
 import { masterService } from "../rpc/master-service.ts";
 import type { CallOptions, MasterCalls } from "./master-calls.ts";
 

@@ -6,12 +6,12 @@
  */
 
 import { readFileSync, writeFileSync } from "node:fs";
-import type { LoadPlan } from "../base/cluster.ts";
 import { priceLists } from "../base/egress/default-prices.ts";
 import { formatDollars } from "../base/egress/price-input.ts";
 import { defaultTable, type PriceLocation, Prices } from "../base/egress/prices.ts";
 import type { FileDescriptor } from "../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../base/ids.ts";
+import type { LoadPlan } from "../base/jobs.ts";
 import type { Path } from "../base/path.ts";
 import type { Place } from "../base/place.ts";
 import { MiB } from "../base/units.ts";

@@ -4,7 +4,7 @@ import { statfs } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { ModelStatus } from "../base/cluster.ts";
+import type { ModelStatus } from "../base/models/model-status.ts";
 import { Random } from "../base/random.ts";
 import { MiB } from "../base/units.ts";
 import { startFakeHub } from "./hub/fake-hub.ts";

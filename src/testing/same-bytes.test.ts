@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
-import type { LoadPlan } from "../base/cluster.ts";
+import type { LoadPlan } from "../base/jobs.ts";
 import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { MemoryCluster, type MemoryClusterOptions } from "./memory/cluster.ts";

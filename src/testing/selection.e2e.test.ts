@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { existsSync, readdirSync, readFileSync, realpathSync, statSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import type { LoadPlan } from "../base/cluster.ts";
+import type { LoadPlan } from "../base/jobs.ts";
 import { MiB } from "../base/units.ts";
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import { runCli, type TestCluster, writeModel } from "./processes/cluster.ts";

@@ -5,9 +5,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type WorkerAddress, type WorkerList, WorkerOrder } from "../base/cluster.ts";
+import type { WorkerAddress } from "../base/cluster.ts";
 import type { ClusterId, WorkerId } from "../base/ids.ts";
 import type { Place } from "../base/place.ts";
+import { type WorkerList, WorkerOrder } from "../base/worker-messages.ts";
 import { silentLogger } from "../io/logger.ts";
 import { WorkerOrders, type WorkerOrdersDependencies } from "../master/leader/worker-orders.ts";
 import { BlockMap } from "../master/workers/block-map.ts";

@@ -1,14 +1,16 @@
 /** The worker's status, as reported to the masters and at `/v1/status`. */
 
-import type { Holding, ShownModel, WorkerAddress } from "../base/cluster.ts";
+import type { WorkerAddress } from "../base/cluster.ts";
 import { defined } from "../base/defined.ts";
 import type { PriceView } from "../base/egress/prices.ts";
 import type { FileVersionId, WorkerId } from "../base/ids.ts";
 import type { Labels } from "../base/labels.ts";
+import type { ShownModel } from "../base/models/model-status.ts";
 import type { Place } from "../base/place.ts";
 import type { StagedUploads } from "../base/staged-uploads.ts";
 import { storeRequestLimits } from "../base/status/store-requests.ts";
 import { waitLimits } from "../base/status/waits.ts";
+import type { Holding } from "../base/worker-messages.ts";
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import type { Bottleneck } from "./bottleneck.ts";
 import type { BlockCache, CacheUsage } from "./cache/block-cache.ts";

@@ -1,8 +1,8 @@
 /** The facts that a worker needs from the masters to export models. client/models/catalogue.ts implements it. */
 
-import type { SelectionStatus } from "../cluster.ts";
 import type { FileVersionId } from "../ids.ts";
 import type { Path } from "../path.ts";
+import type { SelectionStatus } from "./model-status.ts";
 import type { FileSelection } from "./selection-schema.ts";
 
 /** A model that is READY on this worker, with its current commit. */

@@ -4,7 +4,7 @@
  * use this rule. An excluded path is still served when a client requests it explicitly.
  */
 
-import { isWeightsName } from "../cluster.ts";
+const weightsName = /\.(safetensors|gguf|ggml|bin|pt|pth|onnx|h5|msgpack|npz|tflite|ot|mlmodel|engine)$/i;
 
 /** Excluded at any depth, as directories or files. */
 const toolNames: ReadonlySet<string> = new Set([
@@ -39,6 +39,11 @@ const rsyncName = /^\.(.+)\.[A-Za-z0-9]{6}$/;
 
 /** The file that `headpond publish` keeps in a version's directory until the upload is complete. */
 export const uploadMarker = "publish.incomplete";
+
+/** Whether the name is that of a weights file, which makes its directory a model. */
+export function isWeightsName(name: string): boolean {
+  return weightsName.test(name);
+}
 
 /** `path` is absolute, or relative to the requested directory. */
 export function belongsToModel(path: string): boolean {

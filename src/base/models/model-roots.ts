@@ -11,10 +11,9 @@
  * directories have had versions, so that a model saved beside those later does not absorb them.
  */
 
-import { isWeightsName } from "../cluster.ts";
 import { baseName, isWithin, joinPath, type Path, parentPath, relativePath } from "../path.ts";
 import { snapshotOf } from "./hub-layout.ts";
-import { belongsToModel, isConfiguration, isModelWeights } from "./model-files.ts";
+import { belongsToModel, isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 
 /** Default directory whose `org/name` children are Hub models. */

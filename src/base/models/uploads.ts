@@ -1,7 +1,6 @@
 /** Detects incomplete uploads from the names of a version's files, and from the indexes among them. Pure. */
 
-import { isWeightsName } from "../cluster.ts";
-import { isConfiguration, isModelWeights } from "./model-files.ts";
+import { isConfiguration, isModelWeights, isWeightsName } from "./model-files.ts";
 import { isStrayName, isTemporaryName, isVersionName } from "./version-names.ts";
 import { indexEntries } from "./weight-formats.ts";
 

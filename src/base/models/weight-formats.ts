@@ -4,9 +4,8 @@
  * one in its place: whatever a program could ask for by name stays. An explicit format keeps exactly one copy. Pure.
  */
 
-import { isWeightsName } from "../cluster.ts";
 import { HeadpondError } from "../errors.ts";
-import { isModelWeights } from "./model-files.ts";
+import { isModelWeights, isWeightsName } from "./model-files.ts";
 
 export type WeightsChoice = {
   readonly format: "all" | "auto" | "safetensors" | "gguf" | "onnx";

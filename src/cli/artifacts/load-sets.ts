@@ -1,6 +1,6 @@
 /** `load --artifacts`: loads a model version's compile caches onto the same workers as the model. */
 
-import type { JobStatus } from "../../base/cluster.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import type { Path } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
 import type { LoadOptions } from "../../client/connect.ts";

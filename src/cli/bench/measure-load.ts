@@ -3,10 +3,10 @@
  * is stopped and the model is freed again.
  */
 
-import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import type { CpuTimes, WorkerFacts } from "../../rpc/bench-schemas.ts";
 import { workerService } from "../../rpc/worker-service.ts";

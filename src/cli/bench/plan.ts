@@ -3,11 +3,12 @@
  * load, the reasons why it cannot run, and the most that it can cost.
  */
 
-import type { LoadPlan, WorkerStatus } from "../../base/cluster.ts";
+import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import { egressDomain, matchesPlace, nearness, parsePlaceSelector } from "../../base/place.ts";
 import { formatBytes, MiB } from "../../base/units.ts";
 import type { HeadpondClient } from "../../client/connect.ts";

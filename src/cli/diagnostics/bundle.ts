@@ -1,8 +1,9 @@
 /** Collects the files of a support bundle. A part that cannot be collected is listed in the summary, and stops no other. */
 
 import { SecretRedactor, secretsIn } from "../../base/auth/secret-redaction.ts";
-import type { ClusterStatus, ModelStatus } from "../../base/cluster.ts";
+import type { ClusterStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { version } from "../../server/version.ts";
 import { askMasters } from "../core/ask-masters.ts";

@@ -1,8 +1,8 @@
 /** `jobs ls|show|watch|cancel|retry`. */
 
-import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import { queryClusters } from "../core/many-clusters.ts";

@@ -4,13 +4,13 @@
  * failed or some objects have no valid path.
  */
 
-import type { JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { describeMissedSaving, describeWireTraffic } from "../../base/egress/savings.ts";
 import { describeUnpricedLink } from "../../base/egress/unpriced.ts";
 import { HeadpondError, isHeadpondError, partlyDone } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { leaseDurationMaxMs } from "../../base/models/leases.ts";
 import { describeBase } from "../../base/models/planned-base.ts";

@@ -1,8 +1,8 @@
 /** `models ls|show|versions`: the state (READY, FILLING or ABSENT) of model versions on workers. */
 
-import type { ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { VersionStatus } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { egressDomain } from "../../base/place.ts";

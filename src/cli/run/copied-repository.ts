@@ -6,8 +6,8 @@
 import { existsSync } from "node:fs";
 import { mkdir, mkdtemp, open, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { formatBytes, GiB } from "../../base/units.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Context } from "../core/context.ts";

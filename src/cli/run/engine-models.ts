@@ -2,11 +2,11 @@
 
 import { existsSync } from "node:fs";
 import { basename, join } from "node:path";
-import { isWeightsName } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
 import { type HubRepository, repositoryKinds } from "../../base/models/hub-uri.ts";
+import { isWeightsName } from "../../base/models/model-files.ts";
 import { parseModelName, splitQuantization } from "../../base/models/name.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";

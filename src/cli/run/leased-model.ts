@@ -2,9 +2,9 @@
 
 import { randomUUID } from "node:crypto";
 import { access } from "node:fs/promises";
-import type { JobStatus } from "../../base/cluster.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import { selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";

@@ -1,9 +1,10 @@
 /** SDK methods that open and write files, and the list of workers that they use. */
 
-import type { WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import type { WorkerAddress } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { WorkerList } from "../../base/worker-messages.ts";
 import type { FileLocation } from "../../rpc/master/locations.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { HeadpondFile } from "../file.ts";

@@ -1,9 +1,11 @@
 /** SDK methods for models, load jobs and drains. */
 
-import type { DrainStatus, JobStatus, LoadPlan, ModelStatus, Revision } from "../../base/cluster.ts";
+import type { DrainStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
+import type { ModelStatus, Revision } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import type { FreedBytes } from "../../rpc/master/jobs.ts";

@@ -1,9 +1,9 @@
 /** `client.acquireModel`: resolves a name, loads the model onto one worker, waits for its directory, and leases it. */
 
-import type { JobStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";

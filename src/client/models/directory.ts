@@ -1,10 +1,11 @@
 /** Finds, awaits and leases the directory in which a worker exports a model as ordinary files. */
 
-import type { ModelStatus, WorkerStatus } from "../../base/cluster.ts";
+import type { WorkerStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { mayHaveAlias } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isVerifyingProblem } from "../../base/models/verifying.ts";
 import type { Path } from "../../base/path.ts";

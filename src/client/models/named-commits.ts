@@ -9,10 +9,10 @@
  * A download record is trusted only if the file is unchanged, so a pinned commit never returns different bytes.
  */
 
-import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { refPath, snapshotPath } from "../../base/models/hub-layout.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { type Path, parsePath, relativePath } from "../../base/path.ts";
 import type { FilesApi } from "../api/files.ts";

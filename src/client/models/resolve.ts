@@ -10,11 +10,11 @@
  * resolve-name.ts adds parsing, settings and Hub tokens.
  */
 
-import type { Revision } from "../../base/cluster.ts";
 import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { directoryOfRepository, isCachedRepository } from "../../base/models/hub-layout.ts";
 import { formatHubUri, type HubRepository } from "../../base/models/hub-uri.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern, normalRevision } from "../../base/models/name.ts";
 import { joinPath, type Path, parsePath } from "../../base/path.ts";
 import type { ModelsApi } from "../api/models.ts";

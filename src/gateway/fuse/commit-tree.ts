@@ -1,9 +1,9 @@
 /** The files of one commit. It needs no master, except to check permissions. */
 
-import type { Revision } from "../../base/cluster.ts";
 import { compareCodePoints } from "../../base/compare.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { appendTo } from "../../base/maps.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { baseName, joinPath, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { FuseError } from "./protocol.ts";
 import { below, derivedIno, type Entry, type MountAccess, type NamedEntry, type Opened, type Tree } from "./tree.ts";

@@ -5,12 +5,12 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { Revision } from "../../base/cluster.ts";
 import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import { getOrRequest } from "../../base/maps.ts";
 import { directoryOfRepository, repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { isRepositoryNamePart } from "../../base/models/hub-uri.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { baseName, joinPath, type Path } from "../../base/path.ts";
 import { HubMount, statIfExists } from "../../client/models/hub-mount.ts";
 import { type FoundRevision, ModelResolver } from "../../client/models/resolve.ts";

@@ -6,10 +6,10 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { isWeightsName } from "../../base/cluster.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileDescriptor } from "../../base/file.ts";
 import { type FileVersionId, fileVersionId, type WorkerId } from "../../base/ids.ts";
+import { isWeightsName } from "../../base/models/model-files.ts";
 import { KeyedMutex } from "../../base/mutex.ts";
 import { baseName, joinPath, type Path, parentPath, rootPath } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";

@@ -1,6 +1,6 @@
 /** Finds the files that an engine reads together with one weights file, and the selection that loads them. Pure. */
 
-import { isWeightsName } from "../../base/cluster.ts";
+import { isWeightsName } from "../../base/models/model-files.ts";
 import { normalizeSelection, selectFiles } from "../../base/models/selection.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { indexEntries } from "../../base/models/weight-formats.ts";

@@ -4,7 +4,6 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { Revision } from "../../base/cluster.ts";
 import { isHeadpondError, isOutage } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
@@ -12,6 +11,7 @@ import { repositoryOfDirectory } from "../../base/models/hub-layout.ts";
 import { hubRootsDefault } from "../../base/models/hub-settings.ts";
 import { formatHubUri, withoutOrganisation } from "../../base/models/hub-uri.ts";
 import { belongsToModel } from "../../base/models/model-files.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { commitPattern } from "../../base/models/name.ts";
 import { baseName, isWithin, type Path, parsePath } from "../../base/path.ts";
 import type { HeadpondClient } from "../../client/connect.ts";

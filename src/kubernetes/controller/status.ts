@@ -1,9 +1,10 @@
 /** Computes the status of a `CachedModel` from the masters' current state. Nothing but transition times carries over. Pure. */
 
-import type { JobStatus, WorkerStatus } from "../../base/cluster.ts";
+import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { type Area, areasOf, parseSpread } from "../../base/models/placement.ts";
 import type { Policy, VersionStatus } from "../../base/models/policies.ts";
 import { isWithin } from "../../base/path.ts";

@@ -4,10 +4,10 @@
  */
 
 import { maySee } from "../../base/auth/access.ts";
-import type { JobStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { type ErrorCode, errorTable, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath } from "../../base/path.ts";

@@ -7,8 +7,8 @@
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
-import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";

@@ -3,12 +3,12 @@
  * namespace, read leases and watchers see each change, and the journal fences a former leader.
  */
 
-import { isWeightsName } from "../../base/cluster.ts";
 import { type ContentMetadata, metadataOf } from "../../base/content-metadata.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
 import type { FileVersionId, MountId } from "../../base/ids.ts";
 import { markersOf } from "../../base/marker-files.ts";
+import { isWeightsName } from "../../base/models/model-files.ts";
 import { joinPath, type Path, parentPath, relativePath } from "../../base/path.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { CopyEntry, RemoveEntry } from "../../namespace/archive-backlog.ts";

@@ -1,11 +1,13 @@
 /** Replies as a caller sees them that may read only a part of the namespace. The rules in rules/ assign them to methods. */
 
 import { redactProblems, redactStatus, redactText, redactUri } from "../../base/auth/redaction.ts";
-import type { ClusterStatus, JobStatus, MasterStatus, ModelStatus } from "../../base/cluster.ts";
+import type { ClusterStatus, MasterStatus } from "../../base/cluster.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { ArchiveStatus } from "../../base/status/archives.ts";
 import type { NamedReader, Wait } from "../../base/status/waits.ts";
 import type { Requester } from "./access.ts";

@@ -3,11 +3,11 @@
  * then calls the same handler as that command, so it needs the same permission and is audited in the same way.
  */
 
-import type { LoadPlan } from "../../base/cluster.ts";
 import { formatAmount, parseBudgetLimit } from "../../base/egress/budget.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import { splitAlias, versionBefore } from "../../base/models/aliases.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";

@@ -1,9 +1,9 @@
 /** The list of loads, and the page of one load. */
 
-import type { JobState, JobStatus } from "../../base/cluster.ts";
 import { formatDollars } from "../../base/egress/price-input.ts";
 import { describeWireTraffic } from "../../base/egress/savings.ts";
 import type { JobId } from "../../base/ids.ts";
+import type { JobState, JobStatus } from "../../base/jobs.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import { rate } from "./chart.ts";

@@ -3,11 +3,11 @@
  * match the tensors themselves, so a wrong choice costs only the saving. Pure.
  */
 
-import { baseFilesMax } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { indexEntries } from "../../base/models/weight-formats.ts";
 import { type Path, relativePath } from "../../base/path.ts";
+import { baseFilesMax } from "../../base/worker-messages.ts";
 import { isSafetensors } from "./compression-ratio.ts";
 
 export type ModelFiles = {

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { JobStatus } from "../../base/cluster.ts";
 import { isHeadpondError } from "../../base/errors.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { eventually, FakeWorker, TestMaster, type Verdict } from "../../testing/fixtures/master.ts";
 

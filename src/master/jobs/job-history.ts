@@ -1,8 +1,8 @@
 /** The leader's record of ended load jobs: their last status, the rates that they achieved, and their expiry. */
 
-import type { JobStatus } from "../../base/cluster.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import type { Path } from "../../base/path.ts";
 import type { JobDocument } from "../state/job-document.ts";
 import type { RegisteredWorker } from "../workers/worker-registry.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
-import type { JobStatus } from "../../base/cluster.ts";
 import type { HeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, type FakeWorkerOptions, TestMaster, type Verdict } from "../../testing/fixtures/master.ts";
 

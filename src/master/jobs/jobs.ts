@@ -7,12 +7,12 @@
  * job-history.ts retains ended jobs.
  */
 
-import type { JobFailure, JobStatus, LoadPlan } from "../../base/cluster.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
 import { locationOfPlace } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, JobId, WorkerId } from "../../base/ids.ts";
+import type { JobFailure, JobStatus, LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { normalizeSelection } from "../../base/models/selection.ts";
 import { type Path, parsePath } from "../../base/path.ts";

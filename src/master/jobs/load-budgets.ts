@@ -1,7 +1,7 @@
 /** Predicts which egress budgets a load would exceed. Pure. */
 
-import type { LoadPlan } from "../../base/cluster.ts";
 import { amountOf, type BudgetStatus, countsFor, formatAmount } from "../../base/egress/budget.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 
 /** Traffic over one link. */

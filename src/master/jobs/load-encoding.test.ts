@@ -2,11 +2,12 @@
 
 import assert from "node:assert/strict";
 import { afterEach, test } from "node:test";
-import type { JobStatus, WorkerOrder } from "../../base/cluster.ts";
 import { type EgressCount, movedBytes } from "../../base/egress/egress.ts";
 import type { JobId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { rootPath } from "../../base/path.ts";
 import { hourMs, MiB } from "../../base/units.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import {

@@ -3,9 +3,9 @@
  * another region goes through an entry worker beside the store, which keeps an evictable copy. Pure.
  */
 
-import type { LoadPlan } from "../../base/cluster.ts";
 import { type PriceLocation, regionOf } from "../../base/egress/prices.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import { MiB } from "../../base/units.ts";
 import { deltaRatio } from "./compression-ratio.ts";
 import type { PricedLoad, WireRatio } from "./load-price.ts";

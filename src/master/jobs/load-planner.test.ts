@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { LoadPlan } from "../../base/cluster.ts";
 import { type HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, InodeId, WorkerId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { BlockMap } from "../workers/block-map.ts";

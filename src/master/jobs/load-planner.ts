@@ -7,7 +7,6 @@
 
 import { present } from "../../base/assert.ts";
 import { blockCount } from "../../base/blocks.ts";
-import type { LoadPlan } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { Domains } from "../../base/egress/domains.ts";
@@ -15,6 +14,7 @@ import { defaultTable, ownNetwork, type PriceLocation, Prices } from "../../base
 import { type ErrorCode, HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { Path } from "../../base/path.ts";
 import { matchesPlace, type Place, parsePlaceSelector } from "../../base/place.ts";

@@ -3,7 +3,6 @@
  * routing trees as the workers (base/egress/routes.ts), so the plan predicts their choices. Pure.
  */
 
-import type { LoadPlan } from "../../base/cluster.ts";
 import { compareText } from "../../base/compare.ts";
 import { defined } from "../../base/defined.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
@@ -11,6 +10,7 @@ import type { UnpricedLink } from "../../base/egress/egress.ts";
 import { isWorthEncoding, isWorthEncodingFromCluster } from "../../base/egress/encoding.ts";
 import { internet, microDollars, type PriceLocation, type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { type BlockSource, sharesOfSources } from "../../base/egress/routes.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import type { PlannedMovement } from "./load-budgets.ts";
 

@@ -3,9 +3,9 @@
  * is not journaled: a new leader begins another one, with the same `headpond.job.id`.
  */
 
-import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError, isErrorCode } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { formatTraceparent } from "../../io/tracing/context.ts";
 import { currentSpan, type Span, type SpanWait } from "../../io/tracing/span.ts";

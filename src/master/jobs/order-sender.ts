@@ -1,9 +1,9 @@
 /** Sends the orders of load jobs to workers: what to load, what to pin, and which jobs have ended. */
 
 import { present } from "../../base/assert.ts";
-import type { LoadPlan } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { WorkerOrders } from "../leader/worker-orders.ts";
 import type { JobDocument } from "../state/job-document.ts";

@@ -3,12 +3,12 @@
  * is stored as a failed job with its reason, so every retry of the request gets the same error.
  */
 
-import type { LoadPlan } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { locationOfPlace } from "../../base/egress/prices.ts";
 import { isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, WorkerId } from "../../base/ids.ts";
+import type { LoadPlan } from "../../base/jobs.ts";
 import type { LoadEstimate } from "../../base/models/estimate.ts";
 import { isModelWeights } from "../../base/models/model-files.ts";
 import type { PlannedBase } from "../../base/models/planned-base.ts";

@@ -8,12 +8,12 @@
  */
 
 import { present } from "../../base/assert.ts";
-import type { JobFailure, JobStatus, JobWorkerProgress, WireTraffic } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
 import { errorTable, isErrorCode } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { InodeId, JobId, WorkerId } from "../../base/ids.ts";
+import type { JobFailure, JobStatus, JobWorkerProgress, WireTraffic } from "../../base/jobs.ts";
 import { type JobDocument, type JobMark, jobFailuresMax, unpackVersions } from "../state/job-document.ts";
 import { type BlockMap, type Coverage, coverageBytes } from "../workers/block-map.ts";
 import { SlotSet } from "../workers/slot-set.ts";

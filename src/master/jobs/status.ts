@@ -1,8 +1,8 @@
 /** Builds the public status of a job, and the document stored when it ends. */
 
-import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobFailure, JobStatus, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/jobs.ts";
 import { type JobDocument, writeJobDocument } from "../state/job-document.ts";
 
 export function jobStatus(

@@ -1,7 +1,7 @@
 /** Sums what one load moves between regions, from the workers' egress reports. */
 
-import type { WireTraffic } from "../../base/cluster.ts";
 import type { EgressCount } from "../../base/egress/egress.ts";
+import type { WireTraffic } from "../../base/jobs.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 
 /** Whether the count is of files at or below `path` that came from another region or cluster into one of `regions`. */

@@ -4,9 +4,9 @@
  * leader already knows their caches.
  */
 
-import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { isWorkerStorage } from "../../base/worker-storage.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";

@@ -4,13 +4,13 @@
  * models is cached until the namespace changes, and briefly beyond that. A request for one repository scans only that.
  */
 
-import type { ModelStatus, SelectionStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { appendTo, getOrCreate } from "../../base/maps.ts";
 import { type IsSeries, modelOf, modelRoots, repositoryOf } from "../../base/models/model-roots.ts";
+import type { ModelStatus, SelectionStatus } from "../../base/models/model-status.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import { isWithin, joinPath, type Path, relativePath, rootPath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";

@@ -4,10 +4,10 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { fileVersionId, type InodeId, type MountId } from "../../base/ids.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { joinPath, type Path, relativePath } from "../../base/path.ts";
 import { SingleFlight } from "../../base/single-flight.ts";
 import { untilAborted } from "../../base/until-aborted.ts";

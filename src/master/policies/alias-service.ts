@@ -1,8 +1,8 @@
 /** RPC handlers that list, switch and remove aliases. The target of an alias must exist. */
 
-import type { Revision } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { afterEach, describe, it } from "node:test";
-import type { JobStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import type { Alias } from "../../base/models/aliases.ts";
 import type { Policy, VersionStatus } from "../../base/models/policies.ts";
 import { masterService } from "../../rpc/master-service.ts";

@@ -4,8 +4,9 @@
  * Every step derives from the journal and the workers' caches, so a new leader resumes where the last one stopped.
  */
 
-import type { JobStatus, Revision } from "../../base/cluster.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { areasOf } from "../../base/models/placement.ts";
 import type { StoredPolicy } from "../../base/models/policies.ts";
 import { describeSelection } from "../../base/models/selection.ts";

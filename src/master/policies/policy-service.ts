@@ -1,9 +1,9 @@
 /** RPC handlers that list, change and preview policies, and list model versions. */
 
-import type { ModelStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type {
   PlannedStep,
   Policy,

@@ -1,7 +1,7 @@
 /** Reports on the leader's last pass over the policies: unmet demands, failures, and the obstacles of each rollout. */
 
-import type { JobStatus } from "../../base/cluster.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { areasOf } from "../../base/models/placement.ts";
 import type { Path } from "../../base/path.ts";
 import { tooLarge } from "../../base/status/space-remedies.ts";

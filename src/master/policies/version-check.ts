@@ -3,8 +3,8 @@
  * was published may have been truncated or partly deleted in its store since.
  */
 
-import type { Revision } from "../../base/cluster.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
+import type { Revision } from "../../base/models/model-status.ts";
 import { missingFile, missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
 import type { Path } from "../../base/path.ts";
 import type { RevisionTrees } from "./revision-trees.ts";

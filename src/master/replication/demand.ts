@@ -1,8 +1,8 @@
 /** The input of the copy planner (copies.ts). Drains, replica targets, `workers://` files and policies produce it. */
 
-import type { JobStatus } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";

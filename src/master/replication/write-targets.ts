@@ -5,10 +5,10 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import { isWeightsName } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { contentKeyOf, type FileStatus } from "../../base/file.ts";
 import { type BlockIndex, type FileVersionId, type WorkerId } from "../../base/ids.ts";
+import { isWeightsName } from "../../base/models/model-files.ts";
 import { type Area, areasOf, type Spread } from "../../base/models/placement.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
 import { egressDomain, nearness } from "../../base/place.ts";

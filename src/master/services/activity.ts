@@ -4,9 +4,10 @@
  * Longer history is Prometheus's job.
  */
 
-import type { JobStatus, WorkerState } from "../../base/cluster.ts";
+import type { WorkerState } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { rootPath } from "../../base/path.ts";
 import type { ClusterEvent, ThroughputSample } from "../../base/status/summaries.ts";
 import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";

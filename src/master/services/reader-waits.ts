@@ -1,7 +1,7 @@
 /** Sums the waiting readers that workers report, by model and cause, into the answers of `why`. Pure. */
 
-import type { ModelStatus } from "../../base/cluster.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
 import { hostOf } from "../../base/status/node-names.ts";
 import { isKnownCause, type NamedReader, type Wait, type WaitingReader, waitLimits } from "../../base/status/waits.ts";

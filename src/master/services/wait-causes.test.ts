@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { JobStatus, ModelStatus } from "../../base/cluster.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
 import { type LoadCause, loadCauses, readerCauses, type Wait, waitCauses } from "../../base/status/waits.ts";
 import { blockingCauses } from "../policies/obstacles.ts";

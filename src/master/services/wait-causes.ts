@@ -1,10 +1,12 @@
 /** Gives each worker of a load, and each rollout, one cause for its wait. Workers with one cause are grouped. Pure. */
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
-import type { JobFailure, JobStatus, JobWorkerProgress, ModelStatus, WorkerLimit } from "../../base/cluster.ts";
+import type { WorkerLimit } from "../../base/cluster.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { isErrorCode } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import type { JobFailure, JobStatus, JobWorkerProgress } from "../../base/jobs.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
 import { shellQuote } from "../../base/quote.ts";
 import { overQuota, quotaRemedy, tooLargeRemedy } from "../../base/status/space-remedies.ts";

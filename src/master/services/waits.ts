@@ -4,9 +4,10 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { JobStatus, ModelStatus } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
+import type { JobStatus } from "../../base/jobs.ts";
+import type { ModelStatus } from "../../base/models/model-status.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { matchesPlace, parsePlaceSelector } from "../../base/place.ts";
 import { isWorkerNamed } from "../../base/status/node-names.ts";

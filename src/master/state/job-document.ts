@@ -5,10 +5,10 @@
 
 import type { Static } from "typebox";
 import { Compile } from "typebox/schema";
-import { JobFailure, JobState, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isErrorCode } from "../../base/errors.ts";
 import type { InodeId, JobId } from "../../base/ids.ts";
+import { JobFailure, JobState, JobWorkerProgress, LoadPlan, WireTraffic } from "../../base/jobs.ts";
 import { FileSelection } from "../../base/models/selection-schema.ts";
 import { Count, FileVersionIdSchema, PathSchema, TimeMs, Type } from "../../base/schema.ts";
 import type { Namespace } from "../../namespace/namespace.ts";

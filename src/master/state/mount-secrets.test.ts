@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { WorkerOrder } from "../../base/cluster.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { newSecretKey, SecretKeys } from "../../io/crypto/seal.ts";
 import type { SecretKeysRequest } from "../../rpc/master/administration.ts";
 import { masterService } from "../../rpc/master-service.ts";

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { BlockBitmap } from "../../base/blocks.ts";
-import type { Holding } from "../../base/cluster.ts";
 import {
   type BlockIndex,
   type FileVersionId,
@@ -10,6 +9,7 @@ import {
   type WorkerId,
 } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import type { Holding } from "../../base/worker-messages.ts";
 import { BlockMap, coverageBytes } from "./block-map.ts";
 
 const w = (n: number): WorkerId => `w${n}` as WorkerId;

@@ -11,9 +11,9 @@
 
 import { present } from "../../base/assert.ts";
 import { BlockBitmap, blockCountMax } from "../../base/blocks.ts";
-import type { Holding } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type FileVersionId, type InodeId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import type { Holding } from "../../base/worker-messages.ts";
 import { SlotSet } from "./slot-set.ts";
 
 /** The cached part of a version: the number of blocks, and whether it includes the last, shorter one. */

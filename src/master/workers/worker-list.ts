@@ -3,8 +3,8 @@
  * the current version and checksum, and request what they lack: a few workers, or the whole list.
  */
 
-import { type WorkerList, WorkerListChanges, type WorkerOrder } from "../../base/cluster.ts";
 import { ListedWorkers } from "../../base/listed-workers.ts";
+import { type WorkerList, WorkerListChanges, type WorkerOrder } from "../../base/worker-messages.ts";
 import { deflate } from "../../io/deflate.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";

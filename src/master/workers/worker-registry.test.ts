@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import type { Holding, WorkerOrder } from "../../base/cluster.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
+import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { BlockMap } from "./block-map.ts";

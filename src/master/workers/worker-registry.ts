@@ -10,16 +10,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
-import type {
-  Holding,
-  ShownModel,
-  WorkerAddress,
-  WorkerLimit,
-  WorkerList,
-  WorkerOrder,
-  WorkerState,
-  WorkerStatus,
-} from "../../base/cluster.ts";
+import type { WorkerAddress, WorkerLimit, WorkerState, WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { Domains, regionsWithZones } from "../../base/egress/domains.ts";
 import { locationOfPlace, type PriceLocation, type PriceView } from "../../base/egress/prices.ts";
@@ -27,10 +18,12 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import { checkLabels, type Labels, leavingLabel } from "../../base/labels.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
+import type { ShownModel } from "../../base/models/model-status.ts";
 import type { StagedUploads } from "../../base/staged-uploads.ts";
 import type { MountRequests } from "../../base/status/store-requests.ts";
 import type { Eviction } from "../../base/status/summaries.ts";
 import type { WaitingReader } from "../../base/status/waits.ts";
+import type { Holding, WorkerList, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockMap } from "./block-map.ts";

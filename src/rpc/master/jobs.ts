@@ -2,9 +2,11 @@
 
 import type { Static } from "typebox";
 import { TeamName } from "../../base/auth/quotas.ts";
-import { DrainStatus, JobStatus, LoadPlan, ModelStatus } from "../../base/cluster.ts";
+import { DrainStatus } from "../../base/cluster.ts";
+import { JobStatus, LoadPlan } from "../../base/jobs.ts";
 import { LoadEstimate } from "../../base/models/estimate.ts";
 import { LeaseIdSchema, LeaseStatus } from "../../base/models/leases.ts";
+import { ModelStatus } from "../../base/models/model-status.ts";
 import { Count, JobIdSchema, PathSchema, Type, WorkerIdSchema } from "../../base/schema.ts";
 import { ArchiveStatus } from "../../base/status/archives.ts";
 import { MountHealth } from "../../base/status/store-requests.ts";

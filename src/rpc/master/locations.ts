@@ -1,9 +1,11 @@
 /** Methods that resolve a path to its content, and a content to the workers that cache it. */
 
 import type { Static } from "typebox";
-import { Revision, WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import { WorkerAddress } from "../../base/cluster.ts";
 import { Attributes, FileDescriptor } from "../../base/file.ts";
+import { Revision } from "../../base/models/model-status.ts";
 import { Count, FileVersionIdSchema, oneOf, Type, WorkerIdSchema, withHeldPosition } from "../../base/schema.ts";
+import { WorkerList } from "../../base/worker-messages.ts";
 import { stream, unary } from "../method.ts";
 import { Empty, immutable, PathText, read, readInfo, selection, ticket } from "./fields.ts";
 

@@ -1,10 +1,11 @@
 /** Methods that only workers call: registration, cache reports, heartbeats, quotas and replica placement. */
 
 import { TeamLease } from "../../base/auth/quotas.ts";
-import { Holding, ShownModel, WorkerAddress, WorkerLimit, WorkerOrder, WorkerStatus } from "../../base/cluster.ts";
+import { WorkerAddress, WorkerLimit, WorkerStatus } from "../../base/cluster.ts";
 import { BudgetAllowance, BudgetDemand } from "../../base/egress/budget.ts";
 import { EgressReport } from "../../base/egress/egress.ts";
 import { LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
+import { ShownModel } from "../../base/models/model-status.ts";
 import { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
 import {
   BytesSchema,
@@ -20,6 +21,7 @@ import { StagedUploads } from "../../base/staged-uploads.ts";
 import { MountRequests } from "../../base/status/store-requests.ts";
 import { Eviction } from "../../base/status/summaries.ts";
 import { WaitingReader } from "../../base/status/waits.ts";
+import { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import { AccessUpdates } from "../access-updates.ts";
 import { bytes, stream, unary } from "../method.ts";
 import { PriceTableSchema } from "../price-schemas.ts";

@@ -9,7 +9,6 @@
  */
 
 import { BlockBitmap } from "../../base/blocks.ts";
-import type { WorkerList } from "../../base/cluster.ts";
 import { type PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
@@ -17,6 +16,7 @@ import type { FileVersionId, InodeId, MountId, WorkerId } from "../../base/ids.t
 import type { Path } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import { Random } from "../../base/random.ts";
+import type { WorkerList } from "../../base/worker-messages.ts";
 import { claimServiceLimits } from "../../worker/claims/service.ts";
 import { claimSessionLimits } from "../../worker/claims/session.ts";
 import { type ClaimLimits, claimLimits } from "../../worker/claims/table.ts";

@@ -4,13 +4,13 @@
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
-import type { WorkerList } from "../../base/cluster.ts";
 import type { PriceLocation, Prices } from "../../base/egress/prices.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { Slots } from "../../base/slots.ts";
+import type { WorkerList } from "../../base/worker-messages.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { claimRelayLimits } from "../../worker/claims/relay.ts";
 import { ClaimService, type ClaimServiceLimits } from "../../worker/claims/service.ts";

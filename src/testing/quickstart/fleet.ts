@@ -4,7 +4,7 @@ import { spawn } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import type { JobStatus } from "../../base/cluster.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
 import { freePorts, headpondBin, type StartedRole, startConfiguredRole } from "../processes/role-process.ts";
 

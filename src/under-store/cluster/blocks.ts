@@ -8,7 +8,7 @@
  */
 
 import type { BlockBitmap } from "../../base/blocks.ts";
-import type { WorkerAddress, WorkerList } from "../../base/cluster.ts";
+import type { WorkerAddress } from "../../base/cluster.ts";
 import { encodingName } from "../../base/codec/frames.ts";
 import {
   type ErrorCode,
@@ -21,6 +21,7 @@ import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, ClusterId, WorkerId } from "../../base/ids.ts";
 import { egressDomain, nearness, type Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
+import type { WorkerList } from "../../base/worker-messages.ts";
 import type { HeadpondClient } from "../../client/client.ts";
 import { WorkerHealth } from "../../client/worker-health.ts";
 import type { Clock } from "../../io/clock.ts";

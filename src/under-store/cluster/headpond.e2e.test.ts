@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import type { JobStatus } from "../../base/cluster.ts";
+import type { JobStatus } from "../../base/jobs.ts";
 import { Random } from "../../base/random.ts";
 import { MiB } from "../../base/units.ts";
 import { withCluster, withMasters, writeModel } from "../../testing/processes/cluster.ts";

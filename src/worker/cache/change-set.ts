@@ -1,8 +1,8 @@
 /** Cache changes that one master has not received yet: one entry per file version, however often it changed. */
 
-import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
+import type { Holding } from "../../base/worker-messages.ts";
 import type { FileChange } from "./cached-file.ts";
 
 /** Above this many changed blocks, the whole bitmap is reported. */

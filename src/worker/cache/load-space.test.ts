@@ -5,9 +5,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { WorkerOrder } from "../../base/cluster.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { type TestCluster, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { scrubPriority } from "../verify/background-scrub.ts";
 

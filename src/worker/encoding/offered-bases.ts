@@ -4,10 +4,10 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { WorkerOrder } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId, JobId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { type Deadlines, withDeadline } from "./limits.ts";

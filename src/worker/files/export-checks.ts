@@ -6,9 +6,9 @@
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { ShownModel } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import type { ShownModel } from "../../base/models/model-status.ts";
 import { verifyingProblem } from "../../base/models/verifying.ts";
 import type { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";

@@ -15,12 +15,12 @@
 
 import { distinctBytes } from "../../base/auth/quotas.ts";
 import { exponentialMs } from "../../base/backoff.ts";
-import type { ShownModel } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
+import type { ShownModel } from "../../base/models/model-status.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";

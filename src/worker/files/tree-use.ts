@@ -1,7 +1,7 @@
 /** Finds out whether programs have the files of an exported tree open, or have linked them elsewhere. */
 
-import type { ShownModel } from "../../base/cluster.ts";
 import type { FileVersionId } from "../../base/ids.ts";
+import type { ShownModel } from "../../base/models/model-status.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
 import type { BlockCache } from "../cache/block-cache.ts";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { WorkerOrder } from "../../base/cluster.ts";
 import type { EgressBudget } from "../../base/egress/budget.ts";
 import type { JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { mountId, testBlockBytes, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 
 const budget: EgressBudget = {

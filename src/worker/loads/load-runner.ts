@@ -4,7 +4,6 @@
  * failure. Orders are idempotent: cached files are reported again, and running ones continue.
  */
 
-import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, JobId, MountId } from "../../base/ids.ts";
@@ -13,6 +12,7 @@ import { Mutex } from "../../base/mutex.ts";
 import { originFailuresOf } from "../../base/origin-failures.ts";
 import { MiB } from "../../base/units.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { inSpan } from "../../io/tracing/span.ts";

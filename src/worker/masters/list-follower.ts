@@ -5,9 +5,9 @@
  * list.
  */
 
-import { type WorkerList, WorkerListChanges, type WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { ListedWorkers } from "../../base/listed-workers.ts";
+import { type WorkerList, WorkerListChanges, type WorkerOrder } from "../../base/worker-messages.ts";
 import { inflate } from "../../io/deflate.ts";
 import { unpack } from "../../rpc/packed.ts";
 import type { MasterConnection } from "./master-link.ts";

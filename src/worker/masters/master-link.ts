@@ -5,13 +5,14 @@
  */
 
 import { backoffMs } from "../../base/backoff.ts";
-import type { Holding, WorkerAddress, WorkerOrder } from "../../base/cluster.ts";
+import type { WorkerAddress } from "../../base/cluster.ts";
 import type { PriceTable } from "../../base/egress/prices.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import { newestFeatureLevel } from "../../base/feature-level-max.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { Labels } from "../../base/labels.ts";
 import type { Random } from "../../base/random.ts";
+import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";

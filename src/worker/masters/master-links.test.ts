@@ -2,11 +2,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Holding, WorkerOrder } from "../../base/cluster.ts";
 import { defaultTable, type PriceLocation, type PriceTable } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, MasterId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
+import type { Holding, WorkerOrder } from "../../base/worker-messages.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { KnownPrices } from "../egress/known-prices.ts";

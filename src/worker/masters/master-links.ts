@@ -6,12 +6,12 @@
 
 import { present } from "../../base/assert.ts";
 import type { TeamLease } from "../../base/auth/quotas.ts";
-import type { WorkerOrder } from "../../base/cluster.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { ListedWorkers } from "../../base/listed-workers.ts";
 import type { MasterList } from "../../base/masters.ts";
 import type { OriginDemand, OriginLease } from "../../base/origin-lease.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { KnownMasters } from "../../rpc/known-masters.ts";
 import type { CacheChange } from "../cache/block-cache.ts";
 import { hedged } from "./hedged.ts";

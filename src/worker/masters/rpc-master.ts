@@ -1,7 +1,7 @@
 /** A connection to a master over the framed RPC. */
 
 import { formatAddress } from "../../base/address.ts";
-import type { WorkerOrder } from "../../base/cluster.ts";
+import type { WorkerOrder } from "../../base/worker-messages.ts";
 import { RpcClient, type RpcClientOptions } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Holding } from "../../base/cluster.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { Slots } from "../../base/slots.ts";
+import type { Holding } from "../../base/worker-messages.ts";
 import { Crc32c } from "../../io/hash/crc32c.ts";
 import { ChangeSet } from "../cache/change-set.ts";
 import { loadPriority, readerPriority } from "../slots.ts";

@@ -1,11 +1,11 @@
 /** The live workers, from the masters' versioned list, and their ownership order within each domain: a region, or a zone. */
 
-import type { ListedWorker } from "../../base/cluster.ts";
 import { Domains } from "../../base/egress/domains.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import type { Place } from "../../base/place.ts";
 import { ownerOrder } from "../../base/rendezvous.ts";
+import type { ListedWorker } from "../../base/worker-messages.ts";
 import type { Clock } from "../../io/clock.ts";
 
 /** The live workers under a version: `ListedWorkers`, or a list as masters know it. */

@@ -1,9 +1,9 @@
 /** Parses another worker's or cluster's request for blocks, which `fetch/peer-client.ts` writes. */
 
-import { baseFilesMax } from "../../base/cluster.ts";
 import { encodingName } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
+import { baseFilesMax } from "../../base/worker-messages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import {
   basesParameter,

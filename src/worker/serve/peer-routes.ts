@@ -6,10 +6,10 @@
  */
 
 import { BlockBitmap, blockCount } from "../../base/blocks.ts";
-import { baseFilesMax } from "../../base/cluster.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type BlockIndex, type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { type Release, Slots } from "../../base/slots.ts";
+import { baseFilesMax } from "../../base/worker-messages.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import {

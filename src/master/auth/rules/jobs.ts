@@ -2,8 +2,8 @@
 
 import type { Right } from "../../../base/auth/access.ts";
 import { redactProblems } from "../../../base/auth/redaction.ts";
-import type { JobStatus } from "../../../base/cluster.ts";
 import type { JobId } from "../../../base/ids.ts";
+import type { JobStatus } from "../../../base/jobs.ts";
 import { waitLimits } from "../../../base/status/waits.ts";
 import type { jobMethods } from "../../../rpc/master/jobs.ts";
 import { rightFor } from "../../../rpc/tickets.ts";

@@ -1,0 +1,78 @@
+/** Public schemas of models: where they are cached and exported, and their revisions. */
+
+import type { Static } from "typebox";
+import { FileDescriptor } from "../file.ts";
+import { Count, oneOf, PathSchema, PlaceSchema, Type, WorkerIdSchema } from "../schema.ts";
+import { LeaseStatus } from "./leases.ts";
+import { FileSelection } from "./selection-schema.ts";
+
+/** `READY`: every file of the model, or of a selection that it was loaded with, is complete, verified and durable. */
+export const ReadyState = oneOf("READY", "FILLING", "ABSENT");
+export type ReadyState = Static<typeof ReadyState>;
+
+/** A model commit that a worker exports as ordinary files. */
+export const ShownModel = Type.Object({
+  path: PathSchema,
+  commit: Type.String(),
+  /** On the worker's machine. */
+  directory: Type.String(),
+  /** A local program has its files open or has hard-linked them, so they are not evicted. */
+  inUse: Type.Optional(oneOf("open", "linked")),
+  /** `SelectionStatus.subset`, if the directory has only the files of a selection. */
+  subset: Type.Optional(Type.String()),
+});
+export type ShownModel = Static<typeof ShownModel>;
+
+/** A selection of a model's files that is complete on one worker. */
+export const SelectionStatus = Type.Object({
+  selection: FileSelection,
+  /** Identifies the selected files within the commit. */
+  subset: Type.String(),
+  files: Count,
+  bytes: Count,
+  /** The directory in which the worker exports exactly these files, if it does. */
+  directory: Type.Optional(Type.String()),
+  inUse: ShownModel.properties.inUse,
+});
+export type SelectionStatus = Static<typeof SelectionStatus>;
+
+/** A repository with weights, or the topmost directory that contains some (base/models/model-roots.ts). */
+export const ModelStatus = Type.Object({
+  path: PathSchema,
+  /** The commit of its content: 40 hexadecimal digits. */
+  version: Type.String(),
+  bytes: Count,
+  files: Count,
+  places: Type.Array(
+    Type.Object({
+      worker: WorkerIdSchema,
+      place: PlaceSchema,
+      state: ReadyState,
+      bytes: Count,
+      /** The directory in which the worker exports this commit (`worker.files`), if it does. */
+      directory: Type.Optional(Type.String()),
+      inUse: ShownModel.properties.inUse,
+      /** The leases on this model there, including those on its earlier commits. Absent if there are none. */
+      leases: Type.Optional(Type.Array(LeaseStatus)),
+      /** The complete selections. With these alone the state is READY, but `directory` is absent. */
+      selections: Type.Optional(Type.Array(SelectionStatus)),
+    }),
+  ),
+  /** Names of the aliases that point here, if any. */
+  aliases: Type.Optional(Type.Array(Type.String())),
+  /** The policy that governs it, if any. */
+  policy: Type.Optional(Type.String()),
+});
+export type ModelStatus = Static<typeof ModelStatus>;
+
+/** All files of a directory tree at one moment, like a commit on the Hub. */
+export const Revision = Type.Object({
+  path: PathSchema,
+  /** 40 hexadecimal digits, derived from the files' relative paths, sizes and etags. */
+  commit: Type.String(),
+  /** Whether it is the directory's current content. */
+  current: Type.Boolean(),
+  /** `path` is relative to the directory. */
+  files: Type.Array(Type.Object({ path: Type.String(), file: FileDescriptor })),
+});
+export type Revision = Static<typeof Revision>;
