@@ -26,8 +26,8 @@ async function main(): Promise<void> {
   try {
     const nowMs = Date.now();
     const authority = await makeAuthority("the cluster's authority", nowMs, 10);
-    const part = await issue(authority, { names: loopback, use: "master", nowMs, days: 5 });
-    const files = { ca: authority.certificate, certificate: part.certificate, key: part.key };
+    const issued = await issue(authority, { names: loopback, use: "master", nowMs, days: 5 });
+    const files = { ca: authority.certificate, certificate: issued.certificate, key: issued.key };
     for (const [name, text] of Object.entries(files)) {
       const path = join(directory, `${name}.pem`);
       await writeFile(path, text, { mode: 0o600 });

@@ -63,8 +63,8 @@ test("a commit's files are protected whenever they get cached, until some time a
 
 test("an expected shard is protected until it is read, or for a time, and nothing outlives the mount", async () => {
   const { holds, clock, admit, held } = stage();
-  for (const [turn, id] of ["a", "b"].entries()) {
-    holds.expect(idOf(id), turn);
+  for (const [order, id] of ["a", "b"].entries()) {
+    holds.expect(idOf(id), order);
     admit(id);
   }
   holds.noteRead(idOf("a"));
@@ -82,7 +82,7 @@ test("shards that were read give way first, then the last expected ones, but nev
   const { holds, admit, held } = stage();
   holds.useCommit(commitOf("a", "b", "c", "d", "e"));
   for (const id of ["a", "b", "c"]) admit(id);
-  for (const [turn, id] of ["b", "c", "d", "e"].entries()) holds.expect(idOf(id), turn);
+  for (const [order, id] of ["b", "c", "d", "e"].entries()) holds.expect(idOf(id), order);
   (await holds.hold(fileOf("d"), "prefetch"))?.release();
   assert.deepEqual(held(), ["b", "c", "d"]);
   assert.equal(await holds.hold(fileOf("e"), "prefetch"), undefined);

@@ -25,8 +25,8 @@ type Kept = {
   held: HeldFile | undefined;
   /** Commits in use that contain it. */
   commits: number;
-  /** Set while it is expected. `turn` is its position among the shards of its model. */
-  expected: { readonly turn: number; readonly timer: Timer } | undefined;
+  /** Set while it is expected. `order` is its position among the shards of its model. */
+  expected: { readonly order: number; readonly timer: Timer } | undefined;
 };
 
 type CommitUse = { readonly files: readonly Kept[]; users: number; timer: Timer | undefined };
@@ -85,11 +85,11 @@ export class Holds {
   }
 
   /** Protects a shard until it has been read, or for `keepMs`. */
-  expect(id: FileVersionId, turn: number): void {
+  expect(id: FileVersionId, order: number): void {
     const kept = this.#entry(id);
     if (kept === undefined) return;
     kept.expected?.timer.clear();
-    kept.expected = { turn, timer: this.#clock.timer(holdLimits.keepMs, () => this.noteRead(id)) };
+    kept.expected = { order, timer: this.#clock.timer(holdLimits.keepMs, () => this.noteRead(id)) };
     this.#update(kept);
   }
 
@@ -149,11 +149,11 @@ export class Holds {
 
   /** Offers more and more files for eviction, and protects again those that the cache has not taken. */
   async #displaceFor(file: FileDescriptor, purpose: "read" | "prefetch"): ReturnType<LocalCache["hold"]> {
-    const turnOf = ({ expected }: Kept): number => expected?.turn ?? Number.MAX_SAFE_INTEGER;
-    const ownTurn = purpose === "read" ? -1 : (this.#kept.get(file.id)?.expected?.turn ?? -1);
+    const orderOf = ({ expected }: Kept): number => expected?.order ?? Number.MAX_SAFE_INTEGER;
+    const ownOrder = purpose === "read" ? -1 : (this.#kept.get(file.id)?.expected?.order ?? -1);
     const waiting = [...this.#kept.values()]
-      .filter((kept) => kept.held !== undefined && turnOf(kept) > ownTurn)
-      .sort((a, b) => turnOf(b) - turnOf(a));
+      .filter((kept) => kept.held !== undefined && orderOf(kept) > ownOrder)
+      .sort((a, b) => orderOf(b) - orderOf(a));
     const offered: Kept[] = [];
     let held = await this.#cache.hold(file);
     try {

@@ -119,9 +119,9 @@ export class Prefetcher {
       this.#models.get(file.id) ?? (this.#dataSets.has(directory) ? undefined : this.#findModel(path, file));
     const model = await this.#searches.run(directory, search);
     if (model === undefined) return;
-    const turn = model.shards.indexOf(baseName(path));
-    for (const [i, id] of model.ids.entries()) if (i > turn && id !== undefined) this.#parts.holds?.expect(id, i);
-    const next = model.shards[turn + 1];
+    const order = model.shards.indexOf(baseName(path));
+    for (const [i, id] of model.ids.entries()) if (i > order && id !== undefined) this.#parts.holds?.expect(id, i);
+    const next = model.shards[order + 1];
     if (model.isLoaded === undefined) this.#run(path, () => this.#load(path, file, model));
     model.isLoaded = true;
     const opened = next === undefined ? undefined : await this.#parts.tree.open(joinPath(directory, next), signal);

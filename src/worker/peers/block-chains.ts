@@ -35,7 +35,7 @@ export type Requester = {
   readonly isSlow: boolean;
 };
 
-export type Turn = {
+export type ChainLink = {
   /** The requester's source: undefined for this worker; the requester itself if it should take over the fetch. */
   readonly from: WorkerId | undefined;
   /** Call when the transfer from this worker has finished or failed. */
@@ -54,7 +54,7 @@ export class BlockChains {
   }
 
   /** `gives` is false if this worker is slow and the requester already has all bytes that arrived. */
-  join(file: FileVersionId, block: BlockIndex, requester: Requester, gives: boolean): Turn {
+  join(file: FileVersionId, block: BlockIndex, requester: Requester, gives: boolean): ChainLink {
     this.#forgetHanded();
     const { worker, isSlow } = requester;
     const key = `${file}/${block}${isSlow ? "/slow" : ""}`;

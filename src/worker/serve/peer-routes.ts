@@ -33,7 +33,7 @@ import { defersToNext } from "../fetch/owner-plan.ts";
 import { groupBytesMax, groupFilesMax, throughputHeader } from "../fetch/peer-client.ts";
 import type { Fill } from "../fill/fill.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
-import { sentOn, type Turn } from "../peers/block-chains.ts";
+import { type ChainLink, sentOn } from "../peers/block-chains.ts";
 import type { Members } from "../peers/members.ts";
 import { takesItselfForOwner } from "../peers/source-choice.ts";
 import type { ThroughputMonitor } from "../peers/throughput-monitor.ts";
@@ -211,20 +211,20 @@ export class PeerRoutes {
     if (block >= count) throw new HeadpondError("invalid", `${id} has ${count} blocks: ${block} is not one of them`);
     const read = held !== undefined && asked.heldOnly ? readOf(held) : await cache.reads.beginBlock(descriptor, block);
     const { file } = read;
-    let turn: Turn | undefined;
-    const takeTurn = (gives: boolean): void => {
+    let chainLink: ChainLink | undefined;
+    const joinChain = (gives: boolean): void => {
       if (asked.by === undefined || !asked.passesOn) return;
       const requester = { worker: asked.by, isSlow: asked.isSlow };
-      turn = fetcher.chains.join(
+      chainLink = fetcher.chains.join(
         file.id,
         block,
         requester,
         gives || !throughput.isSlow || fetcher.loadOf(file) !== undefined,
       );
-      if (turn.from === undefined) return;
-      if (turn.from === asked.by) fetcher.current(file, block)?.handOver?.(turn.from);
+      if (chainLink.from === undefined) return;
+      if (chainLink.from === asked.by) fetcher.current(file, block)?.handOver?.(chainLink.from);
       onSentOn();
-      throw sentOn(file.id, block, turn.from);
+      throw sentOn(file.id, block, chainLink.from);
     };
     let release: Release | undefined;
     try {
@@ -235,9 +235,9 @@ export class PeerRoutes {
         throw new HeadpondError("invalid", `block ${block} of ${id} has no bytes from ${asked.from} on`);
       }
       if (fetcher.isReady(file, block) || file.has(block)) {
-        takeTurn(true);
+        joinChain(true);
         if (await this.#sendHeld(request, response, file, asked)) return;
-        turn?.end();
+        chainLink?.end();
       }
       if (asked.isRelayed) {
         const fill = fetcher.start(file, block, { priority: asked.priority });
@@ -253,7 +253,7 @@ export class PeerRoutes {
         const defers = asked.by !== undefined && asked.skipped.has(asked.by);
         if (isCircle && !defers && asked.waiting === undefined) throw notOwner(idText, block);
         // A requester that resumes mid-block has already received what is available.
-        takeTurn(asked.from === 0 && running.filledBytes > 0);
+        joinChain(asked.from === 0 && running.filledBytes > 0);
         running.waits.add(asked.waiting ?? [], members.domain);
         fetcher.raisePriority(running, asked.priority);
         return await this.#sendGrowing(request, response, running, asked);
@@ -265,13 +265,13 @@ export class PeerRoutes {
         if (asked.claimant !== undefined) throw notOwner(idText, block);
         await this.#checkOwnership(file, asked);
       }
-      takeTurn(false);
+      joinChain(false);
       const { priority, waiting = [] } = asked;
       const fill = fetcher.start(file, block, { priority, waiting, isForPeer: true });
       if (defersToNext(fill, members)) throw noSpace(idText, block);
       await this.#sendGrowing(request, response, fill, asked);
     } finally {
-      turn?.end();
+      chainLink?.end();
       read.end();
       release?.();
     }
