@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { test } from "node:test";
-import { connect } from "../client/connect.ts";
+import { connect, type HeadpondClient } from "../client/connect.ts";
 import { buildRelease, whyNoRelease } from "./processes/earlier-release.ts";
 import { MasterGroup, type MasterNode } from "./processes/master-group.ts";
 
@@ -59,6 +59,6 @@ for (const [release, commit] of [
   });
 }
 
-async function namesIn(client, path: string): Promise<string[]> {
-  return (await Array.fromAsync(client.list(path))).map(({ path }) => path.split("/").at(-1));
+async function namesIn(client: HeadpondClient, path: string): Promise<string[]> {
+  return (await Array.fromAsync(client.list(path))).map(({ path }) => basename(path));
 }
