@@ -4,8 +4,18 @@ import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { NodeLinks } from "../../io/disk/links.ts";
 import { flipBit } from "../../testing/faults/cached-files.ts";
-import { addModel, Catalogue, contentOf, exported, idsOf, quick, rightContent } from "../../testing/fixtures/models.ts";
+import {
+  addModel,
+  Catalogue,
+  contentOf,
+  exported,
+  idsOf,
+  load,
+  quick,
+  rightContent,
+} from "../../testing/fixtures/models.ts";
 import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
 import { CachedFile } from "../cache/cached-file.ts";
 import { ChangeDetector } from "../cache/change-detector.ts";
@@ -94,6 +104,31 @@ test("after a restart a model is neither READY, named nor leased until it is ver
     }
     await cluster.until("it is offered", () => exportsOf(worker).shown().length === 1);
     assert.deepEqual([contentOf(name), fs.statSync(path).ino], [right, ino]);
+  });
+});
+
+test("a restarted worker does not take its own verification for a program that uses the model", async (context) => {
+  await withCluster(async (cluster) => {
+    const { worker: first, model } = await start(cluster);
+    const directories = [{ path: `${cluster.directory}/w1`, capacityBytes: first.cache.usage().reservedBytes }];
+    await cluster.workers.pop()?.close();
+    const resume = delayChecks(context);
+    const links = new NodeLinks();
+    const limits = { files: { ...files, checkMs: 3_600_000 } };
+    const worker = await cluster.addWorker("w1", { ...quick, directories, links, limits });
+    const file = present(worker.cache.get(idsOf(model)[0] ?? assert.fail()), "the weights");
+    // The verification opens the file after the check of its use has closed it, and before the kernel is asked.
+    context.mock.method(links, "isOpen").mock.mockImplementationOnce(async (path) => {
+      resume();
+      await cluster.until("it is verified", () => file.isFullyVerified());
+      return new NodeLinks().isOpen(path);
+    });
+    const catalogue = new Catalogue();
+    catalogue.models.push(model);
+    worker.showModels(catalogue);
+    await cluster.until("it is offered", () => exportsOf(worker).shown().length === 1);
+    await load(cluster, worker, addModel(cluster, "/models/org/other"));
+    assert.equal(file.isGone, true);
   });
 });
 

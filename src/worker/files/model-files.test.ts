@@ -446,7 +446,6 @@ test("a leased commit outlasts its replacement, free, eviction and a restart, an
 
     const worker = await cluster.addWorker("w1", options);
     worker.showModels(catalogue);
-    // Files cannot be evicted while they are being verified.
     await cluster.until("both commits are verified", () => worker.files?.shown().length === 2);
     catalogue.models.pop();
     await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/other"));

@@ -66,8 +66,13 @@ export class TreeUse {
     if (file.isOpen) return "open";
     await file.closeHandles().catch(() => {});
     // A verification pass has it open, which hides other programs but must not prevent its eviction.
-    if (file.hasOpenHandles && state !== "offered") return use === "open" ? use : undefined;
-    return this.#useAt(file.dataPath);
+    const isHidden = (): boolean => file.hasOpenHandles && state !== "offered";
+    if (!isHidden()) {
+      const found = await this.#useAt(file.dataPath);
+      // The pass runs beside this check, and may have opened the file meanwhile.
+      if (found === undefined || !isHidden()) return found;
+    }
+    return use === "open" ? use : undefined;
   }
 
   async #useAt(path: string): Promise<ShownModel["inUse"]> {
