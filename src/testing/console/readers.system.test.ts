@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { Wait } from "../../base/status/waits.ts";
 import { MiB } from "../../base/units.ts";
 import { whyNoFuse } from "../fuse/mount-namespace.ts";
@@ -27,10 +26,6 @@ test("a waiting reader has its cause at every interface", { skip: whyNoFuse(), t
       fetch(url, { signal: stop.signal })
         .then(async (response) => (await response.arrayBuffer()).byteLength >= MiB)
         .catch(() => false);
-    /** Like a pod that restarts. A single attempt may time out before the origin has answered. */
-    const keepDownloading = async (url: string): Promise<void> => {
-      while (!stop.signal.aborted && !(await download(url))) await sleep(2000);
-    };
     /** Waits until exactly these interfaces have a reader of the model with this cause. */
     const reported = async (model: string, cause: Wait["cause"], gateways: readonly string[]): Promise<void> => {
       let waits: readonly Wait[] = [];
@@ -50,16 +45,25 @@ test("a waiting reader has its cause at every interface", { skip: whyNoFuse(), t
     await t.test("while the origin is slow, and while it returns errors", async () => {
       origin.decide = (name) => (name.includes("failing") ? "broken" : undefined);
       origin.bytesPerSecond = 20_000;
-      for (const model of ["acme/slow", "acme/failing"]) {
+      const causes = [
+        ["acme/slow", "origin-slow"],
+        ["acme/failing", "origin-error"],
+      ] as const;
+      for (const [model] of causes) {
         stage.putFile(`${model}/model.bin`, 4 * MiB);
-        for (const url of Object.values(urls)) void keepDownloading(url(model));
+        for (const url of [urls.s3, urls.files]) void download(url(model));
         stage
           .reader()
           .call("read", join(directory, model, "model.bin"))
           .catch(() => {});
       }
-      await reported("acme/slow", "origin-slow", ["files", "fuse", "hf", "s3"]);
-      await reported("acme/failing", "origin-error", ["files", "fuse", "hf", "s3"]);
+      for (const [model, cause] of causes) {
+        await reported(model, cause, ["files", "fuse", "s3"]);
+        // The mirror ends a request after 8 s without bytes, and its reader keeps the cause of that moment. A failing
+        // origin counts as slow until the worker has used up its attempts, so the mirror's reader comes after that.
+        void download(urls.hf(model));
+        await reported(model, cause, ["files", "fuse", "hf", "s3"]);
+      }
       const { waits } = await cluster.json<{ waits: Wait[] }>("why", directory);
       assert.deepEqual(waits.map(({ path }) => path).sort(), ["/models/acme/failing", "/models/acme/slow"]);
     });
