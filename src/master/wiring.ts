@@ -174,6 +174,7 @@ export function makeMaster(context: MasterContext) {
   const sites = makeSites({
     ...{ leadership, proposer, secrets, network, metrics, clock, logger },
     settings: context.sites ?? {},
+    workers: registry,
     documents: () => namespace.documents,
     keys: secretKeys,
     access: (): Access => services.access,

@@ -71,7 +71,7 @@ async function startHome(t: TestContext, { hasTls = true, hasAccess = true } = {
     t.after(() => client.close());
     return client;
   };
-  return { home, clock, port, invite, connect };
+  return { home, clock, tls, port, invite, connect };
 }
 
 async function startSite(
@@ -202,6 +202,33 @@ test("a token renews in place, also after it has expired or was removed, and aft
   await until("the unknown token is replaced", () => token() !== third);
   await connect(token()).call(methods.stat, { path: "/models" });
   assert.deepEqual([mount()?.id, mount()?.options["sync"]], [id, "1h"]);
+});
+
+test("a site prices its reads as traffic from home's region, unless its operator has set a location", async (t) => {
+  const { home, clock, tls, invite } = await startHome(t);
+  const { site, mount, token, mounted } = await startSite(t, clock, await invite());
+  await mounted();
+  const locations = async () => (await site.client.call(methods.prices, {})).places;
+  const renew = async (): Promise<void> => {
+    const before = token();
+    clock.skippedMs += 2 * dayMs;
+    await until("the token is renewed", () => token() !== before);
+  };
+  assert.deepEqual(await locations(), ["test/region"]);
+
+  const { id, uri, options } = mount() ?? assert.fail();
+  for (const name of ["w2", "w3"]) {
+    const worker = await startRelayingWorker(home, tls, { id: name, place: `aws/eu-west-1/a/${name}` });
+    t.after(() => worker.close());
+  }
+  await until("they have attached", async () => (await home.client.call(methods.workers, {})).workers.length === 3);
+  await renew();
+  assert.deepEqual([await locations(), mount()?.id], [["aws/eu-west-1"], id]);
+
+  const own = { ca: options["ca"] ?? "", token: token(), place: "gcp/us-central1" };
+  await site.client.call(methods.mount, { path: "/models", uri, options: own, readOnly: true, update: true });
+  await renew();
+  assert.deepEqual(await locations(), ["gcp/us-central1"]);
 });
 
 test("a revoked site is refused on its open connection, and returns with a new invitation and the same mount", async (t) => {

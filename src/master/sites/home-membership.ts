@@ -242,18 +242,20 @@ export class HomeMembership {
 
   /** Gets a token from home. */
   async #admit(application: Application, tokenId: string | undefined, signal: AbortSignal): Promise<Membership> {
-    const { connection, clock, limits } = this.#deps;
+    const { store, connection, clock, limits } = this.#deps;
     const { name, address, secret, key } = application;
     const refusal = this.#refusals.get(key);
     if (refusal !== undefined && clock.monotonicMs() - refusal.atMs < limits.refusedMs) throw refusal.error;
     const options = { signal, timeoutMs: limits.callTimeoutMs, retryUnknown: true };
     try {
-      const { token, renewAfterMs, paths, ca } = await connection.anonymously(application, (client) =>
+      const { token, renewAfterMs, paths, ca, place } = await connection.anonymously(application, (client) =>
         client.call(admitSite, { name, secret, key, ...(tokenId && { tokenId }) }, options),
       );
       this.#refusals.delete(key);
       const renewMs = clock.wallMs() + renewAfterMs;
-      return { ...application, ...(isPem(ca) && { ca }), token, renewMs, paths: paths.map(parsePath) };
+      const formerPlace = store.get().joined?.place;
+      const places = { place: place ?? formerPlace, formerPlace };
+      return { ...application, ...(isPem(ca) && { ca }), token, renewMs, paths: paths.map(parsePath), ...places };
     } catch (cause) {
       const { code, message, details } = toHeadpondError(cause);
       if (!isRefusal(cause))

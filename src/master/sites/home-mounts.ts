@@ -1,4 +1,4 @@
-/** Keeps home's paths mounted at a site, with the current token. Options change in place, so caches stay. */
+/** Keeps home's paths mounted at a site, with its current token and region. Options change in place, so caches stay. */
 
 import { toHeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
@@ -6,6 +6,7 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import { formatClusterUri } from "../../under-store/cluster/uri.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import { locationOfMount } from "../state/mount-options.ts";
 import type { MountSecrets } from "../state/mount-secrets.ts";
 import type { Membership } from "./home-store.ts";
 
@@ -28,16 +29,27 @@ export async function mountHome(
 /** Keeps the options that an operator has added, such as a rate limit. Never replaces a mount of another store. */
 async function mountPath(
   { leadership, secrets, mount }: HomeMountsDependencies,
-  { name, address, ca, serverName, token }: Membership,
+  home: Membership,
   path: Path,
   signal: AbortSignal,
 ): Promise<void> {
+  const { name, address, ca, serverName, token } = home;
   const uri = formatClusterUri({ masters: [address], directory: path });
   const existing = leadership.mounts().find((each) => each.path === path && each.uri === uri);
   const { serverName: oldName, tls: _tls, ...options } = existing === undefined ? {} : secrets.open(existing);
+  const place = placeOf(home, uri, options["place"]);
   const isCurrent =
     options["token"] === token && options["ca"] === ca && options["site"] === name && oldName === serverName;
-  if (isCurrent && existing?.readOnly === true) return;
-  const wanted = { ...options, ca, token, site: name, ...(serverName && { serverName }) };
+  if (isCurrent && options["place"] === place && existing?.readOnly === true) return;
+  const wanted = { ...options, ca, token, site: name, ...(serverName && { serverName }), ...(place && { place }) };
   await mount({ path, uri, options: wanted, readOnly: true, update: true }, signal);
+}
+
+/** Home's region, unless an operator has set another. Without a location, the traffic would count as free. */
+function placeOf(home: Membership, uri: string, current: string | undefined): string | undefined {
+  // A region that is no valid location becomes `internet`, so that it cannot keep a new token from the mount.
+  const [now, former] = [home.place, home.formerPlace].map(
+    (place) => place && locationOfMount({ uri, options: { place } }),
+  );
+  return current === undefined || current === former ? now : current;
 }

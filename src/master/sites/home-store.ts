@@ -18,6 +18,10 @@ export type Membership = Application & {
   /** Wall time. */
   readonly renewMs: number;
   readonly paths: readonly Path[];
+  /** Home's region; absent if its release does not report it. */
+  readonly place?: string | undefined;
+  /** The region before the last renewal. A mount that still has it did not get it from an operator. */
+  readonly formerPlace?: string | undefined;
 };
 
 export type HomeRecord = {

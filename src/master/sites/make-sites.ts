@@ -27,7 +27,7 @@ type SitesParts = SiteTokensDependencies &
   HomeStoreDependencies &
   HomeMountsDependencies &
   Omit<HomeConnectionDependencies, "guard"> &
-  Pick<SiteRegistryDependencies, "isAccessOn" | "leadership"> & {
+  Pick<SiteRegistryDependencies, "isAccessOn" | "leadership" | "workers"> & {
     readonly settings: SiteSettings;
     readonly leads: () => boolean;
     readonly metrics: Metrics;

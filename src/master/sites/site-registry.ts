@@ -4,6 +4,7 @@
  */
 
 import { defined } from "../../base/defined.ts";
+import { locationOfPlace } from "../../base/egress/prices.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, parsePath, rootPath } from "../../base/path.ts";
@@ -23,6 +24,7 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { formatInvitation, type Invitation, parseHomeAddress } from "./invitation.ts";
 import { type SiteTokens, siteTokenRenewalMs } from "./site-tokens.ts";
 
@@ -61,6 +63,7 @@ type SiteRecord = {
 export type SiteRegistryDependencies = StoredDocumentsParts & {
   readonly tokens: SiteTokens;
   readonly leadership: Pick<Leadership, "statFresh">;
+  readonly workers: Pick<WorkerRegistry, "all">;
   /** The setting `sites.address`. */
   readonly address: string | undefined;
   readonly network: Pick<Network, "tls">;
@@ -181,8 +184,21 @@ export class SiteRegistry {
       let site = isSame(keyHash, record?.member?.keyHash) ? joinedSite(record) : undefined;
       site ??= await this.#redeem(name, record, secretHash, keyHash);
       const token = await this.#deps.tokens.issue(name, site.paths, tokenId);
-      return { token, renewAfterMs: siteTokenRenewalMs, paths: [...site.paths], ca };
+      return {
+        token,
+        renewAfterMs: siteTokenRenewalMs,
+        paths: [...site.paths],
+        ca,
+        ...defined({ place: this.#region() }),
+      };
     });
+  }
+
+  /** Sites read from the workers, so home is in the region that has most of them. */
+  #region(): string | undefined {
+    const regions = Array.from(this.#deps.workers.all(), ({ address }) => locationOfPlace(address.place)).sort();
+    const groups = [...Map.groupBy(regions, (region) => region).values()];
+    return groups.sort((a, b) => b.length - a.length)[0]?.[0];
   }
 
   /** Throws `not-found` or `not-a-directory`, because the site could not mount the path. */

@@ -61,6 +61,8 @@ export const siteMethods = {
       paths: Type.Array(PathSchema, { maxItems: sitePathsMax }),
       /** Home's current CAs, as PEM. */
       ca: Type.String(),
+      /** Home's region, from which the site's traffic is priced. */
+      place: Type.Optional(Type.String()),
     }),
   ),
 };

@@ -13,9 +13,13 @@ import { Worker } from "../../worker/worker.ts";
 import type { TestMaster } from "../fixtures/master.ts";
 import { MemoryDisk } from "./memory-disk.ts";
 
-export function startRelayingWorker({ master, clock, store }: TestMaster, tls: MutualTls | undefined): Promise<Worker> {
+export function startRelayingWorker(
+  { master, clock, store }: TestMaster,
+  tls: MutualTls | undefined,
+  { id = "w1", place = "test/region/zone/host" } = {},
+): Promise<Worker> {
   const [network, logger, any] = [new TcpNetwork({ tls }), silentLogger, { host: "127.0.0.1", port: 0 }];
-  const self = { software: "test", role: "worker", name: "w1" };
+  const self = { software: "test", role: "worker", name: id };
   return Worker.start({
     ...{
       clock,
@@ -25,10 +29,10 @@ export function startRelayingWorker({ master, clock, store }: TestMaster, tls: M
       http: any,
       software: "test",
       incarnation: "incarnation-1",
-      id: "w1" as WorkerId,
+      id: id as WorkerId,
     },
     ...{ threads: IoThreads.none, disk: new MemoryDisk(), random: new Random(1), metrics: new Metrics() },
-    place: "test/region/zone/host" as Place,
+    place: place as Place,
     directories: [{ path: "/cache", capacityBytes: 1 << 30 }],
     gateways: () => ({}),
     masters: [new RpcMaster({ address: master.rpcAddress, network, self, clock, logger })],
