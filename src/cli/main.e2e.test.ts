@@ -14,6 +14,7 @@ import type { ModelStatus } from "../base/models/model-status.ts";
 import { runCli, sha256, type TestCluster, withCluster, writeModel } from "../testing/processes/cluster.ts";
 import { FaultOrigin } from "../testing/processes/fault-origin.ts";
 import { freePorts, headpondBin } from "../testing/processes/role-process.ts";
+import { polling } from "../testing/until.ts";
 
 const weights = randomBytes(9 * 1024 * 1024 + 17);
 
@@ -280,12 +281,11 @@ test("journal dump shows the commands of a master at rest, and verify names a fl
 
 async function untilReady(cluster: TestCluster): Promise<void> {
   let models: ModelStatus[] = [];
-  for (let attempt = 0; attempt < 20; attempt++) {
+  const until = polling({ timeoutMs: 20_000, intervalMs: 200, details: () => JSON.stringify(models) });
+  await until("the workers have reported to the restarted master", async () => {
     models = await cluster.json<ModelStatus[]>("models", "ls");
-    if (models[0]?.places.filter((place) => place.state === "READY").length === 3) return;
-    await new Promise((done) => setTimeout(done, 200));
-  }
-  assert.fail(`the workers did not report to the restarted master: ${JSON.stringify(models)}`);
+    return models[0]?.places.filter((place) => place.state === "READY").length === 3;
+  });
 }
 
 test("a command that no master answers says what it waits for", { timeout: 60_000 }, async () => {

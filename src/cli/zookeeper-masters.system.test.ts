@@ -6,9 +6,9 @@ import { mkdir, mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { freePortBlock, headpondBin, type StartedRole, startRole } from "../testing/processes/role-process.ts";
 import { hasZooKeeper, withZooKeeper } from "../testing/processes/zookeeper-ensemble.ts";
+import { polling } from "../testing/until.ts";
 
 const skip = (await hasZooKeeper()) ? false : "zookeeper (Debian) is not installed";
 
@@ -63,7 +63,7 @@ test("masters over a shared directory bootstrap once, join by starting, and can 
         await start("m3");
 
         const { clusterId } = founded.json;
-        const status = await until(
+        const status = await askUntil(
           () => ask("cluster status"),
           ({ json }) => (json["masters"] as { role: string }[]).length === 3 && json["leader"] !== null,
         );
@@ -89,7 +89,7 @@ test("masters over a shared directory bootstrap once, join by starting, and can 
 
         // The others, not least m3's watcher, learn that it has gone.
         await roles.get("m3")?.process.stop();
-        await until(
+        await askUntil(
           () => ask("cluster members"),
           ({ json }) => {
             const members = json["members"] as { id: string; reachable: boolean }[];
@@ -98,18 +98,18 @@ test("masters over a shared directory bootstrap once, join by starting, and can 
         );
         const live = await ask("cluster remove m1");
         assert.equal(live.code, 2, live.text);
-        const removed = await until(
+        const removed = await askUntil(
           () => ask("cluster remove m3"),
           ({ code }) => code === 0,
         );
         assert.equal(removed.json["changed"], true);
-        await until(
+        await askUntil(
           () => ask("cluster members"),
           ({ json }) => (json["members"] as unknown[]).length === 2,
         );
 
         await Promise.all([0, 1, 2].map((i) => ensemble.stop(i)));
-        const alone = await until(
+        const alone = await askUntil(
           () => ask("journal status"),
           ({ json }) => (json["election"] as { connected: boolean }).connected === false,
         );
@@ -156,14 +156,13 @@ test("masters over a shared directory bootstrap once, join by starting, and can 
   }
 });
 
-async function until(ask: () => Promise<Answer>, holds: (answer: Answer) => boolean): Promise<Answer> {
-  const deadline = Date.now() + 60_000;
-  for (;;) {
-    const answer = await ask();
-    if (answer.code !== null && holdsOrNot(answer, holds)) return answer;
-    if (Date.now() > deadline) throw new Error(`it did not come true: ${holds.toString()}: ${answer.text}`);
-    await sleep(100);
-  }
+function askUntil(ask: () => Promise<Answer>, holds: (answer: Answer) => boolean): Promise<Answer> {
+  let answer: Answer | undefined;
+  const until = polling({ timeoutMs: 60_000, intervalMs: 100, details: () => answer?.text ?? "" });
+  return until(String(holds), async () => {
+    answer = await ask();
+    return answer.code !== null && holdsOrNot(answer, holds) && answer;
+  });
 }
 
 /** An answer of another form is one of a moment without a leader. */

@@ -7,12 +7,12 @@ import { readdirSync, readFileSync } from "node:fs";
 import { mkdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { parse } from "yaml";
 import { metricsReference } from "./docs/metrics-reference.ts";
 import { withCluster, writeModel } from "./processes/cluster.ts";
 import { freePorts } from "./processes/role-process.ts";
+import { polling } from "./until.ts";
 
 const root = fileURLToPath(new URL("../../", import.meta.url));
 const monitoring = join(root, "deploy/monitoring");
@@ -100,12 +100,12 @@ test("for a cluster in trouble, Prometheus raises the expected alerts and has da
       ).catch(() => undefined);
       return response?.ok === true ? ((await response.json()) as { data: { result: never[] } }).data.result : [];
     };
-    const until = async (missing: () => Promise<string[]>): Promise<void> => {
-      for (let tries = 0; tries < 120 && (await missing()).length > 0; tries++) await sleep(1000);
-      assert.deepEqual(await missing(), []);
-    };
+    let lacking: string[] = [];
+    const until = polling({ timeoutMs: 120_000, intervalMs: 1000, details: () => lacking.join("\n") });
+    const untilNone = (missing: () => Promise<string[]>) =>
+      until("nothing is missing", async () => (lacking = await missing()).length === 0);
     try {
-      await until(async () => ((await results("up == 1")).length === targets.length ? [] : ["a scrape"]));
+      await untilNone(async () => ((await results("up == 1")).length === targets.length ? [] : ["a scrape"]));
       await run("mount", "/models", `file://${store}`, "--option", "place=aws/us-east-1", "--option", "sync=never");
       await run("load", "/models/acme/cached");
       const files = cluster.workers[0]?.ready.endpoints["files"];
@@ -120,16 +120,16 @@ test("for a cluster in trouble, Prometheus raises the expected alerts and has da
       // A rule's `for` is minutes long, so a pending alert counts.
       const expected = ["HeadpondBudgetSpent", "HeadpondLoadFailed", "HeadpondLoadStalled", "HeadpondWorkersLost"];
       const raised = async () => (await results("ALERTS")).map(({ metric }) => metric["alertname"] ?? "");
-      await until(async () => raised().then((names) => expected.filter((name) => !names.includes(name))));
+      await untilNone(async () => raised().then((names) => expected.filter((name) => !names.includes(name))));
       assert.deepEqual((await raised()).sort(), expected);
       const refused = await fetch(`${files}/models/acme/dear/model.safetensors`);
       assert.match(await refused.text(), /budget/);
-      await until(async () =>
+      await untilNone(async () =>
         (await results('headpond_worker_waiting_readers{cause="budget"} == 1')).length === 1
           ? []
           : ["a waiting reader"],
       );
-      await until(async () =>
+      await untilNone(async () =>
         (await Promise.all(queries.map(async (query) => ((await results(query)).length > 0 ? [] : [query])))).flat(),
       );
 

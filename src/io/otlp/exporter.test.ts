@@ -1,16 +1,18 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { type handleUnaryCall, Server, ServerCredentials, status } from "@grpc/grpc-js";
 import { HeadpondError } from "../../base/errors.ts";
 import { TraceCollector } from "../../testing/trace-collector.ts";
+import { polling } from "../../testing/until.ts";
 import { Metrics } from "../metrics.ts";
 import { NodeClock } from "../node-clock.ts";
 import { createLogger } from "../pino-logger.ts";
 import { openTracer } from "./open-tracer.ts";
 
 const options = { timeout: 120_000 };
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 10 });
 
 async function setUp(t: TestContext, variables: Record<string, string> = {}) {
   const collector = await TraceCollector.start();
@@ -24,13 +26,11 @@ async function setUp(t: TestContext, variables: Record<string, string> = {}) {
   t.after(() => tracer.close().then(() => collector.close()));
   const counts = async (): Promise<string> =>
     [...(await metrics.text()).matchAll(/result="(\w+)"\} (\d+)/g)].map(([, result, n]) => `${result}=${n}`).join(" ");
-  const until = async (wanted: string): Promise<void> => {
-    while ((await counts()) !== wanted) await sleep(10, undefined, { signal: t.signal });
-  };
+  const counted = (wanted: string) => until(`the counts are ${wanted}`, async () => (await counts()) === wanted);
   const emit = (count: number): void => {
     for (let i = 0; i < count; i++) tracer.start("span").end();
   };
-  return { collector, tracer, lines, counts, until, emit };
+  return { collector, tracer, lines, counts, counted, emit };
 }
 
 test("spans arrive with the configured headers, and without secrets or signed URLs", options, async (t) => {
@@ -61,7 +61,7 @@ test(
     const { collector, tracer, counts, emit } = await setUp(t, { ...variables, OTEL_EXPORTER_OTLP_TIMEOUT: "3600000" });
     collector.respond = () => {};
     emit(50);
-    while (collector.requests.length === 0) await sleep(10);
+    await until(() => collector.requests.length > 0);
     emit(9950);
     assert.equal(await counts(), "exported=0 dropped=9900 failed=0");
     await tracer.close();
@@ -71,23 +71,23 @@ test(
 );
 
 test("a batch is sent again after a temporary failure only, and an outage is logged once", options, async (t) => {
-  const { collector, lines, until, emit } = await setUp(t);
+  const { collector, lines, counted, emit } = await setUp(t);
   const statuses = [503, 429];
   collector.respond = (response) => {
     response.writeHead(statuses.shift() ?? 500, { "retry-after": "0.01" }).end();
     if (statuses.length === 0) collector.respond = undefined;
   };
   emit(3);
-  await until("exported=3 dropped=0 failed=0");
+  await counted("exported=3 dropped=0 failed=0");
   assert.equal(collector.spans.length, 3);
   assert.equal(lines.filter((line) => /could not export traces|exported again/.test(line)).length, 2);
 
   collector.respond = (response) => response.end('{"partialSuccess":{"rejectedSpans":"1"}}');
   emit(3);
-  await until("exported=5 dropped=0 failed=1");
+  await counted("exported=5 dropped=0 failed=1");
   collector.respond = (response) => response.writeHead(401).end("PLANTED");
   emit(3);
-  await until("exported=5 dropped=0 failed=4");
+  await counted("exported=5 dropped=0 failed=4");
   assert.equal(collector.requests.length, 5);
   assert.match(lines.at(-1) ?? "", /status 401"/);
 });
@@ -112,7 +112,7 @@ test("spans are exported to a gRPC server, whose status decides on a retry", opt
   server.addService({ method }, { method: handle });
   const port = await promisify(server.bindAsync.bind(server))("127.0.0.1:0", ServerCredentials.createInsecure());
   t.after(() => server.forceShutdown());
-  const { tracer, lines, counts, until, emit } = await setUp(t, {
+  const { tracer, lines, counts, counted, emit } = await setUp(t, {
     OTEL_EXPORTER_OTLP_PROTOCOL: "grpc",
     OTEL_EXPORTER_OTLP_ENDPOINT: `http://127.0.0.1:${port}`,
     OTEL_EXPORTER_OTLP_HEADERS: "x-team=ml",
@@ -121,7 +121,7 @@ test("spans are exported to a gRPC server, whose status decides on a retry", opt
   });
   for (const wanted of ["3 dropped=0 failed=0", "5 dropped=0 failed=1", "5 dropped=0 failed=4"]) {
     emit(3);
-    await until(`exported=${wanted}`);
+    await counted(`exported=${wanted}`);
   }
   assert.ok(calls.length === 4 && calls.every(({ body, team }) => body.includes("service.name") && team === "ml"));
   assert.match(lines.at(-1) ?? "", /gRPC status UNAUTHENTICATED"/);

@@ -36,6 +36,7 @@ describe("a webhook receiver", () => {
 
   it("gets the events that it subscribed to, signed as Standard Webhooks specifies", async () => {
     await addHook(test, "alerts", receiver());
+    const startSeconds = Math.floor(test.clock.wallMs() / 1000);
     test.master.notices.emit({ kind: "published", path, commit: "1" });
     test.master.notices.emit(ready());
     await arrived(1);
@@ -44,7 +45,8 @@ describe("a webhook receiver", () => {
     const { type, data } = bodyOf(sent);
     assert.deepEqual([type, data], ["model.ready", { path, commit: "1", places: ["aws/us-east-1"] }]);
     const signed = readSigned(signingSecret, sent.headers ?? {}, Buffer.from(sent.text));
-    assert.ok(Math.abs(Date.now() / 1000 - (signed?.timestampSeconds ?? 0)) < 60);
+    const seconds = signed?.timestampSeconds ?? 0;
+    assert.ok(seconds >= startSeconds && seconds <= test.clock.wallMs() / 1000);
     assert.equal(readSigned(signingSecret, sent.headers ?? {}, Buffer.from(`${sent.text} `)), undefined);
     const { state, url, waiting } = await eventually("the status", async () => {
       const now = await status();

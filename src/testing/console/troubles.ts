@@ -25,6 +25,7 @@ import { MemoryCluster, type MemoryWorkerOptions } from "../memory/cluster.ts";
 import { FaultyDisk } from "../memory/faulty-disk.ts";
 import { MemoryDisk } from "../memory/memory-disk.ts";
 import type { FaultRule, UnderStoreFault } from "../under-stores/faulty.ts";
+import { polling } from "../until.ts";
 
 export type Scene = {
   readonly cause: WaitCause;
@@ -165,13 +166,7 @@ export class Troubles {
   }
 
   /** Waits for a condition for as long as an overloaded machine may need. */
-  async until<T>(what: string, check: () => Promise<T | undefined | false>): Promise<T> {
-    for (const endMs = clock.monotonicMs() + 120_000; clock.monotonicMs() < endMs; await sleep(250)) {
-      const seen = await check();
-      if (seen !== undefined && seen !== false) return seen;
-    }
-    throw new Error(`timed out waiting until ${what}`);
-  }
+  readonly until = polling({ timeoutMs: 120_000, intervalMs: 250 });
 
   async close(): Promise<void> {
     if (this.#closing.signal.aborted) return;

@@ -14,6 +14,7 @@ import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { withMasters } from "../processes/cluster.ts";
 import type { MasterGroup, MasterNode } from "../processes/master-group.ts";
 import { hasZooKeeper, withZooKeeper } from "../processes/zookeeper-ensemble.ts";
+import { polling } from "../until.ts";
 
 /** The old journal is closed after 30 s unless a member is awaited. */
 const asleepMs = 45_000;
@@ -48,7 +49,7 @@ class Mover {
       const address = to === "raft" ? node.journal : "";
       await this.ask(node, { step: "prepare", move, to, address, settings: JSON.stringify(settingsOf(node)) });
     }
-    const ready = await this.#until(nodes, ({ phase }) => phase === "ready");
+    const ready = await this.#reports(nodes, ({ phase }) => phase === "ready");
     const leader = await this.#masters.leader();
     const sleeper = nodes.findLast((node) => node !== leader);
     assert.ok(sleeper !== undefined);
@@ -56,24 +57,25 @@ class Mover {
     const others = nodes.filter((node) => node !== sleeper);
     const members = JSON.stringify(Object.fromEntries(ready.map(({ id, member }) => [id, member])));
     await this.ask(leader, { step: "commit", move, members });
-    await this.#until(others, ({ phase }) => phase === "moved");
+    await this.#reports(others, ({ phase }) => phase === "moved");
     const client = connect({ masters: others.map(({ rpc }) => rpc) });
     for (let n = 0; n < 100; n++) await client.mkdir(`/while-${sleeper.id}-slept-through-${to}-${n}`);
     await client.close();
     await sleep(asleepMs);
     sleeper.resume();
-    const [arrived] = await this.#until([sleeper], ({ phase }) => phase === "moved");
+    const [arrived] = await this.#reports([sleeper], ({ phase }) => phase === "moved");
     assert.equal(arrived?.type, to);
     const { appliedIndex } = await this.#masters.settled(60_000);
     console.log(`${sleeper.id} slept through the move to ${to} and is level at ${appliedIndex}`);
   }
 
-  async #until(nodes: readonly MasterNode[], holds: (report: Report) => boolean): Promise<readonly Report[]> {
-    for (const endMs = performance.now() + 60_000; ; await sleep(100)) {
-      const reports = await Promise.all(nodes.map((node) => this.ask(node, { step: "report" })));
-      if (reports.every(holds)) return reports;
-      assert.ok(performance.now() < endMs, JSON.stringify(reports));
-    }
+  #reports(nodes: readonly MasterNode[], holds: (report: Report) => boolean): Promise<readonly Report[]> {
+    let reports: Report[] = [];
+    const until = polling({ timeoutMs: 60_000, intervalMs: 100, details: () => JSON.stringify(reports) });
+    return until(String(holds), async () => {
+      reports = await Promise.all(nodes.map((node) => this.ask(node, { step: "report" })));
+      return reports.every(holds) && reports;
+    });
   }
 }
 

@@ -7,9 +7,9 @@
 import { spawn, spawnSync } from "node:child_process";
 import { existsSync, mkdirSync } from "node:fs";
 import { join } from "node:path";
-import { setTimeout as sleep } from "node:timers/promises";
 import type { FileDescriptor } from "../../base/file.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
+import { polling } from "../until.ts";
 import { MasterGroup } from "./master-group.ts";
 import { type StartedRole, startConfiguredRole } from "./role-process.ts";
 import { type ShapedHost, ShapedNetwork } from "./shaped-network.ts";
@@ -269,11 +269,7 @@ export function mountMemory(directory: string, size: string): void {
 
 /** Waits for a condition, and throws with its name on timeout. */
 export async function until(what: string, timeoutMs: number, holds: () => Promise<boolean>): Promise<void> {
-  const endMs = performance.now() + timeoutMs;
-  while (!(await holds())) {
-    if (performance.now() > endMs) throw new Error(`no ${what} after ${timeoutMs / 1000} s`);
-    await sleep(50);
-  }
+  await polling({ timeoutMs, intervalMs: 50 })(what, holds);
 }
 
 /** A network of the testbed can stand for a region, or for one zone: `aws/us-east-1/a`. */

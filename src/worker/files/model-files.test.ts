@@ -24,6 +24,7 @@ import {
   commits,
   contentOf,
   exported,
+  followed,
   idsOf,
   load,
   quick,
@@ -145,7 +146,7 @@ test("space that foreign hard links hold does not count as reclaimable", async (
   });
 });
 
-test("a reader that has resolved the name reads one commit to its end while the name moves on", async () => {
+test("a reader that has resolved the name reads one commit to its end while the name moves on", async ({ signal }) => {
   await withCluster(async (cluster) => {
     const limits = { files: { ...modelFilesLimits, settleMs: 1, checkMs: 5, followMs: 0, replacedKeptMs: 60_000 } };
     const worker = await cluster.addWorker("w1", { ...quick, limits });
@@ -158,15 +159,14 @@ test("a reader that has resolved the name reads one commit to its end while the 
     const name = join(cluster.directory, "w1/files/org/name");
     await cluster.until("it is there", () => existsSync(name));
     const seen = new Set<string>();
-    for (let round = 0; round < 200; round++) {
+    for (let round = 0; round < 200 || seen.size < 2; round++) {
       const directory = realpathSync(name);
       catalogue.models[0] = versions[round % 2] as Version;
-      await cluster.clock.sleep(1);
+      await cluster.clock.sleep(1, signal);
       const content = JSON.stringify(contentOf(directory));
       assert.ok(right.includes(content), "files of one commit");
       seen.add(content);
     }
-    assert.equal(seen.size, 2);
   });
 });
 
@@ -184,7 +184,7 @@ test("a commit that was replaced keeps its name until the next one is complete, 
     const name = join(cluster.directory, "w1/files/org/name");
     await cluster.until("it is there", () => existsSync(name));
     catalogue.models.pop();
-    await cluster.clock.sleep(100);
+    await followed(cluster, catalogue);
     assert.deepEqual(contentOf(name), rightContent(cluster, old));
     await load(cluster, worker, next);
     catalogue.models.push(next);
@@ -326,7 +326,7 @@ test("a replaced commit stays for readers that have begun, unless its space is n
     const name = join(cluster.directory, "w1/files/org/name");
     await cluster.until("it is there", () => existsSync(name));
     catalogue.models.pop();
-    await cluster.clock.sleep(100);
+    await followed(cluster, catalogue);
     // The masters free a file in this way when its content is replaced.
     assert.equal(await worker.cache.free([...old.files.values()].map(({ id }) => id)), 0);
     assert.deepEqual(contentOf(name), rightContent(cluster, old));

@@ -8,6 +8,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { polling } from "../../testing/until.ts";
 import { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { loadPriority } from "../slots.ts";
@@ -70,10 +71,7 @@ async function damagedCache(): Promise<BlockCache> {
 
 const limits = { bytesPerSecond: 1e9, firstAfterMs: 0, againAfterMs: 3_600_000, checkMs: 5 };
 const buffers = { take: async () => alignedBuffer(blockBytes), give: () => {} };
-
-async function until(holds: () => boolean): Promise<void> {
-  while (!holds()) await clock.sleep(5);
-}
+const until = polling({ timeoutMs: 60_000, intervalMs: 5 });
 
 test("damage between two runs is found, never served, fetched again at the lowest priority, and reported", async () => {
   const cache = await damagedCache();
