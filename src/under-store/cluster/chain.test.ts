@@ -2,7 +2,9 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { restoredClusterId } from "../../base/cluster-lineage.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
@@ -151,6 +153,35 @@ test("an address that later leads back to the same cluster fails each request, n
     await client.close();
     await near.close();
     await far.close();
+    await wire.close();
+  }
+});
+
+test("after the other cluster is restored from a backup, its files are read without a restart", async () => {
+  const former = await MemoryCluster.start({ clusterId: "home" });
+  const restored = await MemoryCluster.start({ clusterId: restoredClusterId("new", "home" as ClusterId) });
+  const site = await MemoryCluster.start({ clusterId: "site", mounts: [] });
+  const wire = await Wire.listen();
+  const client = connect({ masters: site.masters });
+  const [before, after] = [random.bytes(100_000), random.bytes(100_000)];
+  let formerClosed: Promise<void> | undefined;
+  try {
+    former.put("/models/a", before);
+    restored.put("/models/b", after);
+    wire.connectTo(former.workers[0]?.worker.dataAddress ?? assert.fail());
+    await client.mount("/models", `headpond://${wire.address}/models`, { options: { sync: "always" } });
+    assert.equal(Buffer.compare(await readAll(client, "/models/a"), before), 0);
+
+    wire.connectTo(restored.workers[0]?.worker.dataAddress ?? assert.fail());
+    formerClosed = former.close();
+    await formerClosed;
+    // Both files have the same version id, each in its cluster.
+    assert.equal(Buffer.compare(await readAll(client, "/models/b"), after), 0);
+  } finally {
+    await client.close();
+    await site.close();
+    await restored.close();
+    await (formerClosed ?? former.close());
     await wire.close();
   }
 });

@@ -7,6 +7,7 @@
  */
 
 import type { ClusterLink } from "../../base/cluster-chain.ts";
+import { shareLineage } from "../../base/cluster-lineage.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
@@ -71,6 +72,13 @@ export type HeadpondUnderStoreDependencies = {
 /** Options of one call to the remote masters. */
 type MasterCall = { readonly signal: AbortSignal; readonly timeoutMs: number; readonly isLong: true };
 
+/** Everything that holds file version ids, which are valid only in the remote cluster with this id. */
+type Reader = {
+  readonly clusterId: ClusterId | undefined;
+  readonly contents: HeadpondContents;
+  readonly bases: RemoteBases;
+};
+
 /**
  * Deeper than any path, so each file is its own repository. The remote cluster may mount stores that must not trust
  * each other's digests, so files share cached bytes only after `confirm`.
@@ -87,14 +95,13 @@ export class HeadpondUnderStore implements UnderStore {
   readonly #client: HeadpondClient;
   readonly #http: HttpClient;
   readonly #gate: RequestGate;
-  readonly #bases: RemoteBases;
   readonly #metrics: UnderStoreMetrics;
   readonly #requestTimeoutMs: number;
-  /** Learned from the first chain check. */
-  #clusterId: ClusterId | undefined;
   readonly #chain: HeadpondChain;
   readonly #listings: HeadpondListings;
-  readonly #contents: HeadpondContents;
+  readonly #readerOf: (clusterId: ClusterId | undefined) => Reader;
+  /** Replaced when a chain check first names the remote cluster, and when it finds that one restored. */
+  #reader: Reader;
 
   constructor(dependencies: HeadpondUnderStoreDependencies) {
     const { place, client, remote, random, http, gate, clock, metrics, near, requestTimeoutMs } = dependencies;
@@ -123,25 +130,29 @@ export class HeadpondUnderStore implements UnderStore {
       toInfo: (status, key) => entryOf(status, key),
       clock,
     });
-    const relayed = new RelayedReads({ masters: remote, clock, random, requestTimeoutMs });
-    const blocks = new HeadpondBlocks({
-      client,
-      remote,
-      relayed,
-      http,
-      gate,
-      clock,
-      place: near,
-      clusterId: () => this.#clusterId,
-    });
-    this.#contents = new HeadpondContents({ client, remote, blocks, http, clock, requestTimeoutMs });
-    this.#bases = new RemoteBases({
-      clock,
-      resolve: async (key, etag) => {
-        const id = await this.#contents.versionOf(this.#pathOf(key), etag);
-        return { id, ticket: await relayed.ticketFor(id) };
-      },
-    });
+    this.#readerOf = (clusterId) => {
+      const relayed = new RelayedReads({ masters: remote, clock, random, requestTimeoutMs });
+      const blocks = new HeadpondBlocks({
+        client,
+        remote,
+        relayed,
+        http,
+        gate,
+        clock,
+        place: near,
+        clusterId: () => clusterId,
+      });
+      const contents = new HeadpondContents({ client, remote, blocks, http, clock, requestTimeoutMs });
+      const bases = new RemoteBases({
+        clock,
+        resolve: async (key, etag) => {
+          const id = await contents.versionOf(this.#pathOf(key), etag);
+          return { id, ticket: await relayed.ticketFor(id) };
+        },
+      });
+      return { clusterId, contents, bases };
+    };
+    this.#reader = this.#readerOf(undefined);
   }
 
   async list(directoryKey: string, { continuation, limit, signal }: ListOptions = {}): Promise<ListPage> {
@@ -181,16 +192,26 @@ export class HeadpondUnderStore implements UnderStore {
     const { signal, onChunk } = options;
     throwIfCancelled(signal);
     try {
+      let hasDelivered = false;
       const counted = (chunk: Uint8Array): void | Promise<void> => {
+        hasDelivered = true;
         this.#metrics.readBytes(chunk.length, { store: this.uri });
         return onChunk(chunk);
       };
       await this.#chain.run(signal, async (both) => {
-        const encoding = options.encoding && {
-          ...options.encoding,
-          bases: await this.#bases.of(options.encoding.bases),
+        const readWith = async ({ contents, bases }: Reader): Promise<void> => {
+          const encoding = options.encoding && { ...options.encoding, bases: await bases.of(options.encoding.bases) };
+          await contents.read(this.#pathOf(key), { ...options, signal: both, onChunk: counted, encoding });
         };
-        await this.#contents.read(this.#pathOf(key), { ...options, signal: both, onChunk: counted, encoding });
+        const reader = this.#reader;
+        try {
+          await readWith(reader);
+        } catch (error) {
+          // A restored cluster refuses the version ids of its predecessor, although it has the content.
+          if (!isHeadpondError(error, "version-mismatch") || !(await this.#isOutdated(reader, both))) throw error;
+          if (hasDelivered) throw new HeadpondError("under-store", "it was restored during the read", { cause: error });
+          await readWith(this.#reader);
+        }
       });
     } catch (error) {
       throwIfCancelled(signal);
@@ -291,13 +312,20 @@ export class HeadpondUnderStore implements UnderStore {
       timeoutMs: Math.min(timeoutMs, chainMsMax),
       ...defined({ signal }),
     });
-    this.#clusterId ??= id;
+    const known = this.#reader.clusterId;
+    if (known === undefined || (known !== id && shareLineage(known, id))) this.#reader = this.#readerOf(id);
   }
 
   async close(): Promise<void> {
     this.#gate.close();
     this.#listings.close();
     await Promise.all([this.#http.close(), this.#client.close()]);
+  }
+
+  /** Asks the remote cluster for its id. If it does not answer, the reader counts as current. */
+  async #isOutdated(reader: Reader, signal: AbortSignal): Promise<boolean> {
+    if (reader === this.#reader) await this.checkChain("", [], { signal }).catch(() => undefined);
+    return reader !== this.#reader;
   }
 
   /** Describes the file just written. A failure here must not be reported as a failed write. */
