@@ -9,6 +9,7 @@ import { describeUnpricedMount } from "../base/egress/unpriced.ts";
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import type { MountInfo } from "../base/file.ts";
 import { parsePath } from "../base/path.ts";
+import { optionsKeptByUpdate } from "../base/site-mount.ts";
 import { describeOption } from "../base/status/mount-options.ts";
 import { decodeTextFile } from "../base/text-file.ts";
 import { type Commands, leaf } from "./core/command.ts";
@@ -67,15 +68,18 @@ async function findMount(context: Context, path: string, uri: string): Promise<M
 /** Names the options that differ, without their values. Empty if none is known to. */
 function describeChanges(present: MountInfo, wanted: Pick<MountInfo, "options" | "readOnly">): string {
   const { secretOptions = [] } = present;
+  const kept = optionsKeptByUpdate(present.options, wanted.options);
   const changes = Object.keys({ ...present.options, ...wanted.options }).flatMap((name) => {
-    if (secretOptions.includes(name)) return [];
+    if (secretOptions.includes(name) || kept.includes(name)) return [];
     const [before, after] = [present.options[name], wanted.options[name]];
     if (after === undefined) return `${name} removed`;
     if (before === undefined) return `${name} added`;
     return before === after ? [] : `${name} changed`;
   });
   changes.push(
-    ...secretOptions.filter((name) => !Object.hasOwn(wanted.options, name)).map((name) => `${name} removed`),
+    ...secretOptions
+      .filter((name) => !Object.hasOwn(wanted.options, name) && !kept.includes(name))
+      .map((name) => `${name} removed`),
   );
   // A mount of one Hub repository is read-only in any case.
   const isSameMode = present.readOnly === wanted.readOnly || present.root !== undefined;

@@ -7,6 +7,7 @@ import { HeadpondError } from "../../base/errors.ts";
 import { type HubSettings, hasOwnHubSource, isAutomaticHubMount } from "../../base/models/hub-settings.ts";
 import { isHubMount } from "../../base/models/hub-uri.ts";
 import { type Path, parsePath } from "../../base/path.ts";
+import { optionsKeptByUpdate } from "../../base/site-mount.ts";
 import { formatBytes, formatCount, MiB } from "../../base/units.ts";
 import { archiveOf, isWorkerStorage, workersUri } from "../../base/worker-storage.ts";
 import type { Mount } from "../../namespace/command.ts";
@@ -41,7 +42,7 @@ export type MountServiceDependencies = {
   readonly leadership: Leadership;
   readonly stores: UnderStores;
   readonly names: StoreNames;
-  readonly secrets: Pick<MountSecrets, "seal">;
+  readonly secrets: Pick<MountSecrets, "seal" | "open">;
   readonly onChanged: () => void;
   readonly hubAccess: Pick<HubAccess, "authorize" | "refs">;
   readonly hubSettings: HubSettings | undefined;
@@ -64,7 +65,7 @@ export class MountService {
   readonly #leadership: Leadership;
   readonly #stores: UnderStores;
   readonly #names: StoreNames;
-  readonly #secrets: Pick<MountSecrets, "seal">;
+  readonly #secrets: Pick<MountSecrets, "seal" | "open">;
   readonly #onChanged: () => void;
   readonly #self: ClusterLink;
   readonly #hubAccess: MountServiceDependencies["hubAccess"];
@@ -103,7 +104,7 @@ export class MountService {
     const updated = request.update === true ? this.#updated(path, uri) : undefined;
     const options = await checkArchiveOptions(
       { leadership, stores: this.#stores },
-      { path, uri, options: given },
+      { path, uri, options: { ...given, ...this.#keptOptions(updated, given) } },
       signal,
     );
     if (isWorkerStorage({ uri })) refuseStoreOptions(options);
@@ -132,6 +133,12 @@ export class MountService {
       `mount ${done.mountId} is in the table`,
     );
     return warning === undefined ? mount : { ...mount, warning };
+  }
+
+  #keptOptions(mount: MountRow | undefined, given: Options): Options {
+    const names = optionsKeptByUpdate(mount?.options ?? {}, given);
+    if (mount === undefined || names.length === 0) return {};
+    return Object.fromEntries(Object.entries(this.#secrets.open(mount)).filter(([name]) => names.includes(name)));
   }
 
   /** The mount that an update changes. Undefined if the path has none yet. */

@@ -358,6 +358,13 @@ test("a far cluster with permissions shows what its token may read, and nothing 
     assert.equal(Buffer.compare(await readAll(client, "/far/a"), bytes), 0);
     const secret = uri.replace("open", "secret");
     await assert.rejects(client.mount("/other", secret, { options: { token: "hp_far_secret" } }), { code: "denied" });
+
+    const update = { update: true, options: { originRate: "1GB/s" } };
+    await assert.rejects(client.mount("/far", uri, update), { code: "unauthenticated" }, "an update drops the token");
+    await client.mount("/home", uri, { options: { token: "hp_far_secret", site: "tokyo", sync: "1h" } });
+    const { options } = await client.mount("/home", uri, update);
+    assert.deepEqual([options["site"], options["originRate"], options["sync"]], ["tokyo", "1GB/s", undefined]);
+    assert.equal(Buffer.compare(await readAll(client, "/home/a"), bytes), 0, "a site's mount keeps its token");
   } finally {
     await client.close();
     await downstream.close();
