@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { defaultTable, internet, microDollars, type PriceLocation, Prices } from "./prices.ts";
+import { defaultTable, internet, microDollars, ownNetwork, type PriceLocation, Prices } from "./prices.ts";
 
 const virginia = "aws/us-east-1" as PriceLocation;
 const ohio = "aws/us-east-2" as PriceLocation;
@@ -68,6 +68,14 @@ test("zone and NAT prices apply only to their own traffic", () => {
   assert.equal(prices.price(virginia, ohio, "upload"), 0.75);
   assert.equal(prices.price(zone(ohio, "a"), virginia, "region"), 0.5, "peers bypass the NAT gateway");
   assert.equal(prices.price(virginia, ohio, "store"), 0.5);
+});
+
+test("an upload to a store without a location is free, unless the operator has priced it", () => {
+  const listed = new Prices(defaultTable);
+  assert.equal(listed.price(virginia, ownNetwork, "upload"), 0);
+  assert.equal(listed.price(virginia, ownNetwork, "region"), 0.0838, "workers there are outside the cloud");
+  const own = new Prices({ version: 1, links: [{ from: "aws/*", to: "local/local", dollarsPerGb: 0.02 }] });
+  assert.equal(own.price(virginia, ownNetwork, "upload"), 0.02);
 });
 
 test("money is whole micro-dollars", () => {

@@ -62,12 +62,14 @@ type Pattern = { readonly matches: RegExp; readonly weight: number };
 export class Prices {
   readonly version: number;
   readonly #prefersSpeed: boolean;
+  readonly #ownLinks: readonly LinkPrice[];
   readonly #links: readonly Link[];
   readonly #pairs = new Map<string, Pair>();
 
   constructor(table: PriceTable, defaults: readonly LinkPrice[] = defaultPrices) {
     this.version = table.version;
     this.#prefersSpeed = table.routing === "speed";
+    this.#ownLinks = table.links;
     this.#links = [...byWeight(table.links), ...byWeight(defaults)];
   }
 
@@ -75,7 +77,11 @@ export class Prices {
   price(from: PriceLocation, to: PriceLocation, way: EgressWay): number | undefined {
     const [source, target] = [regionOf(from), regionOf(to)];
     if (source === target) return way === "region" && from !== to ? this.betweenZones(target) : 0;
-    const egress = this.#pair(source, target).link?.dollarsPerGb ?? (source === ownNetwork ? 0 : undefined);
+    const { link } = this.#pair(source, target);
+    // A cloud's price for "anywhere else" does not apply to the operator's own store, such as a file server.
+    const isToOwnStore = way === "upload" && target === ownNetwork;
+    if (isToOwnStore) return link !== undefined && this.#ownLinks.includes(link) ? link.dollarsPerGb : 0;
+    const egress = link?.dollarsPerGb ?? (source === ownNetwork ? 0 : undefined);
     if (egress === undefined || way === "region") return egress;
     // Workers reach each other by private addresses, so only their traffic with stores passes a NAT gateway.
     const [store, workers] = way === "store" ? [source, target] : [target, source];
