@@ -15,12 +15,18 @@ import { waitWithDeadline } from "../core/wait-deadline.ts";
 const noteIntervalMs = 10_000;
 
 export function addFsPersist({ fs, signal }: Commands): void {
-  leaf(fs, "persist", "Wait until a file or tree is completely in its store", "headpond fs persist /runs/job-7", {
-    details:
-      "On a workers:// mount with the option archive, waits until the archive has every file that was written before the command started. " +
-      "Fails if the store refuses a file, after five minutes of other errors, or after --timeout without progress. The copy continues in each case. " +
-      "On other mounts, writes go through to the under store, so only files that are still being written can be missing. Exits with code 5 if there are any.",
-  })
+  leaf(
+    fs,
+    "persist",
+    "Wait until a file or tree is completely in its store (advanced)",
+    "headpond fs persist /runs/job-7",
+    {
+      details:
+        "On a workers:// mount with the option archive, waits until the archive has every file that was written before the command started. " +
+        "Fails if the store refuses a file, after five minutes of other errors, or after --timeout without progress. The copy continues in each case. " +
+        "On other mounts, writes go through to the under store, so only files that are still being written can be missing. Exits with code 5 if there are any.",
+    },
+  )
     .argument("<path>", "File or directory")
     .run(signal, async (context, _flags, word: string) => {
       const { output } = context;
