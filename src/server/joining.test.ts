@@ -19,7 +19,7 @@ test("a joining master reports at once which masters it asks and until when, and
   const startMs = Date.now();
   const prepared = new Joining(config, { ...makeRuntime(config), logger }, options).prepare();
   assert.deepEqual(notes[0]?.["masters"], seeds);
-  const notedMs = (notes[0]?.["until"] as Date).getTime() - options.timeoutMs;
+  const notedMs = Number(notes[0]?.["until"]) - options.timeoutMs;
   assert.ok(notedMs >= startMs && notedMs <= Date.now());
   await assert.rejects(prepared, /--join 127.0.0.1:1,127.0.0.1:2: no master answers .*master\.rpc/);
 });

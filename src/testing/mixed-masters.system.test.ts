@@ -60,5 +60,7 @@ for (const [release, commit] of [
 }
 
 async function namesIn(client: HeadpondClient, path: string): Promise<string[]> {
-  return (await Array.fromAsync(client.list(path))).map(({ path }) => basename(path));
+  const names: string[] = [];
+  for await (const entry of client.list(path)) names.push(basename(entry.path));
+  return names;
 }

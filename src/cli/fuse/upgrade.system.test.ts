@@ -13,7 +13,7 @@ const options = { skip: whyNoFuse() || whyNoRelease(commit), timeout: 600_000 };
 test(
   "must hold 16: upgrading worker and keeper from 0.3.0, in either order, fails no call in a container, with and without passthrough",
   options,
-  async (t) => {
+  async () => {
     const { prefix: asOld = [] } = await buildRelease(commit);
     let prefix = asOld;
     await MountStage.with(1, { prefix: () => prefix }, async (stage) => {

@@ -36,8 +36,10 @@ export async function buildRelease(commit: string): Promise<StartOptions> {
       const unpack = 'git archive "$0" bin scripts src package.json LICENSE | tar -x -C "$1"';
       await run("bash", ["-c", unpack, commit, directory], { cwd: root });
       await symlink(join(root, "node_modules"), join(directory, "node_modules"));
-      const build = 'await (await import("./scripts/build.mjs")).buildProgram(process.cwd() + "/built")';
-      await run(process.execPath, ["--input-type=module", "--eval", build], { cwd: directory });
+      // The first argument is not the script's path, with which it would take itself for the main module.
+      const build = "await (await import(process.argv[2])).buildProgram(process.argv[1])";
+      const args = [join(directory, "built"), join(directory, "scripts", "build.mjs")];
+      await run(process.execPath, ["--input-type=module", "--eval", build, ...args], { cwd: directory });
       await writeFile(marker, "");
       return program;
     },

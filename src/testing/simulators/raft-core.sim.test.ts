@@ -44,7 +44,7 @@ const seedsMax = 300;
 for (const mutation of mutations) {
   test(`the simulator detects when ${mutation.name}`, async (t) => {
     const Raft = await plant(mutation);
-    const options = { ticks, profile: mutation.profile };
+    const options = { ticks, profile: mutation.profile ?? {} };
     await findPlantedBug(t, {
       firstSeed: mutation.firstSeed,
       seedsMax,

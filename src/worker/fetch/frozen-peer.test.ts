@@ -19,18 +19,19 @@ const host = "127.0.0.1";
 async function makeTls(): Promise<MutualTls> {
   const clock = new NodeClock();
   const authority = await makeAuthority("ours", clock.wallMs(), 2);
-  const issued = await issue(authority, { names: [host], use: "part", nowMs: clock.wallMs(), days: 1 });
+  const issued = await issue(authority, { names: [host], use: "master", nowMs: clock.wallMs(), days: 1 });
   return new MutualTls({ ...issued, ca: authority.certificate, clock });
 }
 
 for (const hasTls of [false, true]) {
   const name = `a block read abandons a frozen peer after one silence and one probe, ${hasTls ? "with" : "without"} TLS`;
   test(name, { timeout: 60_000 }, async (context) => {
-    const [clock, parts] = [new ManualClock(), hasTls ? await makeTls() : undefined];
-    const [http, control] = [new HttpClient({ clock, parts }), new HttpClient({ clock, parts })];
+    const [clock, clusterTls] = [new ManualClock(), hasTls ? await makeTls() : undefined];
+    const [http, control] = [new HttpClient({ clock, clusterTls }), new HttpClient({ clock, clusterTls })];
     const kernel = net.createServer().listen(0, host);
     await once(kernel, "listening");
-    context.after(() => Promise.all([http.close(), control.close(), kernel.close()]));
+    context.after(() => Promise.all([http.close(), control.close()]));
+    context.after(() => void kernel.close());
     const firstBytes = async (): Promise<void> => {
       const [socket] = (await once(kernel, "connection")) as [net.Socket];
       context.after(() => socket.destroy());
