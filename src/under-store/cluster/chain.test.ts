@@ -361,10 +361,10 @@ test("a far cluster with permissions shows what its token may read, and nothing 
 
     const update = { update: true, options: { originRate: "1GB/s" } };
     await assert.rejects(client.mount("/far", uri, update), { code: "unauthenticated" }, "an update drops the token");
-    await client.mount("/home", uri, { options: { token: "hp_far_secret", site: "tokyo", sync: "1h" } });
-    const { options } = await client.mount("/home", uri, update);
+    await client.mount("/site", uri, { options: { token: "hp_far_secret", site: "tokyo", sync: "1h" } });
+    const { options } = await client.mount("/site", uri, update);
     assert.deepEqual([options["site"], options["originRate"], options["sync"]], ["tokyo", "1GB/s", undefined]);
-    assert.equal(Buffer.compare(await readAll(client, "/home/a"), bytes), 0, "a site's mount keeps its token");
+    assert.equal(Buffer.compare(await readAll(client, "/site/a"), bytes), 0, "a site's mount keeps its token");
   } finally {
     await client.close();
     await downstream.close();
