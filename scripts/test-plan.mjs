@@ -22,7 +22,7 @@ const waitingFiles = /\.(integration|e2e|system)\.test\.ts$/;
 /** Small files that run longest; for the others, file size predicts run time. */
 const longFiles = /\.sim\.test\.ts$|(masters-faults|integrity|mixed-workers|mounts|engines|install)\.system\.test\.ts$/;
 /** Sources that change or measure their process, such as its environment or its memory. */
-const needsOwnProcess = /\bprocess\.(env|memoryUsage|cpuUsage|getActive)|"node:v8"|\/proc\/self/;
+const needsOwnProcess = /\bprocess\.(env|memoryUsage|cpuUsage|getActive)|\bliveMemory\(|"node:v8"|\/proc\/self/;
 /** Source bytes of one batch: enough to make loading the product a small part, and few enough to spread over the CPUs. */
 const batchBytesMax = 150_000;
 

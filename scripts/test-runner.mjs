@@ -31,7 +31,6 @@ const execArgv = [
   "--external-memory-accounted-in-global-limit",
   "--initial-old-space-size=512",
   "--min-semi-space-size=16",
-  "--expose-gc",
   ...["./test-usage.mjs", "./test-context.mjs"].map((part) => `--import=${new URL(part, import.meta.url).href}`),
 ];
 const abort = new AbortController();

@@ -5,6 +5,7 @@ import { test } from "node:test";
 import { Random } from "../base/random.ts";
 import { silentLogger } from "../io/logger.ts";
 import { Metrics } from "../io/metrics.ts";
+import { liveMemory } from "../testing/live-memory.ts";
 import {
   clock,
   loopback,
@@ -465,14 +466,12 @@ test("ten thousand idle connections are held cheaply while others are served", a
   const wanted = Math.min(10_000, descriptors - 500);
   await using server = await startServer({}, { limits: { sweepIntervalMs: 100 } });
   const hello = await recordedHello();
-  globalThis.gc?.();
-  const before = process.memoryUsage();
+  const before = liveMemory();
   const args = ["-e", crowd, String(server.address.port), String(wanted), hello.toString("base64")];
   const child = spawn(process.execPath, args, { stdio: ["pipe", "pipe", "inherit"] });
   await once(child.stdout, "data");
   assert.equal(server.server.connectionCount, wanted);
-  globalThis.gc?.();
-  const after = process.memoryUsage();
+  const after = liveMemory();
   const perConnection = (after.heapUsed + after.external - before.heapUsed - before.external) / wanted;
   const cpuBefore = process.cpuUsage();
   await clock.sleep(500);

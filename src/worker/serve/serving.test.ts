@@ -1,8 +1,6 @@
 import assert from "node:assert/strict";
 import net from "node:net";
 import { test } from "node:test";
-import { setFlagsFromString } from "node:v8";
-import { runInNewContext } from "node:vm";
 import { HeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
 import type { Holding } from "../../base/worker-messages.ts";
@@ -21,6 +19,7 @@ import {
   testLimits,
   withCluster,
 } from "../../testing/fixtures/workers.ts";
+import { liveMemory } from "../../testing/live-memory.ts";
 import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { BlockCache } from "../cache/block-cache.ts";
 import type { Worker } from "../worker.ts";
@@ -228,12 +227,6 @@ test("blocks that rot on disk between two runs are refetched, counted and named,
   });
 });
 
-/** Makes memory figures show live data instead of uncollected garbage. */
-function collectGarbage(): void {
-  setFlagsFromString("--expose-gc");
-  (runInNewContext("gc") as () => void)();
-}
-
 test("stalled readers hold little memory, and starve no other reader", async () => {
   await withCluster(async (cluster) => {
     const worker = await cluster.addWorker("w1", { limits: { piecesMax: 6, pieceBytes: 256 * 1024 } });
@@ -242,8 +235,7 @@ test("stalled readers hold little memory, and starve no other reader", async () 
     const expected = digestHex("sha256", bytes);
     assert.equal(digestHex("sha256", await cluster.getBytes(worker, file.id)), expected);
     const { host, port } = worker.dataAddress;
-    collectGarbage();
-    const before = process.memoryUsage();
+    const before = liveMemory();
     const stuck = Array.from({ length: 60 }, () => {
       const socket = net.connect({ host, port });
       socket.on("error", () => {});
@@ -255,8 +247,7 @@ test("stalled readers hold little memory, and starve no other reader", async () 
     await cluster.clock.sleep(200);
     const bodies = await Promise.all(Array.from({ length: 4 }, () => cluster.getBytes(worker, file.id)));
     for (const body of bodies) assert.equal(digestHex("sha256", body), expected);
-    collectGarbage();
-    const after = process.memoryUsage();
+    const after = liveMemory();
     const grownBytes = after.arrayBuffers - before.arrayBuffers - bodies.reduce((sum, body) => sum + body.length, 0);
     assert.ok(grownBytes < 60 * 3 * 256 * 1024, `60 stuck readers hold ${grownBytes} bytes`);
     for (const socket of stuck) socket.destroy();
