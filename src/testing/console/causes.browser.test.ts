@@ -100,8 +100,9 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
       .waitFor();
     await row("/load-origin-throttled").getByText("throttled", { exact: true }).waitFor();
     await row("/load-transferring")
-      .filter({ hasText: /healthy\s*[\d.]+ m?s\s*max/ })
-      .waitFor();
+      .filter({ hasText: /healthy\s*<?[\d.]+ m?s\s*max/ })
+      .waitFor()
+      .catch(async () => assert.fail(`the row is ${await row("/load-transferring").innerText()}`));
   });
 
   it("a cluster in trouble has no accessibility violation, light or dark", async () => {
