@@ -8,6 +8,7 @@ import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
+import { storeOptions } from "../../master/state/mount-options.ts";
 import type { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { openUnderStore } from "../../under-store/open.ts";
@@ -213,7 +214,7 @@ describe("a site with access control on", () => {
     const { uri } = home.memory;
     await atHome.call(methods.mount, { path: "/models", uri, options: { sync: "1h" }, update: true });
     const mount = site.namespace.mountWithSecrets(site.namespace.mounts()[0]?.id ?? 0) ?? assert.fail("no mount");
-    const store = keep(await openUnderStore(mount.uri, mount.options, runtime));
+    const store = keep(await openUnderStore(mount.uri, storeOptions(mount.options), runtime));
     const path = "/models/acme/notes.txt" as Path;
     home.memory.put("acme/notes.txt", Buffer.from("old"));
     const { etag } = (await atHome.call(methods.location, { path })).file;
