@@ -19,10 +19,12 @@ import { workerService } from "../../rpc/worker-service.ts";
 import { type CliResult, writeModel } from "../../testing/processes/cluster.ts";
 import { reusedCli } from "../../testing/processes/reused-cli.ts";
 import { freePorts, type StartedRole, startConfiguredRole } from "../../testing/processes/role-process.ts";
+import { polling } from "../../testing/until.ts";
 import type { Summary } from "./bundle.ts";
 
 const { runCli } = reusedCli();
 const options = { timeout: 240_000 };
+const until = polling({ timeoutMs: 60_000, intervalMs: 50 });
 /** Part of every planted secret. */
 const planted = "PLANTED";
 const roles = new Map<string, StartedRole>();
@@ -80,6 +82,13 @@ before(async () => {
   await Promise.all(["w1", "w2"].map((id) => start(id, "worker", worker(id))));
   admin = (await ok("access on")).trim();
   issued.push(admin);
+  for (const id of ["w1", "w2"]) {
+    const metrics = async (): Promise<string> =>
+      (await fetch(`${roles.get(id)?.ready.endpoints["http"]}/metrics`)).text();
+    await until(`a heartbeat has turned access control on at ${id}`, async () =>
+      /^headpond_worker_access_on 1$/m.test(await metrics()),
+    );
+  }
 }, options);
 
 after(async () => {
