@@ -157,7 +157,7 @@ export class HeadpondBlocks {
     await this.#relayed(read, progress, async (request) => {
       if (progress.doneBytes === length) return;
       const range = `bytes=${position + progress.doneBytes}-${position + length - 1}`;
-      const url = `http://${address}/v1/files/${file.id}`;
+      const url = `http://${address}/v1/files/${file.id}?${this.#query({})}`;
       const headers = { ...request.headers, range };
       const response = await this.#parts.http.request({ ...request, method: "GET", url, headers, signal });
       if (response.status !== 206) throw await refusal(response);
@@ -286,9 +286,7 @@ export class HeadpondBlocks {
     // If the connection broke just before the checksum, request the last byte again: an empty range is not served.
     const again = progress.doneBytes === length ? 1 : 0;
     const first = from + progress.doneBytes - again;
-    const query = new URLSearchParams({ ...target.query, [tailParameter]: "1" });
-    const clusterId = this.#parts.clusterId();
-    if (clusterId !== undefined) query.set(clusterParameter, clusterId);
+    const query = this.#query({ ...target.query, [tailParameter]: "1" });
     if (first > 0) query.set("from", String(first));
     const encoding = again === 0 ? read.encoding : undefined;
     const headers = { ...target.request.headers, ...(encoding && offerEncoding(encoding, query)) };
@@ -326,6 +324,12 @@ export class HeadpondBlocks {
     const text = response.trailers[checksumHeader] ?? response.headers[checksumHeader];
     if (text !== undefined && /^[0-9a-f]{16}$/.test(text)) return Buffer.from(text, "hex");
     throw new HeadpondError("corrupt", `${name} sent a block without a checksum`);
+  }
+
+  /** Every request for bytes names the cluster that its version id comes from. */
+  #query(parameters: Readonly<Record<string, string>>): URLSearchParams {
+    const clusterId = this.#parts.clusterId();
+    return new URLSearchParams({ ...parameters, ...(clusterId && { [clusterParameter]: clusterId }) });
   }
 
   async #isAlive({ data }: WorkerAddress): Promise<boolean> {

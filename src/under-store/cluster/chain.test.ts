@@ -8,10 +8,14 @@ import type { ClusterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
 import { connect, type HeadpondClient } from "../../client/connect.ts";
 import { digestHex } from "../../io/hash/hash.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { Metrics } from "../../io/metrics.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { PausingClock } from "../../testing/memory/pausing-clock.ts";
 import { Wire } from "../../testing/memory/wire.ts";
+import { openUnderStore } from "../open.ts";
 import type { UnderStore } from "../under-store.ts";
 import { HeadpondChain } from "./chain.ts";
 
@@ -184,6 +188,34 @@ test("after the other cluster is restored from a backup, its files are read with
     await (formerClosed ?? former.close());
     await wire.close();
   }
+});
+
+test("a range is not read from the file that has its version id in a restored cluster", async (t) => {
+  const former = await MemoryCluster.start({ clusterId: "home" });
+  const restored = await MemoryCluster.start({ clusterId: restoredClusterId("new", "home" as ClusterId) });
+  const wire = await Wire.listen();
+  t.after(() => Promise.all([restored.close(), wire.close()]));
+  const { etag } = former.put("/models/a", "right");
+  restored.put("/models/a", "right", { etag });
+  restored.put("/models/b", "wrong");
+  await restored.master.client.call(masterService.methods.stat, { path: "/models/b" });
+  wire.connectTo(former.workers[0]?.worker.dataAddress ?? assert.fail());
+  const runtime = { disk: new MemoryDisk(), clock: new PausingClock(), logger: silentLogger, metrics: new Metrics() };
+  const store = await openUnderStore(`headpond://${wire.address}/models`, {}, { ...runtime, environment: {} });
+  t.after(() => store.close());
+  const read = async (): Promise<string> => {
+    let text = "";
+    await store.read("a", { position: 0, length: 5, etag, onChunk: (chunk) => void (text += Buffer.from(chunk)) });
+    return text;
+  };
+
+  try {
+    assert.equal(await read(), "right");
+  } finally {
+    await former.close();
+  }
+  wire.connectTo(restored.workers[0]?.worker.dataAddress ?? assert.fail());
+  assert.equal(await read(), "right");
 });
 
 test("a request that waits for itself is ended when the cycle is found, and no other is", async () => {

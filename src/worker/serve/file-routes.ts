@@ -2,7 +2,7 @@
 
 import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { parseFileVersionId } from "../../base/ids.ts";
+import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
 import { hostReader, readerIdLengthMax } from "../../base/reader-id.ts";
 import { Slots } from "../../base/slots.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
@@ -10,7 +10,8 @@ import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import type { ReadWaits } from "../../io/read-waits.ts";
 import type { FileSender } from "../../io/sendfile/file-sender.ts";
-import { type DigestCheck, digestStateHeader, readerHeader } from "../../rpc/worker-service.ts";
+import { clusterParameter, type DigestCheck, digestStateHeader, readerHeader } from "../../rpc/worker-service.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import type { Redact } from "./admission.ts";
 import type { ByteSink } from "./read-request.ts";
@@ -20,6 +21,7 @@ import type { Reader } from "./reader.ts";
 const streamsPerMount = 64;
 
 export class FileRoutes {
+  readonly #cache: Pick<BlockCache, "clusterId">;
   readonly #descriptors: Descriptors;
   readonly #reader: Reader;
   readonly #waits: ReadWaits;
@@ -28,6 +30,7 @@ export class FileRoutes {
   readonly #streams: Slots;
 
   constructor(options: {
+    readonly cache: Pick<BlockCache, "clusterId">;
     readonly descriptors: Descriptors;
     readonly reader: Reader;
     readonly waits: ReadWaits;
@@ -36,6 +39,7 @@ export class FileRoutes {
     /** Concurrent response bodies; further requests get `429`. */
     readonly streamsMax: number;
   }) {
+    this.#cache = options.cache;
     this.#descriptors = options.descriptors;
     this.#reader = options.reader;
     this.#waits = options.waits;
@@ -51,6 +55,7 @@ export class FileRoutes {
   /** `redact` prepares errors for the client. */
   async serve(request: HttpRequest, response: HttpResponse, idText: string, redact: Redact): Promise<void> {
     const { id } = parseFileVersionId(idText);
+    requireCluster(request, id, this.#cache.clusterId);
     const file = await this.#descriptors.findForReader(id, request.headers[readerHeader] !== undefined);
     const etag = `"${id}"`;
     const { headers } = request;
@@ -143,6 +148,13 @@ function stateInHeader(response: HttpResponse): DigestCheck {
     return undefined;
   };
   return { begin, block: () => {} };
+}
+
+/** Throws `not-found` if the request names another cluster than `own`, where the id may be another file's. */
+export function requireCluster(request: HttpRequest, id: FileVersionId, own: string | undefined): void {
+  const named = request.query.get(clusterParameter);
+  if (named === null || own === undefined || named === own) return;
+  throw new HeadpondError("not-found", `${id} is a file of cluster ${named}, and this worker belongs to another one`);
 }
 
 /** Follows the error table, except that permanently lost content is `410`, not a failed precondition. */

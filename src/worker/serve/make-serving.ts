@@ -89,7 +89,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     logger,
     tracer,
     spans: tracer && spans && new DataSpans(tracer, spans, clock),
-    files: new FileRoutes({ descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
+    files: new FileRoutes({ cache, descriptors, reader, waits, sender, streamsMax: limits.readerStreamsMax }),
     peers: new PeerRoutes({
       loads: new PeerLoads({
         members,

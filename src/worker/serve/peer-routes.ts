@@ -16,7 +16,6 @@ import {
   awaitsHeader,
   baseTicketsHeader,
   checksumHeader,
-  clusterParameter,
   descriptorHeader,
   runHeader,
   tailBytes,
@@ -41,7 +40,7 @@ import { type Priority, readerPriority } from "../slots.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
 import type { Admission, Redact } from "./admission.ts";
 import { type BlockRequest, parseBlockIndex, parseBlockRequest, relayedRequest } from "./block-request.ts";
-import { answerReadError } from "./file-routes.ts";
+import { answerReadError, requireCluster } from "./file-routes.ts";
 import type { PeerLoads } from "./peer-loads.ts";
 import { type BlockSend, BlockSender, type BlockSenderDependencies } from "./send-block.ts";
 
@@ -196,13 +195,7 @@ export class PeerRoutes {
     const { cache, descriptors, fetcher, loads, members, throughput, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
     const { block } = asked;
-    const clusterId = request.query.get(clusterParameter);
-    if (clusterId !== null && cache.clusterId !== undefined && clusterId !== cache.clusterId) {
-      throw new HeadpondError(
-        "not-found",
-        `${id} is a file of cluster ${clusterId}, and this worker belongs to another one`,
-      );
-    }
+    requireCluster(request, id, cache.clusterId);
     const held = await this.#held(id);
     if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
     const claimed = asked.isRelayed ? undefined : request.headers[descriptorHeader];
