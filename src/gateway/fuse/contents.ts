@@ -210,6 +210,7 @@ class FileContent implements Content {
 
   async #readMissing(target: Uint8Array, position: number, signal: AbortSignal): Promise<void> {
     const { holds, prefetcher } = this.#shared;
+    await holds?.confirm(this.#file);
     if (holds !== undefined && !this.#isBulk && !(this.#isPrefetched && prefetcher !== undefined)) {
       // The worker reserves only the blocks of this read, and those that the window requests ahead.
       const isSequential = prefetcher !== undefined && this.#readBytes > this.#file.blockSizeBytes;

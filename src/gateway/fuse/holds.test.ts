@@ -29,6 +29,8 @@ function stage() {
     return true;
   };
   const cache: LocalCache = {
+    clusterId: "cluster",
+    confirm: async () => {},
     keep,
     find: ({ id }) => keep(id),
     hold: async ({ id }) => (admit(id) ? keep(id) : undefined) ?? "no-space",

@@ -34,6 +34,7 @@ type CommitUse = { readonly files: readonly Kept[]; users: number; timer: Timer 
 export class Holds {
   readonly #cache: LocalCache;
   readonly #clock: Clock;
+  readonly #clusterId: string | undefined;
   /** Least recently read first. */
   readonly #kept = new Map<FileVersionId, Kept>();
   readonly #commits = new Map<Commit, CommitUse>();
@@ -41,7 +42,9 @@ export class Holds {
   readonly #stopListening: () => void;
   #isClosed = false;
 
-  constructor(cache: LocalCache, clock: Clock) {
+  /** `clusterId`: the cluster in which the mount began. */
+  constructor(cache: LocalCache, clock: Clock, clusterId = cache.clusterId) {
+    this.#clusterId = clusterId;
     this.#cache = cache;
     this.#clock = clock;
     this.#stopListening = cache.onCached((id) => this.#update(this.#kept.get(id)));
@@ -49,6 +52,11 @@ export class Holds {
 
   find(file: FileDescriptor): HeldFile | undefined {
     return this.#cache.find(file);
+  }
+
+  /** See `LocalCache.confirm`. */
+  confirm(file: FileDescriptor): Promise<void> {
+    return this.#cache.confirm(file, this.#clusterId);
   }
 
   onMismatch(listener: (id: FileVersionId) => void): () => void {
@@ -67,6 +75,7 @@ export class Holds {
 
   /** Undefined if the file does not fit. A prefetch never displaces a shard that will be read before this one. */
   async hold(file: FileDescriptor, purpose: "read" | "prefetch"): Promise<HeldFile | undefined> {
+    await this.confirm(file);
     let held = await this.#cache.hold(file);
     if (held === "no-space") held = await this.#makingSpace.run(() => this.#displaceFor(file, purpose));
     return typeof held === "string" ? undefined : held;

@@ -26,6 +26,13 @@ export type HeldFile = {
 };
 
 export type LocalCache = {
+  /** The cluster whose files the cache has, if any. */
+  readonly clusterId: string | undefined;
+  /**
+   * Throws `compacted` if a version that `clusterId` may have described has lost its id in a restore of the masters,
+   * and `unavailable` while that is unknown. Call it before fetching: peers know a file only by its id.
+   */
+  confirm(file: FileDescriptor, clusterId: string | undefined): Promise<void>;
   /** Holds the file if the cache has any of it. */
   find(file: FileDescriptor): HeldFile | undefined;
   /** Like `find`, only to prevent eviction: the content is not compared. */

@@ -138,6 +138,7 @@ export class Prefetcher {
     for (const name of indexesFor(baseName(path), names)) {
       const opened = await tree.open(joinPath(directory, name), signal);
       if (!("file" in opened) || opened.file.sizeBytes > prefetchLimits.indexBytesMax) continue;
+      await this.#parts.holds?.confirm(opened.file);
       await using index = access.client.openVersion(opened.file);
       indexes.push(
         filesOfIndex(Buffer.from(await index.read({ position: 0, length: index.sizeBytes, signal })).toString()),

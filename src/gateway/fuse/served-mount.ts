@@ -99,7 +99,9 @@ export class ServedMount {
     this.#access = record.view.kind === "commit" && record.view.isAdmitted === true ? admittedAccess(access) : access;
     this.#state = new StateTables(parts.memory);
     this.#stores = new PageStores(parts.linux, () => this.#requireKeeper());
-    this.#holds = cache && new Holds(cache, clock);
+    const origin = this.#state.table<"cluster", string>("origin");
+    if (cache?.clusterId !== undefined && !origin.rows.has("cluster")) origin.set("cluster", cache.clusterId);
+    this.#holds = cache && new Holds(cache, clock, origin.rows.get("cluster"));
   }
 
   /** Needs the masters only the first time that a commit is served. */

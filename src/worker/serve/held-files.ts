@@ -3,7 +3,7 @@
  * held file is not evicted. Its verified bytes are read without the streaming machinery of `reader.ts`.
  */
 
-import { isHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { isSameFile } from "../../base/file-system-etag.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
@@ -14,12 +14,16 @@ import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import type { Scheduler } from "../loads/scheduler.ts";
+import type { ClusterBinding } from "../masters/cluster-binding.ts";
+import type { Descriptors } from "../masters/descriptors.ts";
 import { loadPriority } from "../slots.ts";
 import { checkRange } from "../verify/check-range.ts";
 import type { ReadGuard } from "../verify/read-guard.ts";
 
 export type HeldFilesDependencies = {
   readonly cache: BlockCache;
+  readonly binding: Pick<ClusterBinding, "isBound">;
+  readonly descriptors: Pick<Descriptors, "find">;
   readonly fetcher: Fetcher;
   readonly scheduler: Scheduler<CachedFile>;
   readonly guard: ReadGuard;
@@ -47,6 +51,23 @@ export class HeldFiles {
 
   constructor(dependencies: HeldFilesDependencies) {
     this.#deps = dependencies;
+  }
+
+  get clusterId(): string | undefined {
+    return this.#deps.cache.clusterId;
+  }
+
+  async confirm(descriptor: FileDescriptor, clusterId: string | undefined): Promise<void> {
+    const { cache, binding, descriptors } = this.#deps;
+    const { id, path } = descriptor;
+    if (binding.isBound && clusterId === cache.clusterId) return;
+    const cached = cache.get(id);
+    if (cached?.isComplete === true && isSameContent(cached.descriptor, descriptor)) return;
+    if (!binding.isBound) throw new HeadpondError("unavailable", `${path}: no master has answered this worker yet`);
+    const known = await descriptors.find(id).catch(ignoring("not-found"));
+    if (known !== undefined && isSameContent(known, descriptor)) return;
+    const message = `${path}: the restored masters do not know version ${id}: open it again, or mount its model again`;
+    throw new HeadpondError("compacted", message);
   }
 
   find(descriptor: FileDescriptor): HeldFile | undefined {

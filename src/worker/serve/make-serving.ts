@@ -19,7 +19,7 @@ import { DataSpans } from "./data-spans.ts";
 import { diagnosticsHandlers } from "./diagnostics-handlers.ts";
 import { FileRoutes } from "./file-routes.ts";
 import { workerHandlers } from "./handlers.ts";
-import { HeldFiles } from "./held-files.ts";
+import { HeldFiles, type HeldFilesDependencies } from "./held-files.ts";
 import { leaseHandlers } from "./lease-handlers.ts";
 import { MasterRelay } from "./master-relay.ts";
 import { ObjectRoutes } from "./object-routes.ts";
@@ -28,6 +28,7 @@ import { PeerRoutes } from "./peer-routes.ts";
 import { Reader } from "./reader.ts";
 
 type Parts = {
+  readonly masters: Pick<HeldFilesDependencies, "binding">;
   readonly peering: PeeringParts;
   readonly origin: OriginParts;
   readonly fetching: FetchingParts;
@@ -144,6 +145,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     httpLimits: limits.http,
   });
   const onHit = (bytes: number): void => metrics.readBytes(bytes, true);
-  const heldFiles = new HeldFiles({ fetcher, scheduler, guard, cache, clock, threads, onHit });
+  const { binding } = parts.masters;
+  const heldFiles = new HeldFiles({ binding, descriptors, fetcher, scheduler, guard, cache, clock, threads, onHit });
   return { reader, objects, heldFiles, server };
 }
