@@ -215,6 +215,9 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
       const network = new CuttableNetwork(new TcpNetwork());
       const zookeeper = client({ network });
       await zookeeper.create("/cut", undefined, { mode: "ephemeral" });
+      // The other client's server may lag, and a node that it has not seen yet would look like one that is gone.
+      await other.sync("/cut");
+      assert.notEqual(await other.exists("/cut"), undefined);
       const states: string[] = [];
       zookeeper.onState((state) => states.push(state));
       network.cut();
@@ -242,6 +245,7 @@ describe("with a real ensemble", { skip: available ? false : "zookeeper (Debian)
         const { names } = await retried(() => zookeeper.children("/election"));
         const mine = names.filter((name) => name.startsWith(guid));
         assert.equal(mine.length, 1);
+        await other.sync("/election");
         const { stat } = await other.get(`/election/${mine[0]}`);
         assert.equal(stat.ephemeralOwner, zookeeper.sessionId);
       });
