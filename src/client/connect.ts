@@ -277,7 +277,10 @@ function clientParts(
   }
   // `guard` is not in `Network`, because that type is public.
   const guard = network instanceof TcpNetwork ? network.guard : undefined;
+  const clientName = options.clientName ?? "headpond-sdk";
+  const masters = mastersIn({ network, clock, logger, clientName });
   const others = new WorkerDataPort({
+    clusterId: () => masters.clusterId,
     http: new HttpClient({ clock, clusterTls: network.tls, guard, dial: tunnel?.open.bind(tunnel) }),
     network,
     clock,
@@ -287,8 +290,7 @@ function clientParts(
     localReader === undefined || preferredWorker === undefined
       ? others
       : new LocalDataPort({ address: preferredWorker.data, reader: localReader, writer: options.localWriter, others });
-  const clientName = options.clientName ?? "headpond-sdk";
-  const calls = withCheckedPaths(mastersIn({ network, clock, logger, clientName }));
+  const calls = withCheckedPaths(masters);
   const { raiseFeatureLevel = true, onFeatureLevelRaised = warnOfRaise } = options;
   return {
     masters: raiseFeatureLevel ? withFeatureLevelRaising(calls, onFeatureLevelRaised) : calls,

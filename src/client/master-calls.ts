@@ -30,6 +30,11 @@ export type MasterCallOptions = CallOptions & {
 export type MasterStreamOptions = CallOptions & { readonly from?: ReadFrom };
 
 export interface MasterCalls {
+  /**
+   * The cluster that the replies, and so their version ids, come from.
+   * @internal
+   */
+  readonly clusterId?: string | undefined;
   /** Sends one request and returns its reply. Resends it unchanged after reconnects and redirects. */
   call<Request, Reply>(
     method: Method<Request, Reply>,

@@ -5,6 +5,7 @@
 
 import { parseAddress } from "../base/address.ts";
 import { BoundedMap } from "../base/bounded-map.ts";
+import { defined } from "../base/defined.ts";
 import {
   cancellation,
   errorFromDocument,
@@ -22,7 +23,13 @@ import type { Network } from "../io/network.ts";
 import { traceHeaders } from "../io/tracing/span.ts";
 import { ticketHeader } from "../rpc/access-updates.ts";
 import { RpcClient } from "../rpc/client.ts";
-import { awaitsHeader, digestStateHeader, readerHeader, workerService } from "../rpc/worker-service.ts";
+import {
+  awaitsHeader,
+  clusterParameter,
+  digestStateHeader,
+  readerHeader,
+  workerService,
+} from "../rpc/worker-service.ts";
 import {
   asGone,
   type ByteSink,
@@ -47,6 +54,7 @@ const putIdleTimeoutMs = 300_000;
 const readTimeoutMs = 15_000;
 
 export class WorkerDataPort implements DataPort {
+  readonly #clusterId: () => string | undefined;
   readonly #http: HttpClient;
   readonly #network: Network;
   readonly #clock: Clock;
@@ -60,11 +68,14 @@ export class WorkerDataPort implements DataPort {
   });
 
   constructor(parts: {
+    /** Reads name it, because a worker that has joined a restored cluster may have another file under the same id. */
+    readonly clusterId: () => string | undefined;
     readonly http: HttpClient;
     readonly network: Network;
     readonly clock: Clock;
     readonly logger: Logger;
   }) {
+    this.#clusterId = parts.clusterId;
     this.#http = parts.http;
     this.#network = parts.network;
     this.#clock = parts.clock;
@@ -77,10 +88,12 @@ export class WorkerDataPort implements DataPort {
     // A request without a range makes the worker verify the store's digest at the end of the file.
     const whole = position === 0 && length === file.sizeBytes;
     const last = position + length - 1;
+    const cluster = this.#clusterId();
+    const query = cluster === undefined ? "" : `?${clusterParameter}=${encodeURIComponent(cluster)}`;
     const response = await translated(
       this.#http.request({
         method: "GET",
-        url: `http://${address}/v1/files/${id}`,
+        url: `http://${address}/v1/files/${id}${query}`,
         headers: {
           ...(whole ? {} : { range: `bytes=${position}-${last}` }),
           ...(check === undefined ? {} : { [digestStateHeader]: "1" }),
@@ -143,13 +156,7 @@ export class WorkerDataPort implements DataPort {
       return (
         await client.call(
           workerService.methods.read,
-          {
-            id,
-            position,
-            length,
-            ...(ticket === undefined ? {} : { ticket }),
-            ...(reader === undefined ? {} : { reader }),
-          },
+          { id, position, length, ...defined({ ticket, reader, cluster: this.#clusterId() }) },
           options,
         )
       ).bytes;

@@ -137,6 +137,11 @@ export class ClusterClient {
     return parseAddress(this.#masters.target);
   }
 
+  /** The cluster of the first master that answered. It never changes. */
+  get clusterId(): string | undefined {
+    return this.#masters.cluster.id;
+  }
+
   /** The target's identity, once it has answered a hello. */
   get server(): PeerInfo | undefined {
     return this.#masters.isClosed ? undefined : this.#masters.client(this.#masters.target).server;

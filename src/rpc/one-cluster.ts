@@ -22,6 +22,11 @@ export class OneCluster {
     this.#isSettled = given.length < 2;
   }
 
+  /** Undefined until a master has answered. */
+  get id(): string | undefined {
+    return this.#first?.clusterId;
+  }
+
   /** Calls may be sent: all reachable configured masters belong to one cluster. */
   get isSettled(): boolean {
     return this.#isSettled;

@@ -84,7 +84,7 @@ export const runHeader = "x-headpond-run";
 export const waitingParameter = "waiting";
 /** With `waiting`: the regions that load the file together. This worker may not know of the load yet. */
 export const togetherParameter = "together";
-/** For a peer of another cluster: the cluster that owns the file (else `404`). Version ids are unique per cluster. */
+/** The cluster that the version id comes from. A worker of another, such as a restored one, responds with `404`. */
 export const clusterParameter = "cluster";
 /** Encoded blocks (docs/formats/encoded-blocks.md): the formats that the requester accepts, and the one in the response. */
 export const encodingsParameter = "encodings";
@@ -113,6 +113,8 @@ export const workerService = service("headpond.worker", 1, {
       ticket: Type.Optional(Type.String({ maxLength: 4096 })),
       /** As `readerHeader`. */
       reader: Type.Optional(Type.String({ maxLength: readerIdLengthMax })),
+      /** As `clusterParameter`. */
+      cluster: Type.Optional(Type.String({ maxLength: 64 })),
     }),
     Type.Object({ bytes: bytes(smallReadBytesMax) }),
   ),

@@ -118,3 +118,34 @@ test("workers keep their caches after a restore, and set aside files that the ba
     origin.close();
   }
 });
+
+test("a file that stays open across a restore never reads the file that gets its version id", async () => {
+  await withCluster(1, async (cluster) => {
+    const { directory, masterAddress, workers, json } = cluster;
+    const [store, backup] = [join(directory, "store"), join(directory, "backup")];
+    await mkdir(store);
+    await using earlier = connect({ masters: masterAddress, timeoutMs: 2000 });
+    await json("mount", "/models", `file://${store}`, "--option", "sync=always");
+    await json("journal", "backup", backup);
+    await writeFile(join(store, "lost"), Buffer.alloc(MiB, "a"));
+    const [small, streamed] = [await earlier.open("/models/lost"), await earlier.open("/models/lost")];
+    await rm(join(store, "lost"));
+
+    await cluster.master.process.stop("SIGKILL");
+    await rm(join(directory, "master"), { recursive: true });
+    await json("journal", "restore", backup, "--dir", join(directory, "master"));
+    await cluster.restartMaster();
+    await Promise.all(workers.map(async ({ process: { child } }) => child.exitCode ?? once(child, "exit")));
+    await cluster.restartWorker(0);
+    await writeFile(join(store, "new"), Buffer.alloc(MiB, "b"));
+    await using later = connect({ masters: masterAddress });
+    assert.equal((await read(later, "/models/new")).length, MiB);
+    assert.equal((await later.open("/models/new")).descriptor.id, small.descriptor.id);
+
+    const gone = { code: "compacted", message: /no longer available/ };
+    await Promise.all([
+      assert.rejects(small.read({ position: 0, length: 4 }), gone),
+      assert.rejects(streamed.stream().next(), gone),
+    ]);
+  });
+});

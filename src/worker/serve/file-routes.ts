@@ -55,7 +55,7 @@ export class FileRoutes {
   /** `redact` prepares errors for the client. */
   async serve(request: HttpRequest, response: HttpResponse, idText: string, redact: Redact): Promise<void> {
     const { id } = parseFileVersionId(idText);
-    requireCluster(request, id, this.#cache.clusterId);
+    requireCluster(request.query.get(clusterParameter), id, this.#cache.clusterId);
     const file = await this.#descriptors.findForReader(id, request.headers[readerHeader] !== undefined);
     const etag = `"${id}"`;
     const { headers } = request;
@@ -150,9 +150,8 @@ function stateInHeader(response: HttpResponse): DigestCheck {
   return { begin, block: () => {} };
 }
 
-/** Throws `not-found` if the request names another cluster than `own`, where the id may be another file's. */
-export function requireCluster(request: HttpRequest, id: FileVersionId, own: string | undefined): void {
-  const named = request.query.get(clusterParameter);
+/** Throws `not-found` if a request has named another cluster than `own`, where the id may be another file's. */
+export function requireCluster(named: string | null, id: FileVersionId, own: string | undefined): void {
   if (named === null || own === undefined || named === own) return;
   throw new HeadpondError("not-found", `${id} is a file of cluster ${named}, and this worker belongs to another one`);
 }

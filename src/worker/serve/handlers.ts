@@ -12,6 +12,7 @@ import type { FillBuffers } from "../fill/buffers.ts";
 import type { Descriptors } from "../masters/descriptors.ts";
 import { scrub } from "../verify/scrub.ts";
 import type { Admission } from "./admission.ts";
+import { requireCluster } from "./file-routes.ts";
 import type { Reader } from "./reader.ts";
 
 export function workerHandlers({
@@ -40,11 +41,12 @@ export function workerHandlers({
     return admission.admit({ shown: { certificate, token: peer.token, ticket: undefined }, subject: undefined, serve });
   };
   return {
-    read: ({ id, position, length, ticket, reader: readerId }, { signal, certificate, peer, remote }) =>
+    read: ({ id, position, length, ticket, reader: readerId, cluster }, { signal, certificate, peer, remote }) =>
       admission.admit({
         shown: { certificate, token: peer.token, ticket },
         subject: { read: id },
         serve: async () => {
+          requireCluster(cluster ?? null, id, cache.clusterId);
           const file = await descriptors.findForReader(id, readerId !== undefined);
           if (position > file.sizeBytes) {
             throw new HeadpondError(

@@ -16,6 +16,7 @@ import {
   awaitsHeader,
   baseTicketsHeader,
   checksumHeader,
+  clusterParameter,
   descriptorHeader,
   runHeader,
   tailBytes,
@@ -195,7 +196,7 @@ export class PeerRoutes {
     const { cache, descriptors, fetcher, loads, members, throughput, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
     const { block } = asked;
-    requireCluster(request, id, cache.clusterId);
+    requireCluster(request.query.get(clusterParameter), id, cache.clusterId);
     const held = await this.#held(id);
     if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
     const claimed = asked.isRelayed ? undefined : request.headers[descriptorHeader];
