@@ -37,7 +37,14 @@ for (const hasTls of [false, true]) {
       context.after(() => socket.destroy());
       await once(socket, "readable");
     };
-    const client = new PeerClient({ http, control, clock, limits: peerLimits, onBytes: () => {} });
+    const client = new PeerClient({
+      http,
+      control,
+      clock,
+      limits: peerLimits,
+      onBytes: () => {},
+      cache: { clusterId: undefined },
+    });
     const file = { id: "1-1", descriptor: {}, blockLength: () => 1 } as unknown as CachedFile;
     const address = `${host}:${(kernel.address() as net.AddressInfo).port}`;
     const peers = { address, worker: "w2" as WorkerId, by: "w1" as WorkerId, workersVersion: 1 };

@@ -25,7 +25,15 @@ export function makePeering(context: WorkerContext) {
     clusterTls !== undefined && context.hasPlainBlocks === true
       ? new PlainBlocks({ clock, place, members, control, plain: new HttpClient({ clock, threads, limits: many }) })
       : undefined;
-  const peers = new PeerClient({ http: bulk, control, plain: plainBlocks, clock, limits: limits.peer, onBytes });
+  const peers = new PeerClient({
+    http: bulk,
+    control,
+    plain: plainBlocks,
+    clock,
+    limits: limits.peer,
+    onBytes,
+    cache: context.cache,
+  });
   const throughput = new ThroughputMonitor({
     clock,
     random,

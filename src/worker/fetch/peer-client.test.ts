@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { BlockIndex, WorkerId } from "../../base/ids.ts";
+import type { BlockIndex, ClusterId, WorkerId } from "../../base/ids.ts";
 import type { HttpClient, HttpClientRequest } from "../../io/http/client.ts";
 import { HttpClientResponse } from "../../io/http/client-response.ts";
 import { checksumHeader } from "../../rpc/worker-service.ts";
+import { withCluster } from "../../testing/fixtures/workers.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { Fill } from "../fill/fill.ts";
@@ -28,7 +29,14 @@ test("a holder is not blamed while the requester has no buffer for its block", a
   };
   const http = { request } as unknown as HttpClient;
   const control = { request: async () => ({ bytes: async () => Buffer.alloc(0) }) } as unknown as HttpClient;
-  const client = new PeerClient({ http, control, clock, limits: peerLimits, onBytes: () => {} });
+  const client = new PeerClient({
+    http,
+    control,
+    clock,
+    limits: peerLimits,
+    onBytes: () => {},
+    cache: { clusterId: undefined },
+  });
   const file = { id: "1-1", descriptor: {}, blockLength: () => bytes.length } as unknown as CachedFile;
   const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
   const buffer = Promise.withResolvers<void>();
@@ -47,4 +55,30 @@ test("a holder is not blamed while the requester has no buffer for its block", a
   for (let ms = 0; ms < 3 * peerLimits.heldQuietMs; ms += 500) await clock.advance(500);
   buffer.resolve();
   await reading;
+});
+
+test("a worker gets no block or small file from a peer that has joined restored masters", async () => {
+  await withCluster(async (cluster) => {
+    const { clock, http } = cluster;
+    const peer = await cluster.addWorker("w2");
+    await cluster.until("attached", () => peer.members.version > 0);
+    const { id } = cluster.addFile(100).file;
+    await cluster.getBytes(peer, id);
+    const file = peer.cache.get(id) ?? assert.fail("the peer has the file");
+    const asked = { address: peer.address().data, worker: peer.id, heldOnly: true };
+    const { signal } = new AbortController();
+    const readAs = async (clusterId: ClusterId): Promise<string[]> => {
+      const parts = { http, control: http, clock, limits: peerLimits, onBytes: () => {} };
+      const client = new PeerClient({ ...parts, cache: { clusterId } });
+      const blocks = { ...asked, by: "w1" as WorkerId, isSlow: false, skipped: [], workersVersion: 1 };
+      const fill = new Fill({ file, block: 0 as BlockIndex, priority: 0 });
+      const results = await Promise.allSettled([
+        client.readBlocks(blocks, [fill], signal, async () => {}),
+        client.readGroup({ ...asked, files: [file] }, signal),
+      ]);
+      return results.map((result) => (result.status === "fulfilled" ? "served" : String(result.reason.code)));
+    };
+    assert.deepEqual(await readAs(cluster.master.clusterId), ["served", "served"]);
+    assert.deepEqual(await readAs("former" as ClusterId), ["not-found", "not-found"]);
+  });
 });

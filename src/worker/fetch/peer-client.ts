@@ -5,6 +5,7 @@
 
 import { BlockBitmap } from "../../base/blocks.ts";
 import { encodingName } from "../../base/codec/frames.ts";
+import { defined } from "../../base/defined.ts";
 import { errorFromDocument, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
@@ -20,6 +21,7 @@ import { traceHeaders } from "../../io/tracing/span.ts";
 import {
   basesParameter,
   checksumHeader,
+  clusterParameter,
   descriptorHeader,
   encodingsParameter,
   runHeader,
@@ -31,6 +33,7 @@ import {
   waitingParameter,
   workersHeader,
 } from "../../rpc/worker-service.ts";
+import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { SmallContent } from "../cache/packed-files.ts";
 import { claimRelayLimits } from "../claims/relay.ts";
@@ -141,6 +144,7 @@ export class PeerClient {
   readonly #clock: Clock;
   readonly #limits: PeerLimits;
   readonly #onBytes: (bytes: number) => void;
+  readonly #cache: Pick<BlockCache, "clusterId">;
   readonly #probes = new SingleFlight<string, boolean>();
 
   constructor(options: {
@@ -152,7 +156,10 @@ export class PeerClient {
     readonly clock: Clock;
     readonly limits: PeerLimits;
     readonly onBytes: (bytes: number) => void;
+    /** Requests name its cluster, because peers may join restored masters before this worker notices them. */
+    readonly cache: Pick<BlockCache, "clusterId">;
   }) {
+    this.#cache = options.cache;
     this.#http = options.http;
     this.#control = options.control;
     this.#plain = options.plain;
@@ -189,7 +196,7 @@ export class PeerClient {
     try {
       const asked: HttpClientRequest = {
         method: "GET",
-        url: blockUrl(request, first, fills.length),
+        url: blockUrl(request, first, fills.length, this.#cache.clusterId),
         headers: { [descriptorHeader]: described(first.file.descriptor), ...traceHeaders() },
         signal: both,
         isBulk: !first.file.isSmall,
@@ -231,6 +238,7 @@ export class PeerClient {
     const query = new URLSearchParams({
       ...(heldOnly ? { held: "1" } : {}),
       ...(waiting === undefined ? {} : { [waitingParameter]: waiting.join(",") }),
+      ...defined({ [clusterParameter]: this.#cache.clusterId }),
     });
     const attempt = new AbortController();
     const watch = this.#watch(request, attempt);
@@ -455,7 +463,7 @@ function poolOf(file: CachedFile | undefined, isForReader: boolean): string {
   return `${file?.descriptor.mountId} ${isForReader ? "readers" : "loads"}`;
 }
 
-function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string {
+function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number, clusterId: string | undefined): string {
   const { address, by, isSlow, workersVersion, waiting, together = [], bases } = request;
   const { skipped = [], heldOnly, isUpstream, passesOn, claimant } = request;
   const query = new URLSearchParams({
@@ -465,6 +473,7 @@ function blockUrl(request: PeerBlockRequest, fill: Fill, blocks: number): string
     slow: isSlow ? "1" : "0",
     [tailParameter]: "1",
   });
+  if (clusterId !== undefined) query.set(clusterParameter, clusterId);
   if (skipped.length > 0) query.set("after", skipped.join(","));
   if (heldOnly || isUpstream) query.set("held", "1");
   if (passesOn) query.set("passes", "1");

@@ -61,7 +61,14 @@ test("a worker relays the claims that it knows of a file that it loads, and refu
     const [worker = assert.fail()] = await cluster.addWorkers(2);
     const { file } = cluster.addFile(40 * testBlockBytes);
     const { http, clock } = cluster;
-    const peers = new PeerClient({ http, control: http, clock, limits: testLimits.peer, onBytes: () => {} });
+    const peers = new PeerClient({
+      http,
+      control: http,
+      clock,
+      limits: testLimits.peer,
+      onBytes: () => {},
+      cache: { clusterId: undefined },
+    });
     const cached = await worker.cache.open(file);
     const relayed = () =>
       peers.relayedClaims(worker.address().data, cached, { session: "a/b c", since: 30 }, new AbortController().signal);

@@ -2,7 +2,7 @@
 
 import { errorTable, HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
-import { type FileVersionId, parseFileVersionId } from "../../base/ids.ts";
+import { parseFileVersionId } from "../../base/ids.ts";
 import { hostReader, readerIdLengthMax } from "../../base/reader-id.ts";
 import { Slots } from "../../base/slots.ts";
 import { httpDate, judge } from "../../io/http/conditions.ts";
@@ -55,7 +55,7 @@ export class FileRoutes {
   /** `redact` prepares errors for the client. */
   async serve(request: HttpRequest, response: HttpResponse, idText: string, redact: Redact): Promise<void> {
     const { id } = parseFileVersionId(idText);
-    requireCluster(request.query.get(clusterParameter), id, this.#cache.clusterId);
+    requireCluster(request.query.get(clusterParameter), this.#cache.clusterId);
     const file = await this.#descriptors.findForReader(id, request.headers[readerHeader] !== undefined);
     const etag = `"${id}"`;
     const { headers } = request;
@@ -150,10 +150,13 @@ function stateInHeader(response: HttpResponse): DigestCheck {
   return { begin, block: () => {} };
 }
 
-/** Throws `not-found` if a request has named another cluster than `own`, where the id may be another file's. */
-export function requireCluster(named: string | null, id: FileVersionId, own: string | undefined): void {
+/** Throws `not-found` if a request has named another cluster than `own`, where a version id may be another file's. */
+export function requireCluster(named: string | null, own: string | undefined): void {
   if (named === null || own === undefined || named === own) return;
-  throw new HeadpondError("not-found", `${id} is a file of cluster ${named}, and this worker belongs to another one`);
+  throw new HeadpondError(
+    "not-found",
+    `the request is for a file of cluster ${named}, and this worker belongs to another one`,
+  );
 }
 
 /** Follows the error table, except that permanently lost content is `410`, not a failed precondition. */

@@ -46,7 +46,7 @@ export function workerHandlers({
         shown: { certificate, token: peer.token, ticket },
         subject: { read: id },
         serve: async () => {
-          requireCluster(cluster ?? null, id, cache.clusterId);
+          requireCluster(cluster ?? null, cache.clusterId);
           const file = await descriptors.findForReader(id, readerId !== undefined);
           if (position > file.sizeBytes) {
             throw new HeadpondError(

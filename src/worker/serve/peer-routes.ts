@@ -167,6 +167,7 @@ export class PeerRoutes {
     if (!Array.isArray(ids) || ids.length > groupFilesMax || !ids.every((id) => typeof id === "string")) {
       throw new HeadpondError("invalid", `a group is a list of at most ${groupFilesMax} file versions`);
     }
+    requireCluster(request.query.get(clusterParameter), cache.clusterId);
     const files = ids.map((id: string) => cache.get(parseFileVersionId(id).id));
     const known = files.filter((file) => file !== undefined);
     for (const file of known) file.acquire();
@@ -196,7 +197,7 @@ export class PeerRoutes {
     const { cache, descriptors, fetcher, loads, members, throughput, onSentOn } = this.#deps;
     const { id } = parseFileVersionId(idText);
     const { block } = asked;
-    requireCluster(request.query.get(clusterParameter), id, cache.clusterId);
+    requireCluster(request.query.get(clusterParameter), cache.clusterId);
     const held = await this.#held(id);
     if (asked.heldOnly && held === undefined) throw notHeld(idText, block);
     const claimed = asked.isRelayed ? undefined : request.headers[descriptorHeader];
