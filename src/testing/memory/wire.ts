@@ -61,7 +61,7 @@ export class Wire {
     let bodyBytes: number | undefined;
     const frames = this.#framesOf(near);
     near.on("data", (chunk: Buffer) => {
-      const head = /^GET \/v1\/files\/(\S+)/.exec(chunk.toString("latin1", 0, 200));
+      const head = /^GET \/v1\/files\/([^\s?]+)/.exec(chunk.toString("latin1", 0, 200));
       bodyBytes = head === null ? undefined : -1;
       if (head === null) return frames(chunk);
       const range = /\r\nrange: bytes=(\S+)/i.exec(chunk.toString("latin1"));
