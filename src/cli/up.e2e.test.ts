@@ -6,6 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import type { MasterStatus } from "../base/cluster.ts";
+import { connect } from "../client/connect.ts";
 import { safetensors } from "../testing/fixtures/weight-files.ts";
 import { type CliResult, runCli, writeModel } from "../testing/processes/cluster.ts";
 import { freePortBlock, type ServerProcess, startRole } from "../testing/processes/role-process.ts";
@@ -49,8 +50,12 @@ class Up {
     return this.#process?.child.exitCode ?? null;
   }
 
+  get master(): string {
+    return `127.0.0.1:${this.#portBase}`;
+  }
+
   run(...args: readonly string[]): Promise<CliResult> {
-    return runCli([...args, "--masters", `127.0.0.1:${this.#portBase}`], this.directory);
+    return runCli([...args, "--masters", this.master], this.directory);
   }
 
   async voters(): Promise<string[]> {
@@ -107,7 +112,9 @@ test("--hub also applies to model names in commands, which the masters resolve",
   });
 });
 
-test("publish works without a mount, and a user's mount replaces a default store", { timeout: 120_000 }, async () => {
+test("publish works at once and without a mount, and a user's mount replaces a default store", {
+  timeout: 120_000,
+}, async () => {
   await Up.use(async (up) => {
     const succeed = async (...args: readonly string[]): Promise<CliResult> => {
       const result = await up.run(...args);
@@ -116,8 +123,9 @@ test("publish works without a mount, and a user's mount replaces a default store
     };
     const own = join(up.directory, "own");
     await writeModel(own, { "config.json": "{}", "model.onnx": "weights" });
-    await up.start();
-    await succeed("publish", own, "acme/chat");
+    await using early = connect({ masters: up.master, timeoutMs: 100_000 });
+    const [mounts] = await Promise.all([early.mounts(), early.publish(own, "acme/chat"), up.start()]);
+    assert.ok(mounts.some(({ path }) => path === "/artifacts"));
     await succeed("mount", "/models/team/base", `file://${own}`);
     await succeed("load", "team/base");
     await succeed("unmount", "/models/team/base");

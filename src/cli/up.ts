@@ -85,7 +85,8 @@ export function addUp({ program, signal }: Commands): void {
       if (options.masters !== undefined && (options.masters < 1 || options.masters > mastersMax)) {
         throw new HeadpondError("invalid", `--masters ${options.masters}: from 1 to ${mastersMax} in one process`);
       }
-      const served = await serveAll(options, signal).catch((error: unknown) => {
+      let isStarting = true;
+      const served = await serveAll(options, () => isStarting, signal).catch((error: unknown) => {
         if (!(error instanceof Error) || errnoOf(error) !== "EADDRINUSE") throw startError(error);
         const remedy = "stop the process that listens there, or choose other ports with --port-base";
         throw new HeadpondError("unavailable", `cannot start: ${error.message}: ${remedy}`, { cause: error });
@@ -95,6 +96,7 @@ export function addUp({ program, signal }: Commands): void {
           { masters: served.masters, token: served.nodeToken, network: served.network },
           options,
         );
+        isStarting = false;
         announce(context, { ...served, warnings: [...(served.warnings ?? []), ...warnings] }, { http: "console" });
         await whenStopped(signal);
       } finally {
@@ -105,6 +107,7 @@ export function addUp({ program, signal }: Commands): void {
 
 async function serveAll(
   options: UpOptions,
+  isStarting: () => boolean,
   signal: AbortSignal,
 ): Promise<Served & { readonly network: Network; readonly nodeToken: string }> {
   const { directory } = options;
@@ -128,7 +131,9 @@ async function serveAll(
   const workerConfigs = Array.from({ length: options.workers }, (_, index) => workerConfig(options, index, plans));
   try {
     for (const { config, join: joins } of plans) {
-      masters.push(await serveMaster(config, runtime, { join: joins, handsOver: false, expectsEmpty: true }));
+      masters.push(
+        await serveMaster(config, runtime, { join: joins, handsOver: false, expectsEmpty: true, isStarting }),
+      );
     }
     for (const config of workerConfigs) workers.push(await serveWorker(config, runtime));
   } catch (error) {

@@ -41,6 +41,7 @@ import { makeReplication } from "./replication/make-replication.ts";
 import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
 import { RecordedUses } from "./services/recorded-uses.ts";
+import { refuseWhileStarting } from "./services/while-starting.ts";
 import { makeSites } from "./sites/make-sites.ts";
 import { makeState } from "./state/make-state.ts";
 import type { LeaderDuty } from "./state/term.ts";
@@ -88,8 +89,9 @@ export function makeMaster(context: MasterContext) {
   const egress = makeEgress({
     ...core,
     modelOf: async (directory) => {
-      const { path = directory, commit = "" } = (await models.models.holding(directory)) ?? {};
-      return { model: path, version: commit };
+      const { path = directory, commit = "", unfinished } = (await models.models.holding(directory)) ?? {};
+      // The commit of an unfinished upload changes with every file.
+      return { model: path, version: unfinished === undefined ? commit : "" };
     },
   });
   const orders = new WorkerOrders({ ...core, egress: egress.budgets, listDelayMs: limits.listDelayMs });
@@ -218,7 +220,7 @@ export function makeMaster(context: MasterContext) {
   addMasterMetrics(context, parts);
   const rpc = new RpcServer({
     service: masterService,
-    handlers: limitWithoutCertificate(handlers, access, network.tls),
+    handlers: refuseWhileStarting(limitWithoutCertificate(handlers, access, network.tls), context),
     self,
     clock,
     logger,

@@ -71,6 +71,8 @@ export type ServeMasterOptions = {
   readonly handsOver?: boolean;
   /** An empty directory is normal, as for `headpond up`. Otherwise it gets a warning, because a disk may be missing. */
   readonly expectsEmpty?: boolean;
+  /** While true, only the nodes of this process are served. */
+  readonly isStarting?: () => boolean;
 };
 
 export async function serveMaster(config: Config, given: Runtime, options: ServeMasterOptions = {}): Promise<Served> {
@@ -148,6 +150,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       namespace,
       alarm: () => journal.alarm,
       nodeToken: given.nodeToken,
+      isStarting: options.isStarting,
       recovery: () => readRecovery(directory),
       accessMemory: {
         record: (record?.clusterId ?? clusterId) === clusterId ? record : undefined,

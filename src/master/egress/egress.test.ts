@@ -76,6 +76,26 @@ test("more bytes than fit into a whole number are still summed up", () =>
     await worker.close();
   }));
 
+test("traffic during an upload is in the row of the finished version", () =>
+  withMaster(async (master) => {
+    const worker = await FakeWorker.attach(master, { id: "a" });
+    let sequence = 0;
+    const storeAndReport = async (name: string): Promise<void> => {
+      master.memory.put(`acme/tiny/${name}`, new Uint8Array(10));
+      for await (const _step of master.client.openStream(methods.sync, { path: "/m", recursive: true }));
+      await reportEgress(master, worker, "m", ++sequence);
+    };
+    for (const name of ["publish.incomplete", "a.safetensors", "b.safetensors"]) await storeAndReport(name);
+    await master.memory.remove("acme/tiny/publish.incomplete");
+    await storeAndReport("c.safetensors");
+    const { rows } = await ask(master);
+    assert.deepEqual(
+      rows.map(({ bytes, version }) => [bytes, version?.length]),
+      [[4 * 10 ** 9, 40]],
+    );
+    await worker.close();
+  }));
+
 test("the ledger is grouped as requested, with the cost of copying from the store for comparison", () =>
   withMaster(async (master) => {
     master.memory.put("acme/tiny/model.safetensors", new Uint8Array(10));

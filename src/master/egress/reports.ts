@@ -45,12 +45,13 @@ export function egressStatement(
   const unit = isPeriod(first) ? first : undefined;
   /** The range actually covered. Whole periods may extend beyond the requested range. */
   let [fromMs, toMs] = [sinceMs, untilMs];
+  const commits = onlyCommits(by.includes("model") ? ledger.between(sinceMs, untilMs) : []);
   for (const row of ledger.between(sinceMs, untilMs)) {
     if (!isAbout(row, path)) continue;
     fromMs = Math.min(fromMs, row.startMs);
     // The present hour is not over yet.
     if (row.kind !== "hour") toMs = Math.max(toMs, endOf(row));
-    const names = namesOf(row, by);
+    const names = namesOf(row, by, row.version || commits.get(row.model));
     const key = JSON.stringify(names);
     const group = groups.get(key) ?? { names, sums: noSums() };
     groups.set(key, group);
@@ -72,6 +73,15 @@ export function egressStatement(
   };
 }
 
+/** The commit of each model, or "" if it has several. Traffic during an upload is recorded before there is one. */
+function onlyCommits(rows: Iterable<LedgerRow>): ReadonlyMap<string, string> {
+  const commits = new Map<string, string>();
+  for (const { model, version } of rows) {
+    if (version !== "") commits.set(model, (commits.get(model) ?? version) === version ? version : "");
+  }
+  return commits;
+}
+
 /** The ledger does not record whether a price was known, so this uses the current table. */
 function isUnpriced({ from, to, way }: LedgerRow, prices: Pick<Prices, "price">): boolean {
   return from !== otherSubjects && prices.price(from as PriceLocation, to as PriceLocation, way) === undefined;
@@ -91,7 +101,7 @@ function isAbout({ model, mount }: EgressSubject, path: Path): boolean {
   return isWithin((model === otherSubjects ? mount : model) as Path, path);
 }
 
-function namesOf(row: LedgerRow, by: readonly EgressGrouping[]): Group["names"] {
+function namesOf(row: LedgerRow, by: readonly EgressGrouping[], version = ""): Group["names"] {
   const names: { -readonly [K in keyof Group["names"]]: Group["names"][K] } = {};
   for (const grouping of by) {
     if (isPeriod(grouping)) {
@@ -102,7 +112,7 @@ function namesOf(row: LedgerRow, by: readonly EgressGrouping[]): Group["names"] 
       names.startMs = startMs;
     } else if (grouping === "model") {
       names.model = row.model;
-      if (row.version !== "") names.version = row.version;
+      if (version !== "") names.version = version;
     } else if (grouping === "place") {
       names.from = row.from;
       names.to = row.to;
