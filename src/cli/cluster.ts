@@ -6,6 +6,7 @@ import type { ClusterStatus, DrainStatus, MasterStatus, WorkerStatus } from "../
 import { HeadpondError, isHeadpondError } from "../base/errors.ts";
 import { describeFeatureLevel } from "../base/feature-level-status.ts";
 import { parseMasterId } from "../base/ids.ts";
+import { findingText } from "../base/models/model-label.ts";
 import { checkArchive } from "../base/status/archives.ts";
 import { checkCluster, type Finding, worstFindings } from "../base/status/checks.ts";
 import { formatBytes, formatCount } from "../base/units.ts";
@@ -90,7 +91,7 @@ async function noteFindings(context: Context, status: ClusterStatus): Promise<vo
   const inTables = ["open-ports", "hub", "archive", "feature-level", "worker", "no-workers"];
   const findings = (await findingsOf(context, status)).filter(({ code = "" }) => !inTables.includes(code));
   for (const { state, check, message } of findings.slice(0, findingsShownMax)) {
-    context.output.note(`${state}: ${check}: ${message}`);
+    context.output.note(`${state}: ${check}: ${findingText({ check, message })}`);
   }
   if (findings.length > 0) context.output.note("`headpond doctor` has all findings, with their remedies");
 }

@@ -5,6 +5,7 @@ import type { TLSSocket } from "node:tls";
 import { type Address, parseAddress } from "../base/address.ts";
 import type { ClusterStatus, MasterStatus } from "../base/cluster.ts";
 import { toHeadpondError } from "../base/errors.ts";
+import { findingText } from "../base/models/model-label.ts";
 import { Slots } from "../base/slots.ts";
 import { checkCluster, type Finding } from "../base/status/checks.ts";
 import { formatBytes, formatDuration, GiB } from "../base/units.ts";
@@ -44,7 +45,10 @@ export function addDoctor({ program, signal }: Commands): void {
     context.output.list(findings, [
       { title: "CHECK", value: (row) => row.check },
       { title: "STATE", value: (row) => context.output.state(row.state) },
-      { title: "", value: ({ message, remedy }) => (remedy === undefined ? message : `${message}. ${remedy}`) },
+      {
+        title: "",
+        value: (finding) => findingText(finding) + (finding.remedy === undefined ? "" : `. ${finding.remedy}`),
+      },
     ]);
     return findings.some((finding) => finding.state === "problem") ? 1 : 0;
   });

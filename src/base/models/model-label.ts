@@ -19,6 +19,16 @@ export function versionLabel(path: string): string {
     : `${name}@${commit.slice(0, shortCommitLength)}`;
 }
 
+/** Replaces the paths in a sentence about models. Those of mounts stay, and so do commands in backticks. */
+export function withModelNames(text: string): string {
+  return text.replace(/`[^`]*`|(?<!\S|mount )\/\S*[^\s.,:;)]/g, versionLabel);
+}
+
+/** The message of a check. Only those of policies and waits are about models: the others name mounts and disks. */
+export function findingText({ check, message }: { readonly check: string; readonly message: string }): string {
+  return check === "waits" || check.startsWith("policy ") ? withModelNames(message) : message;
+}
+
 function hubNameOf(path: string): string | undefined {
   const snapshot = snapshotOf(path);
   const directory = below(hubSettingsDefault.path, snapshot?.path === path ? snapshot.repository : path);

@@ -24,9 +24,18 @@ type Action<Args extends readonly unknown[]> = (
   ...args: Args
 ) => Promise<number | undefined> | Promise<void>;
 
+type Hint = (error: unknown, words: readonly string[]) => string | undefined;
+
 /** A command without subcommands. */
 export class Leaf extends Command {
   #isServer = false;
+  #hint: Hint | undefined;
+
+  /** Adds advice on stderr after an error. The error and the exit code stay as they are. */
+  hintOnError(hint: Hint): this {
+    this.#hint = hint;
+    return this;
+  }
 
   /** Like `run`, for a command that runs until it is stopped. It has no span, because its work belongs to many traces. */
   serve<Args extends readonly unknown[]>(signal: AbortSignal, body: Action<Args>): void {
@@ -48,6 +57,8 @@ export class Leaf extends Command {
         const error = explainSystemError(thrown) ?? thrown;
         context.trace?.span.fail(error);
         context.output.error(error, context.trace?.span.context.traceId);
+        const hint = this.#hint?.(error, this.args);
+        if (hint !== undefined) context.output.note(hint);
         if (context.flags.verbose === true && thrown instanceof Error) context.output.note(String(thrown.stack));
         process.exitCode = exitCodeOf(error);
       } finally {

@@ -1,7 +1,8 @@
 /** Resolves model arguments with the SDK's resolver, this machine's settings and the user's Hugging Face token. */
 
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
 import { homedir } from "node:os";
+import { isHeadpondError } from "../../base/errors.ts";
 import type { HubSettings } from "../../base/models/hub-settings.ts";
 import { refuseQuantization } from "../../base/models/name.ts";
 import { type Path, parsePath } from "../../base/path.ts";
@@ -57,6 +58,13 @@ export async function wholeModelPath(
 /** Like `knownModelPath`, but a model without `@revision` stands for all its commits. */
 export async function allVersionsPath(context: Context, word: string): Promise<Path> {
   return pathFor(await resolveModel(context, word, { offline: true }), "versions");
+}
+
+/** For a command whose first argument is a model: points to `publish` if the user has named a local directory. */
+export function publishHint(error: unknown, [word = ""]: readonly string[]): string | undefined {
+  const isUnknown = isHeadpondError(error, "not-found") || (isHeadpondError(error, "invalid") && word.startsWith(".."));
+  if (!isUnknown || word === "" || !existsSync(`${word}/`)) return undefined;
+  return `to use the local directory, publish it first: headpond publish ${word} ORG/NAME`;
 }
 
 export const baseHelp = "Between regions, send only the differences from this model, which the targets have cached";

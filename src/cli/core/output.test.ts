@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { modelLabel, versionLabel } from "../../base/models/model-label.ts";
+import { modelLabel, versionLabel, withModelNames } from "../../base/models/model-label.ts";
 import { GiB, MiB } from "../../base/units.ts";
 import { type Column, Output } from "./output.ts";
 import { formatProgress } from "./progress.ts";
@@ -15,6 +15,15 @@ test("models are shown by name, and other paths as they are", () => {
   assert.equal(versionLabel("/models/acme/chat/v2"), "acme/chat/v2");
   for (const path of ["/models", "/models/acme", "/models-old/acme/chat", `${snapshot}/config.json`])
     assert.equal(versionLabel(path), path);
+});
+
+test("sentences show model names, but mounts, URIs and commands keep their paths", () => {
+  assert.equal(
+    withModelNames(`/models/acme/chat/v1.5: it waits for ${snapshot}.`),
+    "acme/chat/v1.5: it waits for hf://HuggingFaceTB/SmolLM2-135M-Instruct@12fd25f.",
+  );
+  const text = "file:///models/a/b of mount /models/a/b is full: run `headpond fs rm /models/a/b/v1`";
+  assert.equal(withModelNames(text), text);
 });
 
 test("a long label is shortened to fit the progress bar and its figures", () => {

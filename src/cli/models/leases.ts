@@ -50,7 +50,7 @@ export function addLeases({ program, signal }: Commands): void {
         try {
           const lease = await sdk.revoke(id, { signal });
           released.push(lease);
-          if (!context.output.json) context.output.line(`released ${id} (${lease.holder}): ${lease.path}`);
+          if (!context.output.json) context.output.line(`released ${id} (${lease.holder}): ${modelLabel(lease.path)}`);
         } catch (error) {
           // A listed lease may have ended by itself.
           if (!isFiltered || !isHeadpondError(error, "not-found")) throw error;

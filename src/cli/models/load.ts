@@ -25,7 +25,7 @@ import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
-import { baseHelp, baseOfFlag, resolveModel, wholeModelPath } from "../core/hub-path.ts";
+import { baseHelp, baseOfFlag, publishHint, resolveModel, wholeModelPath } from "../core/hub-path.ts";
 import { holderHere, modelDirectories, workerHere } from "../core/model-directory.ts";
 import { ProgressBar } from "../core/progress.ts";
 import { selectionOfFlags, withSelectionFlags } from "../core/selection-flags.ts";
@@ -67,6 +67,7 @@ export function addLoad({ program, signal }: Commands): void {
       "--lease <duration>",
       `With --path: protect the directory from eviction and free for this long, or 0 (default ${leaseDefault})`,
     )
+    .hintOnError(publishHint)
     .run(signal, async (context, flags, word: string) => {
       const chosen = selectionOfFlags(flags);
       const resolved = await resolveModel(context, word);

@@ -1,4 +1,4 @@
-/** `models ls|show|versions`: the state (READY, FILLING or ABSENT) of model versions on workers. */
+/** `models ls|show|versions`: the state (READY, FILLING, PARTIAL or ABSENT) of model versions on workers. */
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
@@ -16,6 +16,7 @@ import { allVersionsPath, knownModelPath } from "../core/hub-path.ts";
 import { type ClusterQuery, queryClusters } from "../core/many-clusters.ts";
 import { modelAtSites, showModelsAtSites, sitesOf } from "../core/site-views.ts";
 import { parseCount } from "../fs/list.ts";
+import { IdleCopies } from "./idle-copies.ts";
 import { addPrune } from "./prune.ts";
 import { aliasesOf, listVersions } from "./versions.ts";
 
@@ -31,6 +32,7 @@ export function addModels({ program, signal }: Commands): void {
     .option("--after <path>", "Continue a listing after this model")
     .run(signal, (context, flags, word: string | undefined) => {
       const page = { limit: limitOf(flags["limit"], listedDefault), after: flags["after"] as string | undefined };
+      const idle = new IdleCopies();
       return queryClusters(context, {
         ask: async (one) => {
           const path = word === undefined ? {} : { path: await allVersionsPath(one, word) };
@@ -39,24 +41,28 @@ export function addModels({ program, signal }: Commands): void {
             context.output.note(
               `only the first ${found.length} models are listed: add --limit all, or --after ${next}`,
             );
+          await idle.check(one, found);
           return withSites(one, found, "path" in path ? path.path : "/");
         },
-        show: (list) => showModels(context, list),
-        ...picture(context),
+        show: (list) => showModels(context, list, idle),
+        ...picture(context, idle),
       });
     });
   leaf(models, "show", "Show one model's state on each worker", "headpond models show org/name")
     .argument("<path>", modelHelp)
     .run(signal, (context, _flags, word: string) => {
+      const idle = new IdleCopies();
       return queryClusters(context, {
         ask: async (one) => {
           const path = await knownModelPath(one, word);
           const model = theModel(await one.client().models({ path, isRecent: true, signal }), path);
-          if (model !== undefined) return (await withSites(one, [model], model.path))[0] ?? model;
-          throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
+          if (model === undefined)
+            throw new HeadpondError("not-found", `${path} holds no model: see headpond models ls`);
+          await idle.check(one, [model]);
+          return (await withSites(one, [model], model.path))[0] ?? model;
         },
-        show: (model) => showModels(context, [model]),
-        ...picture(context),
+        show: (model) => showModels(context, [model], idle),
+        ...picture(context, idle),
         rows: (model) => regionsOf([model]),
       });
     });
@@ -99,9 +105,10 @@ type ModelInRegion = {
 };
 
 /** The table for several clusters, sorted so that the rows of one model are adjacent. */
-function picture({
-  output,
-}: Context): Pick<ClusterQuery<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
+function picture(
+  { output }: Context,
+  idle: IdleCopies,
+): Pick<ClusterQuery<readonly ModelStatus[], ModelInRegion>, "rows" | "columns" | "order"> {
   const readyOf = ({ places }: ModelInRegion): number => places.filter(({ state }) => state === "READY").length;
   return {
     rows: regionsOf,
@@ -112,7 +119,7 @@ function picture({
       { title: "ALIASES", value: ({ model }) => aliasesOf(model) },
       { title: "SIZE", value: ({ model }) => formatBytes(model.bytes), align: "right" },
       { title: "REGION", value: ({ region }) => region },
-      { title: "STATE", value: (row) => output.state(bestState(row.places)) },
+      { title: "STATE", value: (row) => output.state(bestState(row.places.map((place) => idle.stateOf(place)))) },
       { title: "READY ON", value: (row) => `${readyOf(row)} of ${row.places.length}`, align: "right" },
     ],
   };
@@ -127,16 +134,18 @@ function regionsOf(models: readonly ModelStatus[]): readonly ModelInRegion[] {
 }
 
 /** The best state in a region, since its other workers can fetch from that one. */
-function bestState(places: ModelStatus["places"]): string {
-  return (["READY", "FILLING"] as const).find((state) => places.some((place) => place.state === state)) ?? "ABSENT";
+function bestState(states: readonly string[]): string {
+  return ["READY", "FILLING", "PARTIAL"].find((state) => states.includes(state)) ?? "ABSENT";
 }
 
-type Place = ModelStatus["places"][number];
+type Place = Omit<ModelStatus["places"][number], "state"> & { readonly state: string };
 type Row = { readonly model: ModelStatus; readonly place: Place | undefined; readonly selection?: string };
 
-function showModels(context: Context, models: readonly ModelStatus[]): void {
+function showModels(context: Context, models: readonly ModelStatus[], idle: IdleCopies): void {
   const rows = models.flatMap((model): readonly Row[] =>
-    model.places.length === 0 ? [{ model, place: undefined }] : model.places.flatMap((place) => rowsOf(model, place)),
+    model.places.length === 0
+      ? [{ model, place: undefined }]
+      : model.places.flatMap((place) => rowsOf(model, { ...place, state: idle.stateOf(place) })),
   );
   const isSelected = rows.some(({ selection }) => selection !== undefined);
   const isNamed = models.some(({ aliases }) => aliases !== undefined);

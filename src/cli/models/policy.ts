@@ -3,7 +3,7 @@
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { versionLabel } from "../../base/models/model-label.ts";
+import { versionLabel, withModelNames } from "../../base/models/model-label.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
   freeAfterMsDefault,
@@ -220,7 +220,8 @@ function showPolicies(context: Context, policies: readonly PolicyStatus[]): void
     ],
     "there are no policies: see headpond policy set --help",
   );
-  for (const { name, problems } of policies) for (const problem of problems) output.line(`${name}: ${problem}`);
+  for (const { name, problems } of policies)
+    for (const problem of problems) output.line(`${name}: ${withModelNames(problem)}`);
 }
 
 function alsoOf({
@@ -276,5 +277,5 @@ function showPlan(context: Context, plan: PolicyPlan): void {
     ["to free", formatBytes(plan.freeBytes)],
     ...(plan.dollars === undefined ? [] : [["costs", `$${plan.dollars.toFixed(2)}`] as const]),
   ]);
-  for (const problem of plan.problems) output.line(`note: ${problem}`);
+  for (const problem of plan.problems) output.line(`note: ${withModelNames(problem)}`);
 }

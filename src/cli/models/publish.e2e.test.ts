@@ -269,6 +269,30 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.equal(readFileSync(join(store, "acme/logged/v2/train.log"), "utf8"), "1moremore");
   });
 
+  const headpond = (...words: string[]) => runCli([...words, "--masters", masters], directory);
+
+  await context.test("a start after an interrupted first upload names the cause and the remedy", async () => {
+    const source = marked("cut-first", "x");
+    const message = /upload of acme\/first\/v1 .* was interrupted.*headpond publish/;
+    await interrupt(source, "acme/first");
+    await assert.rejects(client.acquireModel("acme/first", { holder: "test" }), { message });
+    assert.match((await publish(source, "acme/first")).stderr, /^resuming acme\/first\/v1:/m);
+    await (await client.acquireModel("acme/first", { holder: "test" })).release();
+
+    local("store/acme/bare/v1", { "publish.incomplete": "" });
+    await assert.rejects(
+      client.acquireModel("acme/bare", { holder: "test", selection: { weights: "auto" } }),
+      /was interrupted/,
+    );
+  });
+
+  await context.test("a failed load points to publish only for a local directory", async () => {
+    const { code, stderr } = await headpond("load", `./${local("unpublished", model("x"))}`);
+    assert.equal(code, 3);
+    assert.match(stderr, /headpond publish \.\/unpublished ORG\/NAME/);
+    assert.doesNotMatch((await headpond("load", "./absent")).stderr, /headpond publish/);
+  });
+
   await context.test("a chmod during the upload keeps the files that have arrived", async () => {
     const source = marked("mode", "x");
     const onProgress = ({ bytesDone, bytesTotal }: PublishProgress): void => {

@@ -7,7 +7,6 @@ import { HeadpondError, ignoring, isHeadpondError, partlyDone } from "../../base
 import { modelLabel } from "../../base/models/model-label.ts";
 import { describeSelection } from "../../base/models/selection.ts";
 import { withoutTrainingState } from "../../base/models/training-state.ts";
-import type { Path } from "../../base/path.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
 import type { ManifestOptions } from "../../client/models/manifest.ts";
 import type { PublishedModel, PublishPlan } from "../../client/models/publish.ts";
@@ -66,7 +65,7 @@ export function addPublish({ program, signal }: Commands): void {
       }
       const { state, cause, reason } = rollout;
       context.output.result({ ...document, rollout: { state, cause, reason } }, () => {});
-      context.output.note(`${published.path} has not been rolled out: ${reason}`);
+      context.output.note(`${modelLabel(published.path)} has not been rolled out: ${reason}`);
       return partlyDone;
     });
 }
@@ -107,10 +106,11 @@ function explain(
   }
   for (const other of unfinished) {
     output.note(
-      `${other} is an unfinished upload of other files. Unless it is still running, remove it: headpond fs rm -r ${other}`,
+      `${modelLabel(other)} is an unfinished upload of other files. Unless it is still running, remove it: headpond fs rm -r ${other}`,
     );
   }
-  if (action === "resume") output.note(`resuming ${path}: ${formatBytes(uploadBytes)} of ${formatBytes(bytes)} left`);
+  if (action === "resume")
+    output.note(`resuming ${modelLabel(path)}: ${formatBytes(uploadBytes)} of ${formatBytes(bytes)} left`);
 }
 
 async function upload(
@@ -124,7 +124,7 @@ async function upload(
   const subject = { what: `upload of ${directory}`, remedy: "`headpond doctor` checks the workers and under stores" };
   const shownErrors = new Set<string>();
   let beganMs = clock.monotonicMs();
-  let claimed: Path | undefined;
+  let claimed: string | undefined;
   try {
     return await waitWithDeadline(context, subject, (signal, onProgress) =>
       context.client().publish(directory, model, {
@@ -134,14 +134,14 @@ async function upload(
         onPlan: (plan) => {
           bar.clear();
           explain(context, plan);
-          claimed = plan.path;
+          claimed = modelLabel(plan.path);
           beganMs = clock.monotonicMs();
         },
         onProgress: ({ step, path, bytesDone, bytesTotal }) => {
           const nowMs = clock.monotonicMs();
           const rate = bytesDone / Math.max(0.001, (nowMs - beganMs) / 1000);
           const etaSeconds = rate === 0 ? undefined : (bytesTotal - bytesDone) / rate;
-          bar.update({ label: `${step} ${path}`, bytesDone, bytesTotal, rate, etaSeconds });
+          bar.update({ label: `${step} ${modelLabel(path)}`, bytesDone, bytesTotal, rate, etaSeconds });
           onProgress(nowMs);
         },
         onRetry: ({ message }) => {

@@ -3,6 +3,7 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { JobId } from "../../base/ids.ts";
+import { withModelNames } from "../../base/models/model-label.ts";
 import { blockingFindings, checkCluster, type Finding } from "../../base/status/checks.ts";
 import { describePod, isBlocked, type PendingPod } from "../../base/status/pods.ts";
 import { describeReader, type Wait, waitLimits } from "../../base/status/waits.ts";
@@ -186,7 +187,7 @@ function show({ output }: Context, { cause, message, remedy, waits, pods = [], p
     output.facts(Object.entries(facts).flatMap(([label, value]) => (value ? [[`  ${label}`, value] as const] : [])));
   }
   if (waits.length + pods.length === 0 && cause !== "cluster-problem")
-    for (const line of [message, remedy]) if (line !== undefined) output.line(line);
+    for (const line of [message, remedy]) if (line !== undefined) output.line(withModelNames(line));
   for (const [i, wait] of waits.entries()) {
     const { workers = [], workerCount = 0, readers = [], readerCount = 0, sinceMs, etaSeconds } = wait;
     const facts = [
@@ -199,7 +200,7 @@ function show({ output }: Context, { cause, message, remedy, waits, pods = [], p
       ["remedy", wait.remedy],
     ] as const;
     if (i + pods.length > 0) output.line();
-    output.line(wait.message);
+    output.line(withModelNames(wait.message));
     output.facts(facts.flatMap(([label, value]) => (value === undefined ? [] : [[`  ${label}`, value] as const])));
   }
   for (const [i, problem] of problems.slice(0, problemsShownMax).entries()) {

@@ -13,6 +13,7 @@ import type { Flags } from "../artifacts/key-flags.ts";
 import { type Commands, leaf } from "../core/command.ts";
 import type { Context } from "../core/context.ts";
 import { modelHelp } from "../core/help.ts";
+import { publishHint } from "../core/hub-path.ts";
 import { withSelectionFlags } from "../core/selection-flags.ts";
 import { explainForeignOptions } from "../core/unknown-command.ts";
 import { directoryPlaceholder, withModels } from "./engine-command.ts";
@@ -56,6 +57,7 @@ export function addRun(commands: Commands): void {
     .option("--gpu <name>", "GPU model for compile caches (default: this machine's)")
     .option("--layout <name>", "Parallel layout for compile caches (default: from the engine's options)")
     .option("--label <key=value...>", "Additional properties of compile caches, e.g. quantization=fp8");
+  run.hintOnError(publishHint);
   withCacheFlags(run).run<[string, readonly string[]]>(signal, async (context, flags, word, argv) => {
     const executable = findProgram(argv[0] ?? "");
     const companions = companionsOf(flags, word, argv);

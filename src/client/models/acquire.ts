@@ -22,6 +22,7 @@ import {
   type ResolveModelOptions,
   resolveModel,
 } from "./resolve-name.ts";
+import { explainUnfinished, type UploadClient } from "./unfinished-upload.ts";
 
 /** Options of `acquireModel`. `timeoutMs` limits each request and each wait without progress, but not the load. */
 export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
@@ -47,7 +48,7 @@ export type AcquiredModel = ModelDirectory &
     release(options?: CallOptions): Promise<void>;
   };
 
-type AcquiringClient = NameClient & DirectoryClient & Pick<ModelsApi, "load">;
+type AcquiringClient = NameClient & UploadClient & DirectoryClient & Pick<ModelsApi, "load">;
 
 /** A full cache may evict the model between the load and the lease. */
 const attemptsMax = 3;
@@ -73,7 +74,11 @@ export async function acquireModel(
       { client, directories, worker, options, clock: parts.clock },
       wanted,
       attempt > 1,
-    );
+    ).catch(async (error: unknown) => {
+      throw resolved.source === "hub"
+        ? error
+        : await explainUnfinished(client, resolved.path, error, defined({ signal, timeoutMs }));
+    });
     try {
       const lease = await directories.lease(exported, durationMs === undefined ? terms : { ...terms, durationMs });
       const release = async (call?: CallOptions): Promise<void> => lease?.release(call);

@@ -1,5 +1,6 @@
 /** The view and the panel that say why readers, loads and rollouts are waiting, in the words of `headpond why`, with the actions that help. */
 
+import { withModelNames } from "../../base/models/model-label.ts";
 import { describeReader, isStopped, type Wait, type WaitCause } from "../../base/status/waits.ts";
 import { formatCount } from "../../base/units.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
@@ -91,7 +92,7 @@ function item(visit: Visit, wait: Wait): Html {
       (cause === "budget" ? `resets in ${duration(etaSeconds)}` : `${duration(etaSeconds)} left`),
   ];
   const actions = [...actionsOf(visit, wait), ...linksOf(visit, wait)].filter(Boolean);
-  return html`<li class="wait" data-cause="${cause}"><div>${badge(cause, toneOf(wait))}</div><div><p class="message">${sentence(message)}</p>${lines.map((line) => line && html`<p class="quiet">${line}</p>`)}${actions.length > 0 && html`<p class="actions">${actions}</p>`}</div><div class="quiet when">${times.map((time) => time && html`<p>${time}</p>`)}</div></li>`;
+  return html`<li class="wait" data-cause="${cause}"><div>${badge(cause, toneOf(wait))}</div><div><p class="message">${withModelNames(sentence(message))}</p>${lines.map((line) => line && html`<p class="quiet">${line}</p>`)}${actions.length > 0 && html`<p class="actions">${actions}</p>`}</div><div class="quiet when">${times.map((time) => time && html`<p>${time}</p>`)}</div></li>`;
 }
 
 function actionsOf({ may }: Visit, { kind, cause, path, job, budget, remedy }: Wait): Content[] {

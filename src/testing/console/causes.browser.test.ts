@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { after, before, describe, it } from "node:test";
 import type { Browser, Page } from "playwright-core";
+import { withModelNames } from "../../base/models/model-label.ts";
 import { type Wait, waitCauses } from "../../base/status/waits.ts";
 import { sentence } from "../../master/console/components.ts";
 import { accessibilityViolations, launchBrowser, whyNoBrowser } from "../processes/browser.ts";
@@ -23,7 +24,7 @@ describe("every cause in the console", { skip: whyNoBrowser, timeout: 900_000 },
 
   const isOnPage = async ({ cause, message }: Wait): Promise<boolean> => {
     const texts = await page.locator(`[data-cause="${cause}"] .message`).allInnerTexts();
-    return texts.map(steady).includes(steady(sentence(message)));
+    return texts.map(steady).includes(steady(withModelNames(sentence(message))));
   };
   /** Waits until the live page has the sentence that `why` gives for the cause. */
   const read = async (url: string, cause: Wait["cause"], why: () => Promise<Wait | undefined>): Promise<void> => {

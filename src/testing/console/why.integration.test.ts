@@ -48,7 +48,10 @@ async function waitFor(path: string, cause: Wait["cause"], kind: Wait["kind"] = 
 
 test("a model that nothing waits for is READY, also by its alias, or not requested", async () => {
   assert.match((await waitFor("/models/acme/chat@prod", "ready", "model")).message, /v2 is READY on 3 of 3 workers/);
-  assert.match(await why("/models/acme/cold"), /not-requested.*headpond load \/models\/acme\/cold/s);
+  assert.match(
+    await why("/models/acme/cold"),
+    /^acme\/cold is not READY.*not-requested.*headpond load \/models\/acme\/cold/s,
+  );
   await assert.rejects(show.client.why({ worker: "nowhere" }), { code: "not-found" });
 });
 
@@ -74,7 +77,7 @@ test("a load that a budget stops has the same cause everywhere, until the budget
   assert.deepEqual([answer.cause, answer.message], ["budget", wait.message]);
   assert.deepEqual(await client.why({ worker: "w2" }), []);
   for (const view of [`load?id=${wait.job}`, `model?path=${path}`, "search?q=dear", "search?q=h1"]) {
-    assert.ok((await get(view)).includes(wait.message.slice(1)), view);
+    assert.ok((await get(view)).includes(wait.message.slice(1).replace("/models/", "")), view);
   }
   // As the CSI driver asks for a pod's event.
   await client.why({ job: job.id, worker: "w1", waitingPod: "ml/vllm-0" });
@@ -116,6 +119,25 @@ test("a reader without a load has a cause, and only its own caller and administr
   remove();
   resolve();
   await reading;
+});
+
+test("the table of models says FILLING only while a job loads the missing files", async () => {
+  const { client, cluster } = show;
+  const path = "/models/acme/part";
+  for (const name of ["model.bin", "config.json"]) cluster.put(`${path}/${name}`, `"${path}/${name}"`);
+  await (await client.load(path, { to: "worker=w1" })).done();
+  await client.free(`${path}/model.bin`);
+  await cluster.until("it is freed", async () => (await client.models({ path }))[0]?.places[0]?.state === "FILLING");
+  assert.match(await headpond("models", "ls", path), /w1 +PARTIAL/);
+
+  const { promise: until, resolve } = Promise.withResolvers<void>();
+  const remove = cluster.store(path).inject({ operation: "read", fault: { kind: "wait", until } });
+  const job = await client.load(path, { to: "worker=w1" });
+  const table = await headpond("models", "show", path);
+  remove();
+  resolve();
+  await job.done();
+  assert.match(table, /w1 +FILLING/);
 });
 
 test("an origin error is the cause until the load is repeated", async () => {
