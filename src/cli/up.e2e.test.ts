@@ -124,7 +124,8 @@ test("publish works at once and without a mount, and a user's mount replaces a d
     const own = join(up.directory, "own");
     await writeModel(own, { "config.json": "{}", "model.onnx": "weights" });
     await using early = connect({ masters: up.master, timeoutMs: 100_000 });
-    const [mounts] = await Promise.all([early.mounts(), early.publish(own, "acme/chat"), up.start()]);
+    const started = up.start();
+    const [mounts] = await Promise.all([early.mounts(), early.publish(own, "acme/chat")]).finally(() => started);
     assert.ok(mounts.some(({ path }) => path === "/artifacts"));
     await succeed("mount", "/models/team/base", `file://${own}`);
     await succeed("load", "team/base");
