@@ -95,3 +95,25 @@ test("long work that begins at once is spread over threads that have yet to star
     [2, 2, 2, 2],
   );
 });
+
+/** Assigns connections that stay open, and returns how many each thread got. */
+async function burst(threads: IoThreads, length: number): Promise<number[]> {
+  const connect = async (thread: IoThread = assert.fail()) => {
+    thread.connectionCount++;
+    return thread;
+  };
+  const used = await Promise.all(Array.from({ length }, () => threads.assign("connectionCount", connect)));
+  return [...new Set(used)].map(({ connectionCount }) => connectionCount);
+}
+
+test("a burst on an idle pool waits for new threads instead of overloading the first", async (t) => {
+  const threads = await IoThreads.open({ countMax: 3, logger: silentLogger, waitMs: 600_000 });
+  t.after(() => threads.close());
+  assert.deepEqual(await burst(threads, 60), [20, 20, 20]);
+});
+
+test("a burst uses the running threads if new ones take too long", async (t) => {
+  const threads = await IoThreads.open({ countMax: 8, logger: silentLogger, waitMs: 0 });
+  t.after(() => threads.close());
+  assert.ok((await burst(threads, 128)).length < 8);
+});

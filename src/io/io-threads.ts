@@ -60,26 +60,35 @@ const stopTimeoutMs = 5000;
 const youngGenerationMb = 6;
 /** The period over which the demand for threads is measured. An idle thread ends after one or two. */
 const demandPeriodMs = 30_000;
+/** This many transfers or connections saturate a thread. */
+const saturatedCount = 16;
 
 export class IoThreads {
   /** Runs every operation on the calling thread. */
   static readonly none = new IoThreads(0, silentLogger);
   readonly #logger: Logger;
   readonly #threads: IoThread[] = [];
+  /** How long `assign` waits for new threads. */
+  readonly #waitMs: number;
   /** Lowered if a thread fails to start. */
   #countMax: number;
   /** The most threads that were needed at once in this period. */
   #demand = 0;
   #periods: NodeJS.Timeout | undefined;
 
-  private constructor(countMax: number, logger: Logger) {
+  private constructor(countMax: number, logger: Logger, waitMs = 1000) {
+    this.#waitMs = waitMs;
     this.#countMax = countMax;
     this.#logger = logger;
   }
 
   /** Resolves when the first thread is ready or has failed. With `countMax` 0, operations run on the calling thread. */
-  static async open(options: { readonly countMax: number; readonly logger: Logger }): Promise<IoThreads> {
-    const threads = new IoThreads(options.countMax, options.logger);
+  static async open(options: {
+    readonly countMax: number;
+    readonly logger: Logger;
+    readonly waitMs?: number;
+  }): Promise<IoThreads> {
+    const threads = new IoThreads(options.countMax, options.logger, options.waitMs);
     // Threads inherit the result when they start.
     const { features, failures } = await testNodeFeatures();
     if (failures.length > 0) {
@@ -126,6 +135,24 @@ export class IoThreads {
     this.#demand = Math.max(this.#demand, needed);
     if (best === undefined || cost(best) > 0) this.#grow();
     return best;
+  }
+
+  /**
+   * Picks the thread for a transfer or connection, which cannot move later, and calls `begin` in the same tick. While
+   * all threads are saturated it waits for new ones, because the burst at the start of a load would otherwise stay on
+   * the one thread of an idle worker.
+   */
+  async assign<T>(
+    kind: "activeCalls" | "connectionCount",
+    begin: (thread: IoThread | undefined) => Promise<T>,
+  ): Promise<T> {
+    let timeout: AbortSignal | undefined;
+    for (;;) {
+      const thread = this.pick((each) => each[kind]);
+      const starting = this.#threads.find(({ isStarting }) => isStarting);
+      if (starting === undefined || (thread?.[kind] ?? 0) < saturatedCount || timeout?.aborted) return begin(thread);
+      await untilAborted(starting.started, (timeout ??= AbortSignal.timeout(this.#waitMs))).catch(() => {});
+    }
   }
 
   /**

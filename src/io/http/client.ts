@@ -175,8 +175,17 @@ export class HttpClient {
       keepWaiting: request.keepWaiting,
     };
     checkHead(exchangeRequest);
-    const thread = isBulk(request, exchangeRequest.headers) ? this.#threads?.pick() : undefined;
-    if (thread !== undefined) return this.#requestOn(thread, request, url);
+    const threads = isBulk(request, exchangeRequest.headers) ? this.#threads : undefined;
+    const send = (thread?: IoThread): Promise<HttpClientResponse> =>
+      thread === undefined ? this.#requestHere(request, exchangeRequest, url) : this.#requestOn(thread, request, url);
+    return threads === undefined ? send() : threads.assign("activeCalls", send);
+  }
+
+  async #requestHere(
+    request: HttpClientRequest,
+    exchangeRequest: ExchangeRequest,
+    url: URL,
+  ): Promise<HttpClientResponse> {
     const pool = this.#pool(url, request.pool);
     // A proxy forwards plain HTTP request by request; https passes through a tunnel unchanged.
     const forwarder = pool.origin.secure ? undefined : pool.proxy;

@@ -62,9 +62,8 @@ export class ThreadAcceptor {
    */
   accept(socket: net.Socket, greeting: Uint8Array, settings: AcceptorSettings): boolean {
     const calls = this.#calls;
-    const thread = this.#threads.pick(({ connectionCount }) => connectionCount);
     const original = nodeFeatures().tlsParents ? plainDescriptor(socket) : undefined;
-    if (calls === undefined || thread === undefined || original === undefined) return false;
+    if (calls === undefined || original === undefined || this.#threads.pick(() => 0) === undefined) return false;
     let descriptor = calls.duplicate(original);
     if (descriptor < 0) return false;
     // Destroy it in this tick, so that this thread reads nothing more.
@@ -73,35 +72,33 @@ export class ThreadAcceptor {
       if (descriptor >= 0) calls.close(descriptor);
       descriptor = -1;
     };
-    const stream = new ThreadSocket(thread, ++lastId);
+    // The greeting is copied, or its whole backing buffer would be posted.
+    const order = { listener: this.#listener, id: ++lastId, descriptor, greeting: Uint8Array.from(greeting), settings };
+    this.connectionCount++;
+    void this.#threads
+      .assign("connectionCount", async (thread) => thread && this.#serve(thread, order, release))
+      .finally(() => {
+        this.connectionCount--;
+        release();
+      });
+    return true;
+  }
+
+  /** Resolves when the connection has ended. Never rejects. */
+  async #serve(thread: IoThread, order: AcceptOrder, onTakenOver: () => void): Promise<void> {
+    const stream = new ThreadSocket(thread, order.id);
     const onUpdate = (update: ConnectionUpdate): Promise<void> | void => {
       if (update.kind === "data") return stream.receive(update.bytes);
-      release();
+      onTakenOver();
       if (update.kind === "failed") return this.#events.onFailed(update.remote, update.reason);
       const secure = Object.assign(stream, update.ends) as unknown as net.Socket;
       noteHandshake(secure, update.handshake);
       return this.#events.onSecure(secure);
     };
-    // The greeting is copied, or its whole backing buffer would be posted.
-    const order = {
-      listener: this.#listener,
-      id: stream.id,
-      descriptor,
-      greeting: Uint8Array.from(greeting),
-      settings,
-    };
-    this.connectionCount++;
-    void thread
-      .run(acceptConnection, order, { signal: stream.signal, onUpdate, isConnection: true })
-      .catch(() => {})
-      .finally(() => {
-        this.connectionCount--;
-        release();
-        stream.push(null);
-        // Lets a flowing stream deliver its last bytes.
-        setImmediate(() => stream.destroy());
-      });
-    return true;
+    await thread.run(acceptConnection, order, { signal: stream.signal, onUpdate, isConnection: true }).catch(() => {});
+    stream.push(null);
+    // Lets a flowing stream deliver its last bytes.
+    setImmediate(() => stream.destroy());
   }
 }
 
