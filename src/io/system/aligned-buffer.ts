@@ -5,6 +5,7 @@
 
 import { assert, present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../clock.ts";
 import { registerMemory } from "./in-place-hash.ts";
 import { sharedBuffer } from "./shared-buffers.ts";
@@ -25,8 +26,12 @@ export function alignedBuffer(lengthBytes: number): Buffer {
   return Buffer.from(memory.buffer, 0, lengthBytes);
 }
 
-/** Buffers share a memory because each memory reserves gigabytes of address space. */
-const buffersPerMemory = 8;
+/**
+ * Buffers share a memory, because each memory reserves gigabytes of address space, and a large one starts a full garbage
+ * collection in every thread that gets it. Pages become resident only when they are used.
+ */
+const buffersPerMemory = 128;
+const memoryBytesMax = 512 * MiB;
 /** Minimum idle time before the memory of a buffer beyond `keptMax` is released. */
 const idleMs = 30_000;
 
@@ -90,6 +95,12 @@ export class BufferPool {
     return this.#waiters.size;
   }
 
+  /** Reserves the first memory now, so that its garbage collection does not delay the first use. */
+  async prepare(): Promise<void> {
+    this.#calls = await systemCalls();
+    if (this.#madeCount === 0) this.#make();
+  }
+
   /** A buffer with arbitrary old content; `undefined` if all are in use. */
   tryTake(): Buffer | undefined {
     if (this.#free.length === 0) this.#make();
@@ -148,7 +159,11 @@ export class BufferPool {
   }
 
   #make(): void {
-    const count = Math.min(buffersPerMemory, this.countMax - this.#madeCount);
+    const count = Math.min(
+      buffersPerMemory,
+      Math.ceil(memoryBytesMax / this.bufferBytes),
+      this.countMax - this.#madeCount,
+    );
     if (count === 0) return;
     const memory = (this.#isShared ? sharedBuffer : alignedBuffer)(count * this.bufferBytes);
     // Disk requests have a limited number of segments, so small pages would split a block into many requests.
