@@ -136,10 +136,16 @@ async function withoutHeadpond(
   return timeScript(kind === "files" ? `${download}; ${read}` : read, environment, prefix);
 }
 
-/** A VM may return free memory to its host, and get it back slowly. That would favour whichever system follows sooner. */
+/**
+ * A VM may return free memory to its host, and get it back slowly. That would favour whichever system follows sooner.
+ * The pages must be written: `fallocate` does not touch them.
+ */
 async function touchMemory(): Promise<void> {
   if (isSmoke) return;
-  await withDirectory((memory) => timeScript(`fallocate -l 3G '${memory}/pages' || true`, process.env), "/dev/shm");
+  await withDirectory(
+    (memory) => timeScript(`dd if=/dev/zero of='${memory}/pages' bs=1M count=4096 || true`, process.env),
+    "/dev/shm",
+  );
 }
 
 function streamShards(s5cmd: string, bucket: string): string {
