@@ -62,6 +62,20 @@ test("among many models, a new one is exported without the list of all", async (
   });
 });
 
+test("a waiting start ends the debounce of exports", async () => {
+  await withCluster(async (cluster) => {
+    const hourMs = 3_600_000;
+    const files = { settleMs: hourMs, settleMsMax: hourMs, checkMs: hourMs, followMs: hourMs, leaseWaitMs: 10_000 };
+    const worker = await cluster.addWorker("w1", { ...quick, limits: { files: { ...modelFilesLimits, ...files } } });
+    const catalogue = new Catalogue();
+    const model = addModel(cluster, "/models/org/name");
+    worker.showModels(catalogue);
+    await load(cluster, worker, model);
+    catalogue.models.push(model);
+    assert.notEqual(await worker.files?.awaitExport(model.path as Path, ""), "");
+  });
+});
+
 test("a model without a name is exported only on request, and stays so after a restart", async () => {
   await withCluster(async (cluster) => {
     let worker = await cluster.addWorker("w1", quick);

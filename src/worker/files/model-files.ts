@@ -271,6 +271,11 @@ export class ModelFiles implements CacheExports {
   async awaitExport(path: Path, knownTag: string): Promise<string> {
     const { clock, limits } = this.#deps;
     if (this.#catalogue?.follower.request(path) === true) this.noteChange();
+    // The caller's load has ended, so a pending change need not wait for further ones.
+    if (this.#followMs === 0) {
+      this.#changedMs = Number.NEGATIVE_INFINITY;
+      this.#scheduleReconcile(0);
+    }
     for (const untilMs = clock.monotonicMs() + limits.leaseWaitMs; ; ) {
       const directories = this.shown().flatMap((model) => (model.path === path ? model.directory : []));
       const tag = directories.length === 0 ? "" : digestHex("sha1", directories.join());
