@@ -138,7 +138,7 @@ export class IoThreads {
   }
 
   /**
-   * Picks the thread for a transfer or connection, which cannot move later, and calls `begin` in the same tick. While
+   * Picks the thread for a call or connection, which cannot move later, and calls `begin` in the same tick. While
    * all threads are saturated it waits for new ones, because the burst at the start of a load would otherwise stay on
    * the one thread of an idle worker.
    */
@@ -175,7 +175,10 @@ export class IoThreads {
     input: Input,
     options: CallOptions<Update, Reply> = {},
   ): Promise<Output> {
-    return this.pick()?.run(operation, input, options) ?? runInline(operation, input, options);
+    return this.assign(
+      "activeCalls",
+      (thread) => thread?.run(operation, input, options) ?? runInline(operation, input, options),
+    );
   }
 
   /**
