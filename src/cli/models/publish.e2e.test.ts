@@ -196,11 +196,15 @@ test("publish", { timeout: 300_000 }, async (context) => {
     assert.deepEqual(alias.target, { path: first.path, commit: first.commit });
   });
 
-  await context.test("a version whose upload was cut off is not a revision", async () => {
+  await context.test("a version whose upload was cut off can be loaded, but no engine gets it", async () => {
     for (const name of ["publish.incomplete", "model.onnx"]) {
       await client.write(`/models/acme/pinned/v4/${name}`, Buffer.from("x"));
     }
-    await assert.rejects(client.acquireModel("acme/pinned@v4", { holder: "test" }), /Revision not found/);
+    const message = /upload of acme\/pinned\/v4 .* was interrupted.*headpond publish/;
+    assert.equal((await (await client.load("/models/acme/pinned/v4")).done()).state, "succeeded");
+    for (const name of ["acme/pinned/v4", "acme/pinned@v4"]) {
+      await assert.rejects(client.acquireModel(name, { holder: "test" }), { code: "not-found", message });
+    }
   });
 
   await context.test("a directory with a colon in its name is not taken for a quantization", async () => {
@@ -276,6 +280,7 @@ test("publish", { timeout: 300_000 }, async (context) => {
     const message = /upload of acme\/first\/v1 .* was interrupted.*headpond publish/;
     await interrupt(source, "acme/first");
     await assert.rejects(client.acquireModel("acme/first", { holder: "test" }), { message });
+    assert.match((await headpond("load", "--path", "acme/first/v1")).stderr, message);
     assert.match((await publish(source, "acme/first")).stderr, /^resuming acme\/first\/v1:/m);
     await (await client.acquireModel("acme/first", { holder: "test" })).release();
 

@@ -9,6 +9,7 @@ import { type DirectoryClient, ModelDirectories, type WantedModel } from "./dire
 
 const path = "/models/acme/chat" as Path;
 const worker = "w1" as WorkerId;
+const stat = () => Promise.reject(new HeadpondError("not-found", "no such path"));
 
 /** Waits with a timeout of 10 s for a worker that verifies for a minute. Returns the requests to the masters. */
 async function wait(context: TestContext, { isOld = false, stopsAtSeconds = 60 }): Promise<number> {
@@ -18,6 +19,7 @@ async function wait(context: TestContext, { isOld = false, stopsAtSeconds = 60 }
   const seconds = (): number => Math.min(stopsAtSeconds, Math.floor((clock.monotonicMs() - beganMs) / 1000));
   let requests = 0;
   const client = {
+    stat,
     models: async () => {
       requests++;
       return [
@@ -61,7 +63,7 @@ for (const away of ["masters", "worker"]) {
         if (!isBack && away === "masters") throw new HeadpondError("unavailable", "no master answers");
         return [{ path, version: "1", places: isBack ? [{ worker, state: "READY", directory: "/d" }] : [] }];
       };
-      const client = { models, cluster: async () => ({ workers: [] }) } as unknown as DirectoryClient;
+      const client = { stat, models, cluster: async () => ({ workers: [] }) } as unknown as DirectoryClient;
       return new ModelDirectories({ client, clock }).wait({ path } as WantedModel, worker);
     };
     assert.equal((await waitThrough(2)).directory, "/d");

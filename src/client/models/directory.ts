@@ -16,6 +16,7 @@ import type { ModelsApi } from "../api/models.ts";
 import type { AcquireLeaseOptions, Lease, Leases } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
 import type { ResolvedModel } from "./resolve-name.ts";
+import { isKnownUnfinished, type UploadClient, unfinishedUpload } from "./unfinished-upload.ts";
 
 /** A model as ordinary files on a worker's machine. */
 export type ModelDirectory = {
@@ -31,10 +32,11 @@ export type ModelDirectory = {
  * The part of `HeadpondClient` that is needed here.
  * @internal
  */
-export type DirectoryClient = Pick<ModelsApi, "models"> & {
-  readonly leases: Pick<Leases, "acquire" | "awaitExport">;
-  cluster(options: CallOptions): Promise<{ readonly workers: readonly WorkerStatus[] }>;
-};
+export type DirectoryClient = Pick<ModelsApi, "models"> &
+  Pick<UploadClient, "stat"> & {
+    readonly leases: Pick<Leases, "acquire" | "awaitExport">;
+    cluster(options: CallOptions): Promise<{ readonly workers: readonly WorkerStatus[] }>;
+  };
 
 /** @internal */
 export type DirectoryParts = {
@@ -68,22 +70,30 @@ export class ModelDirectories {
     this.#call = parts.signal === undefined ? {} : { signal: parts.signal };
   }
 
-  /** Throws `not-found` if the path is not a model or lacks the selected weights, and `invalid` if it has several. */
+  /**
+   * Throws `not-found` if the path is not a model, lacks the selected weights or is an unfinished upload, and `invalid`
+   * if it has several models.
+   */
   async model(path: Path, selection?: FileSelection): Promise<ModelStatus> {
-    const models = await this.#parts.client.models({ path, ...this.#call, selection });
+    const { client } = this.#parts;
+    const [isUnfinished, models] = await Promise.all([
+      snapshotOf(path) === undefined && isKnownUnfinished(client, path, this.#call),
+      client.models({ path, ...this.#call, selection }),
+    ]);
+    if (isUnfinished) throw unfinishedUpload(path);
     const model = theModel(models, path);
     if (model !== undefined) return model;
     if (models[0] !== undefined) throw ambiguous(models, path);
     throw new HeadpondError("not-found", `${path} is not a model: it has no weight files, or is a part of one`);
   }
 
-  /** Undefined unless the worker exports the selected files already. Throws `invalid` for an ambiguous path. */
+  /** Undefined unless the worker exports the selected files already. Throws for an ambiguous path or unfinished upload. */
   async find(wanted: WantedModel, worker: WorkerId | undefined): Promise<ModelDirectory | undefined> {
     try {
       return directoryOf(wanted, await this.model(wanted.path, wanted.selection), worker);
     } catch (error) {
       // The selected weights may not have been listed yet.
-      if (isHeadpondError(error, "not-found")) return undefined;
+      if (isHeadpondError(error, "not-found") && error.details?.["unfinished"] === undefined) return undefined;
       throw error;
     }
   }

@@ -12,12 +12,13 @@ import { type HubSettings, hubSettingsDefault } from "../../base/models/hub-sett
 import { type HubRepository, isRepositoryNamePart, withoutOrganisation } from "../../base/models/hub-uri.ts";
 import { formatModelName, parseModelName, type RepositoryName } from "../../base/models/name.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import { mainAttribute } from "../../base/models/version-names.ts";
-import { type Path, parsePath } from "../../base/path.ts";
+import { isVersionName, mainAttribute } from "../../base/models/version-names.ts";
+import { joinPath, type Path, parsePath } from "../../base/path.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { HubMount, type HubMountClient, type HubSnapshot, revisionNotFound, statIfExists } from "./hub-mount.ts";
 import { type FoundRevision, type HubLookup, ModelResolver, type ResolverClient } from "./resolve.ts";
+import { isKnownUnfinished, unfinishedUpload } from "./unfinished-upload.ts";
 
 /** Options of `resolveModel`. */
 export type ResolveModelOptions = CallOptions & {
@@ -55,6 +56,8 @@ export type ResolvedModel = {
    * means a commit that the store no longer has, which workers may still cache.
    */
   readonly problem?: "missing" | "overwritten";
+  /** The directory of a revision that is `missing` because its upload has not finished. */
+  readonly unfinished?: Path;
   /** The files that the name chooses: `org/name:Q4_K_M` is `{ weights: "gguf:Q4_K_M" }`. */
   readonly selection?: FileSelection;
 };
@@ -122,6 +125,7 @@ export function loadablePath({
   ...model
 }: ResolvedModel): Path {
   if (model.problem === undefined) return path;
+  if (model.unfinished !== undefined) throw unfinishedUpload(model.unfinished);
   if (model.problem === "missing") throw revisionNotFound(name, revision);
   const remedy = "name its current version, or an alias of that commit";
   throw new HeadpondError("unsupported", `${repository} was overwritten since ${model.version}: ${remedy}`);
@@ -223,7 +227,11 @@ async function locateInCluster(
     // A directory that the caller may not see still takes the name from the Hub.
     if (status !== undefined || isHeadpondError(error, "denied")) return asWritten;
     // Not an error yet: the name may be that of an alias which is about to be set.
-    if (isHeadpondError(error, "not-found")) return { ...asWritten, problem: "missing" };
+    if (isHeadpondError(error, "not-found")) {
+      const version = revision !== undefined && isVersionName(revision) && joinPath(asWritten.repository, revision);
+      const isUnfinished = version !== false && (await isKnownUnfinished(client, version, call));
+      return { ...asWritten, problem: "missing", ...(isUnfinished && { unfinished: version }) };
+    }
     if (offline) return asWritten;
     throw error;
   }

@@ -1,6 +1,6 @@
-/** Explains why a model cannot be used while its first version is only partly uploaded. */
+/** Detects versions that are only partly uploaded, and explains why they cannot be used. */
 
-import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
+import { type ErrorCode, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import { type FileStatus } from "../../base/file.ts";
 import { uploadMarker } from "../../base/models/model-files.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
@@ -27,10 +27,29 @@ export async function explainUnfinished(
 ): Promise<unknown> {
   if (!isHeadpondError(error, "not-found", "invalid")) return error;
   const version = await unfinishedVersion(client, path, call).catch(() => undefined);
-  if (version === undefined) return error;
+  return version === undefined ? error : unfinishedUpload(version, error.code);
+}
+
+/**
+ * Whether the masters know of an upload marker in `directory`. The store is asked only to confirm one, because
+ * another cluster may have finished the upload.
+ * @internal
+ */
+export async function isKnownUnfinished(
+  client: Pick<UploadClient, "stat">,
+  directory: Path,
+  call: CallOptions,
+): Promise<boolean> {
+  const marker = `${directory}/${uploadMarker}`;
+  const known = await statIfExists(client, marker, { ...call, consistency: "local" }).catch(ignoring("denied"));
+  return known !== undefined && (await statIfExists(client, marker, call)) !== undefined;
+}
+
+/** @internal */
+export function unfinishedUpload(version: Path, code: ErrorCode = "not-found"): HeadpondError {
   const cause = `the upload of ${modelLabel(version)} is still running or was interrupted`;
   const remedy = "wait for it, or run the same `headpond publish` again to resume it";
-  return new HeadpondError(error.code, `${cause}: ${remedy}`, { cause: error });
+  return new HeadpondError(code, `${cause}: ${remedy}`, { details: { unfinished: version } });
 }
 
 async function unfinishedVersion(client: UploadClient, path: Path, call: CallOptions): Promise<Path | undefined> {

@@ -1,0 +1,29 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Path } from "../../base/path.ts";
+import { NodeClock } from "../../io/node-clock.ts";
+import { MemoryCluster } from "../../testing/memory/cluster.ts";
+import { connect } from "../connect.ts";
+import { ModelDirectories } from "./directory.ts";
+
+test("an unfinished upload is refused by path and by alias, and a finished one needs no store", async (context) => {
+  const cluster = await MemoryCluster.start();
+  context.after(() => cluster.close());
+  await using client = connect({ masters: cluster.masters });
+  const directories = new ModelDirectories({ client, clock: new NodeClock() });
+  const [path, alias] = ["/models/acme/cut/v1" as Path, "/models/acme/cut@prod" as Path];
+  for (const name of ["model.onnx", "publish.incomplete"]) cluster.put(`${path}/${name}`, "x");
+  await (await client.load(path)).done();
+  await client.aliases.set(alias, path);
+  for (const each of [path, alias])
+    await assert.rejects(directories.find({ path: each }, undefined), /was interrupted/);
+
+  await cluster.store(path).remove("acme/cut/v1/publish.incomplete");
+  assert.equal((await directories.model(path)).path, path);
+  const requests = (["head", "list"] as const).map((name) => context.mock.method(cluster.store(path), name).mock);
+  for (const each of [path, alias]) assert.equal((await directories.model(each)).path, path);
+  assert.deepEqual(
+    requests.map((each) => each.callCount()),
+    [0, 0],
+  );
+});
