@@ -4,7 +4,7 @@
  * others are stored, with the distances between them.
  */
 
-import { joinBytes } from "../bytes.ts";
+import { joinBytes, scratchBuffer } from "../bytes.ts";
 import { decodePlanes, encodePlanes } from "./planes.ts";
 import { type Compression, malformed, type PayloadReader, uint32, writeStream } from "./streams.ts";
 
@@ -16,32 +16,34 @@ type Elements = Int8Array | Int16Array | Int32Array;
 /** A gap of this size is followed by another part of the same gap. */
 const gapContinues = 255;
 const sampleElements = 512;
+const [differencesBuffer, gapsBuffer] = [scratchBuffer(), scratchBuffer()];
 
 /** `bytes` and `base` have the same length, a multiple of `width`. */
 export function encodeDelta(bytes: Uint8Array, base: Uint8Array, width: Width, compression: Compression): Uint8Array {
   const [now, before] = [elementsOf(bytes, width), elementsOf(base, width)];
-  const differenceBytes = new Uint8Array(bytes.length);
+  const differenceBytes = differencesBuffer(bytes.length);
   const differences = elementsOf(differenceBytes, width);
   const shift = 32 - 8 * width;
   const isSparse = isMostlyEqual(now, before);
-  const gaps = new Uint8Array(isSparse ? now.length : 0);
+  const gaps = gapsBuffer(now.length);
   let count = 0;
   let gapCount = 0;
   for (let i = 0, next = 0; i < now.length; i++) {
-    const difference = (((now[i] as number) - (before[i] as number)) << shift) >> shift;
     if (isSparse) {
-      if (difference === 0) continue;
+      i = nextChange(now, before, i);
+      if (i === now.length) break;
       for (; i - next >= gapContinues; next += gapContinues) gaps[gapCount++] = gapContinues;
       gaps[gapCount++] = i - next;
       next = i + 1;
     }
+    const difference = (((now[i] as number) - (before[i] as number)) << shift) >> shift;
     differences[count++] = (difference << 1) ^ (difference >> 31);
   }
   return joinBytes([
     uint32(count),
     // If every element has a difference, the gaps are all zero and are left out.
     ...writeStream(gaps.subarray(0, count === now.length ? 0 : gapCount), compression),
-    encodePlanes(differenceBytes.subarray(0, count * width), compression),
+    ...encodePlanes(differenceBytes.subarray(0, count * width), compression),
   ]);
 }
 
@@ -52,7 +54,7 @@ export function applyDelta(payload: PayloadReader, target: Uint8Array, width: Wi
   if (count > elements.length) throw malformed("it has more differences than elements");
   const isSparse = count < elements.length;
   const gaps = payload.stream(isSparse ? elements.length : 0, compression);
-  const differenceBytes = new Uint8Array(count * width);
+  const differenceBytes = differencesBuffer(count * width);
   decodePlanes(payload, differenceBytes, compression);
   const differences = viewOf(differenceBytes, width);
   const shift = 32 - 8 * width;
@@ -67,6 +69,14 @@ export function applyDelta(payload: PayloadReader, target: Uint8Array, width: Wi
     elements[i] = (elements[i] as number) + (((zigzag << shift) >>> (shift + 1)) ^ -(zigzag & 1));
   }
   if (gapAt < gaps.length) throw malformed("it has too many gaps");
+}
+
+/** The first index from `from` on at which the elements differ, or their length. */
+function nextChange(now: Elements, before: Elements, from: number): number {
+  const { length } = now;
+  let i = from;
+  while (i < length && now[i] === before[i]) i++;
+  return i;
 }
 
 function isMostlyEqual(now: Elements, before: Elements): boolean {

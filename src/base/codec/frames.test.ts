@@ -55,7 +55,7 @@ function randomCase(): { readonly bytes: Uint8Array; readonly base: Uint8Array; 
   const width = random.pick([1, 2, 4] as const);
   const whole: Match = { base: 0, basePosition: position, width, position, length };
   const matches = random.chance(0.7) ? matchesWithin([whole], 0, length) : [];
-  return { bytes, base, frames: encodeFrames(bytes, matches, base, frameTools) };
+  return { bytes, base, frames: joinedFrames(bytes, matches, base, frameTools) };
 }
 
 function tensorsIn(file: Uint8Array): readonly Tensor[] {
@@ -109,10 +109,10 @@ test("oversized frames and streams that expand beyond their frame are refused", 
 test("BF16 shrinks to 0.69 at any offset, and a step that changes 2 % to 0.02, but only with its own base", () => {
   const base = bf16Weights(random, frameBytesMax / 2);
   for (const offset of [0, 1]) {
-    assert.ok(encodeFrames(base.subarray(offset), [], base, frameTools).length <= 0.69 * base.length);
+    assert.ok(joinedFrames(base.subarray(offset), [], base, frameTools).length <= 0.69 * base.length);
   }
   const { next = assert.fail() } = afterStep(random, { next: base }, 0.02);
-  const frames = encodeFrames(
+  const frames = joinedFrames(
     next,
     [{ base: 0, basePosition: 0, width: 2, position: 0, length: base.length }],
     base,
@@ -157,3 +157,7 @@ test("a damaged header yields only disjoint tensors within the file", () => {
     assert.ok(end <= file.length);
   }
 });
+
+function joinedFrames(...given: Parameters<typeof encodeFrames>): Uint8Array {
+  return new Uint8Array(Buffer.concat(Array.from(encodeFrames(...given), (part) => Buffer.from(part))));
+}

@@ -4,7 +4,7 @@
  * few times `frameBytesMax`. It does not detect every damage: the block's checksum does.
  */
 
-import { joinBytes } from "../bytes.ts";
+import { joinBytes, totalLength } from "../bytes.ts";
 import { KiB } from "../units.ts";
 import { applyDelta, encodeDelta, type Width } from "./delta.ts";
 import { decodePlanes, encodePlanes } from "./planes.ts";
@@ -38,32 +38,31 @@ export type Match = BasePosition & { readonly position: number; readonly length:
 
 /**
  * Encodes at most `frameBytesMax` bytes. `matches` are ascending and disjoint, with positions in `bytes`, and
- * `baseBytes` has the bytes of each one's base at that position.
+ * `baseBytes` has the bytes of each one's base at that position. Each part of the result is valid until the next one
+ * is taken.
  */
-export function encodeFrames(
+export function* encodeFrames(
   bytes: Uint8Array,
   matches: readonly Match[],
   baseBytes: Uint8Array,
   tools: FrameTools,
-): Uint8Array {
-  const frames: Uint8Array[] = [];
+): Generator<Uint8Array> {
   let at = 0;
   for (const match of matches) {
     const { position } = match;
-    if (at < position) frames.push(compressed(bytes.subarray(at, position), tools));
+    if (at < position) yield* compressed(bytes.subarray(at, position), tools);
     at = position + match.length;
-    frames.push(deltaOrCompressed(bytes.subarray(position, at), baseBytes.subarray(position, at), match, tools));
+    yield* deltaOrCompressed(bytes.subarray(position, at), baseBytes.subarray(position, at), match, tools);
   }
-  if (at < bytes.length) frames.push(compressed(bytes.subarray(at), tools));
-  return joinBytes(frames);
+  if (at < bytes.length) yield* compressed(bytes.subarray(at), tools);
 }
 
 export function waitFrame(): Uint8Array {
-  return frame("wait", 0, new Uint8Array(0));
+  return joinBytes(frame("wait", 0, []));
 }
 
 export function endFrame(checksum: Uint8Array): Uint8Array {
-  return frame("end", 0, checksum);
+  return joinBytes(frame("end", 0, [checksum]));
 }
 
 /** Throws `corrupt` unless the lengths are within the format's limits. */
@@ -114,12 +113,14 @@ function readBasePosition(reader: PayloadReader): BasePosition {
   return { base, basePosition, width };
 }
 
-function compressed(bytes: Uint8Array, tools: FrameTools): Uint8Array {
+function compressed(bytes: Uint8Array, tools: FrameTools): Uint8Array[] {
   const payload = encodePlanes(bytes, tools);
-  return payload.length < bytes.length ? frame("planes", bytes.length, payload) : frame("raw", bytes.length, bytes);
+  return totalLength(payload) < bytes.length
+    ? frame("planes", bytes.length, payload)
+    : frame("raw", bytes.length, [bytes]);
 }
 
-function deltaOrCompressed(bytes: Uint8Array, baseBytes: Uint8Array, match: Match, tools: FrameTools): Uint8Array {
+function deltaOrCompressed(bytes: Uint8Array, baseBytes: Uint8Array, match: Match, tools: FrameTools): Uint8Array[] {
   const { base, basePosition, width } = match;
   const payload = joinBytes([
     uint(base, 1),
@@ -129,10 +130,10 @@ function deltaOrCompressed(bytes: Uint8Array, baseBytes: Uint8Array, match: Matc
     encodeDelta(bytes, baseBytes, width, tools),
   ]);
   const alone = payload.length < doubtfulDeltaShare * bytes.length ? undefined : compressed(bytes, tools);
-  if (alone !== undefined && alone.length <= frameHeadBytes + payload.length) return alone;
-  return frame("delta", bytes.length, payload);
+  if (alone !== undefined && totalLength(alone) <= frameHeadBytes + payload.length) return alone;
+  return frame("delta", bytes.length, [payload]);
 }
 
-function frame(kind: FrameHead["kind"], plainBytes: number, payload: Uint8Array): Uint8Array {
-  return joinBytes([uint(kinds.indexOf(kind), 1), uint32(plainBytes), uint32(payload.length), payload]);
+function frame(kind: FrameHead["kind"], plainBytes: number, payload: readonly Uint8Array[]): Uint8Array[] {
+  return [uint(kinds.indexOf(kind), 1), uint32(plainBytes), uint32(totalLength(payload)), ...payload];
 }

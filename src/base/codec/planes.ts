@@ -5,7 +5,7 @@
  * elements begin at an odd offset, as they do after an unpadded header.
  */
 
-import { joinBytes } from "../bytes.ts";
+import { scratchBuffer } from "../bytes.ts";
 import { type Compression, malformed, type PayloadReader, writeStream } from "./streams.ts";
 
 /** By the number in the payload. `leadBytes` precede the first word. */
@@ -15,12 +15,17 @@ const layouts = [
   { isRotated: true, leadBytes: 1 },
 ] as const;
 type Layout = (typeof layouts)[number];
+type Planes = readonly [Uint8Array, Uint8Array, Uint8Array, Uint8Array];
 
 const sampleWords = 1024;
 /** A sample of random bytes measures about 7.8 bits per byte. Planes above this are not worth the coder's time. */
 const compressibleBitsMax = 7.65;
+const log2 = Float64Array.from({ length: sampleWords + 1 }, (_, count) => Math.log2(Math.max(1, count)));
+const planesBuffer = scratchBuffer();
+const counts = new Uint16Array(4 * 256);
 
-export function encodePlanes(bytes: Uint8Array, compression: Compression): Uint8Array {
+/** The parts of the payload, which are valid until the next call. */
+export function encodePlanes(bytes: Uint8Array, compression: Compression): Uint8Array[] {
   const sampled = layouts.map((layout, index) => {
     const bits = sampleEntropy(wordsOf(bytes, layout), layout);
     return { layout, index, bits, total: bits.reduce((sum, each) => sum + each) };
@@ -28,36 +33,34 @@ export function encodePlanes(bytes: Uint8Array, compression: Compression): Uint8
   const { layout, index, bits } = sampled.reduce((best, other) => (other.total < best.total ? other : best));
   const words = wordsOf(bytes, layout);
   const lead = bytes.subarray(0, layout.leadBytes);
-  return joinBytes([
+  const count = words.byteLength / 4;
+  const planes = planesBuffer(4 * count);
+  split(words, planes, layout);
+  return [
     Uint8Array.of(index),
     lead,
-    ...split(words, layout).flatMap((plane, i) =>
-      writeStream(plane, (bits[i] as number) < compressibleBitsMax ? compression : undefined),
+    ...bits.flatMap((entropy, i) =>
+      writeStream(planes.subarray(i * count, (i + 1) * count), entropy < compressibleBitsMax ? compression : undefined),
     ),
     bytes.subarray(lead.length + words.byteLength),
-  ]);
+  ];
 }
 
-/** Fills `target`, or throws `corrupt`. */
+/** Fills `target`, which is aligned to 4 bytes, or throws `corrupt`. */
 export function decodePlanes(payload: PayloadReader, target: Uint8Array, compression: Compression): void {
   const layout = layouts[payload.uint(1)];
   if (layout === undefined) throw malformed("its layout is unknown");
   const lead = payload.bytes(Math.min(layout.leadBytes, target.length));
-  const words = wordsOf(target, layout);
-  const count = words.byteLength / 4;
+  const count = (target.length - lead.length) >> 2;
+  const words = new Int32Array(target.buffer, target.byteOffset, count);
   const plane = (): Uint8Array => {
     const bytes = payload.stream(count, compression);
     if (bytes.length !== count) throw malformed("a plane is too short");
     return bytes;
   };
-  const [a, b, c, d] = [plane(), plane(), plane(), plane()];
-  const { isRotated } = layout;
-  for (let i = 0; i < count; i++) {
-    const word = (a[i] as number) | ((b[i] as number) << 8) | ((c[i] as number) << 16) | ((d[i] as number) << 24);
-    words.setInt32(4 * i, isRotated ? rotateRight(word) : word, true);
-  }
+  interleave([plane(), plane(), plane(), plane()], words, layout);
   const end = lead.length + words.byteLength;
-  target.set(lead);
+  if (lead.length > 0) target.copyWithin(lead.length, 0, words.byteLength).set(lead);
   target.set(payload.bytes(target.length - end), end);
 }
 
@@ -66,9 +69,9 @@ function wordsOf(bytes: Uint8Array, { leadBytes }: Layout): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset + start, (bytes.length - start) & ~3);
 }
 
-function split(words: DataView, { isRotated }: Layout): Uint8Array[] {
-  const count = words.byteLength / 4;
-  const planes = new Uint8Array(4 * count);
+/** The hot loops have functions of their own, so that V8 does not deoptimize them along with other code. */
+function split(words: DataView, planes: Uint8Array, { isRotated }: Layout): void {
+  const count = planes.length >> 2;
   for (let i = 0; i < count; i++) {
     const read = words.getInt32(4 * i, true);
     const word = isRotated ? rotateLeft(read) : read;
@@ -77,14 +80,20 @@ function split(words: DataView, { isRotated }: Layout): Uint8Array[] {
     planes[2 * count + i] = word >> 16;
     planes[3 * count + i] = word >> 24;
   }
-  return [0, 1, 2, 3].map((plane) => planes.subarray(plane * count, (plane + 1) * count));
+}
+
+function interleave([a, b, c, d]: Planes, words: Int32Array, { isRotated }: Layout): void {
+  for (let i = 0, count = a.length; i < count; i++) {
+    const word = (a[i] as number) | ((b[i] as number) << 8) | ((c[i] as number) << 16) | ((d[i] as number) << 24);
+    words[i] = isRotated ? rotateRight(word) : word;
+  }
 }
 
 /** Bits per byte of each plane, from words at even distances. */
 function sampleEntropy(words: DataView, { isRotated }: Layout): number[] {
   const wordCount = words.byteLength / 4;
   const taken = Math.min(wordCount, sampleWords);
-  const counts = new Uint16Array(4 * 256);
+  counts.fill(0);
   for (let i = 0; i < taken; i++) {
     const read = words.getInt32(4 * Math.floor((i * wordCount) / taken), true);
     const word = isRotated ? rotateLeft(read) : read;
@@ -93,10 +102,10 @@ function sampleEntropy(words: DataView, { isRotated }: Layout): number[] {
   return [0, 1, 2, 3].map((plane) => {
     let bits = 0;
     for (let i = 256 * plane; i < 256 * (plane + 1); i++) {
-      const share = (counts[i] as number) / taken;
-      if (share > 0) bits -= share * Math.log2(share);
+      const count = counts[i] as number;
+      bits += count * ((log2[taken] as number) - (log2[count] as number));
     }
-    return bits;
+    return bits / Math.max(1, taken);
   });
 }
 

@@ -2,6 +2,7 @@
 
 import { encodeFrames, endFrame, frameBytesMax, type Match } from "../../base/codec/frames.ts";
 import { matchesWithin } from "../../base/codec/tensor-matches.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import { readFully } from "../disk/disk.ts";
 import { type FileRef, fileAt } from "../disk/node-disk.ts";
 import { frameTools } from "../frame-tools.ts";
@@ -9,10 +10,23 @@ import { crc32, digestHex, xxh64 } from "../hash/hash.ts";
 import type { Operation } from "../io-threads.ts";
 import { type BytesRef, bytesAt } from "../system/shared-buffers.ts";
 
-type EncodeOrder = {
-  /** Its first half has the block, and its second half the bytes of each match's base. The frames replace both. */
+/** `length` bytes at `position` of an open file belong at `offset` of the buffer. */
+export type BufferRead = {
+  readonly descriptor: number;
+  readonly position: number;
+  readonly offset: number;
+  readonly length: number;
+};
+
+export type BlockInput = {
+  /** After the reads, it begins with the block. */
   readonly buffer: BytesRef;
+  readonly reads: readonly BufferRead[];
   readonly lengthBytes: number;
+};
+
+/** The buffer's second quarter has the bytes of each match's base, and its second half takes the frames. */
+type EncodeOrder = BlockInput & {
   /** The first byte to encode. */
   readonly from: number;
   /** By position in the block. */
@@ -22,31 +36,39 @@ type EncodeOrder = {
 /** `checksum` is the xxh64 of the plain block, and `crc` the CRC-32 of the frames. */
 export const encodeBlock: Operation<EncodeOrder, { lengthBytes: number; checksum: Uint8Array; crc: number }> = {
   name: "encode-block",
-  run: async ({ buffer: ref, lengthBytes, from, matches }) => {
-    const buffer = bytesAt(ref);
-    const baseBytes = buffer.subarray(buffer.length / 2);
+  run: async (order) => {
+    const { lengthBytes, from, matches } = order;
+    const buffer = await filledBuffer(order);
+    const [baseBytes, frames] = [buffer.subarray(buffer.length / 4), buffer.subarray(buffer.length / 2)];
     const checksum = Uint8Array.from(xxh64(buffer.subarray(0, lengthBytes)));
-    const pieces: Uint8Array[] = [];
+    let frameBytes = 0;
+    const append = (part: Uint8Array): void => {
+      // Unlike `set`, `fill` is a plain memory copy also for unaligned shared memory.
+      frames.fill(part, frameBytes, frameBytes + part.length);
+      frameBytes += part.length;
+    };
     for (let at = from; at < lengthBytes; ) {
       const end = Math.min(lengthBytes, at - (at % frameBytesMax) + frameBytesMax);
       // The codec reads whole words, so a piece that starts inside one is copied.
       const cut = (bytes: Uint8Array) =>
         at % 4 === 0 ? bytes.subarray(at, end) : new Uint8Array(bytes.subarray(at, end));
-      pieces.push(encodeFrames(cut(buffer), matchesWithin(matches, at, end, at), cut(baseBytes), frameTools));
+      const parts = encodeFrames(cut(buffer), matchesWithin(matches, at, end, at), cut(baseBytes), frameTools);
+      for (const part of parts) append(part);
       at = end;
       // The connections of this thread must not wait for a whole block.
       await new Promise((resolve) => setImmediate(resolve));
     }
-    // One aligned copy, because V8 copies to unaligned shared memory byte by byte.
-    const frames = Buffer.concat([...pieces, endFrame(checksum)]);
-    buffer.set(frames);
-    return { lengthBytes: frames.length, checksum, crc: crc32(frames) };
+    append(endFrame(checksum));
+    return { lengthBytes: frameBytes, checksum, crc: crc32(frames.subarray(0, frameBytes)) };
   },
 };
 
-export const digestBlock: Operation<BytesRef, { sha256: string; checksum: Uint8Array }> = {
+export const digestBlock: Operation<BlockInput, { sha256: string; checksum: Uint8Array }> = {
   name: "digest-block",
-  run: (ref) => ({ sha256: digestHex("sha256", bytesAt(ref)), checksum: Uint8Array.from(xxh64(bytesAt(ref))) }),
+  run: async (input) => {
+    const bytes = (await filledBuffer(input)).subarray(0, input.lengthBytes);
+    return { sha256: digestHex("sha256", bytes), checksum: Uint8Array.from(xxh64(bytes)) };
+  },
 };
 
 /** The CRC-32 of stored frames. */
@@ -57,3 +79,12 @@ export const checkFrames: Operation<{ file: FileRef<"read">; position: number; l
     return crc32(bytes.subarray(0, await readFully(fileAt(file), bytes, position)));
   },
 };
+
+async function filledBuffer({ buffer: ref, reads }: BlockInput): Promise<Buffer> {
+  const bytes = bytesAt(ref);
+  for (const { descriptor, position, offset, length } of reads) {
+    const count = await readFully(fileAt<"read">(descriptor), bytes.subarray(offset, offset + length), position);
+    if (count < length) throw new HeadpondError("corrupt", `a cached file ends at byte ${position + count}`);
+  }
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+}

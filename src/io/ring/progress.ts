@@ -33,7 +33,7 @@ export class Progress {
     this.#unreportedBytes += bytes;
     this.#stepLeftBytes -= bytes;
     if (progressMs === 0 && stepBytes === undefined) this.report();
-    else this.#timer ??= setTimeout(() => this.report(), progressMs);
+    else this.#timer ??= setTimeout(() => this.report(), this.#delayMs());
   }
 
   /** Returns a promise to await if the step is used up. */
@@ -51,6 +51,12 @@ export class Progress {
   end(): void {
     const bytes = this.#take();
     if (bytes > 0) this.#call.notify(bytes);
+  }
+
+  /** The reports of all transfers fall on the same instants, so that they wake the main thread once. */
+  #delayMs(): number {
+    const { progressMs } = this.#options;
+    return progressMs === 0 ? 0 : Math.ceil(progressMs - (performance.now() % progressMs));
   }
 
   #take(): number {

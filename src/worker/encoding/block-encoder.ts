@@ -2,12 +2,11 @@
 
 import { blockRange } from "../../base/blocks.ts";
 import { BoundedMap } from "../../base/bounded-map.ts";
-import type { Match } from "../../base/codec/frames.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { type IoThreads, runInline } from "../../io/io-threads.ts";
-import { checkFrames, digestBlock, encodeBlock } from "../../io/ring/encode-block.ts";
+import { type BlockInput, checkFrames, digestBlock, encodeBlock } from "../../io/ring/encode-block.ts";
 import type { ReceivedFrames } from "../../io/ring/frame-reader.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { refOf } from "../../io/system/shared-buffers.ts";
@@ -15,7 +14,7 @@ import type { Priority } from "../slots.ts";
 import { BaseMatcher, type BaseMatcherDependencies, type Bases } from "./base-matcher.ts";
 import type { FrameStore, StoredFrames } from "./frame-store.ts";
 import { withDeadline } from "./limits.ts";
-import { cacheBlock, type FetchOptions, readRange } from "./plain-reads.ts";
+import { cacheBlock, type FetchOptions, type PlainRange, readRange, withReads } from "./plain-reads.ts";
 
 export type BlockEncoderDependencies = BaseMatcherDependencies & {
   readonly threads: IoThreads;
@@ -39,11 +38,12 @@ type Work = FetchOptions & { readonly key: string; readonly checksum: Uint8Array
 /** Results of each kind that are remembered: 1 TiB in blocks of 4 MiB. */
 const resultsMax = 262_144;
 /** Leaves space for the heads of frames beside the smallest blocks. */
-const bufferBytesMin = 8192;
+const bufferBytesMin = 16_384;
 
 export class BlockEncoder {
   readonly #deps: BlockEncoderDependencies;
   readonly #matcher: BaseMatcher;
+  readonly #bufferBytes: number;
   readonly #buffers: BufferPool;
   readonly #encoded: BoundedMap<string, Promise<Encoded>>;
   readonly #digests: BoundedMap<string, Promise<string>>;
@@ -52,8 +52,12 @@ export class BlockEncoder {
     const { clock, limits, threads, blockBytesMax } = dependencies;
     this.#deps = dependencies;
     this.#matcher = new BaseMatcher(dependencies);
-    const bufferBytes = Math.max(bufferBytesMin, 2 * blockBytesMax);
-    this.#buffers = new BufferPool({ bufferBytes, countMax: limits.blocksMax, isShared: threads.countMax > 0 });
+    this.#bufferBytes = Math.max(bufferBytesMin, 4 * blockBytesMax);
+    this.#buffers = new BufferPool({
+      bufferBytes: this.#bufferBytes,
+      countMax: limits.blocksMax,
+      isShared: threads.countMax > 0,
+    });
     const options = { entriesMax: resultsMax, expiry: { afterMs: limits.keptMs, nowMs: () => clock.monotonicMs() } };
     this.#encoded = new BoundedMap(options);
     this.#digests = new BoundedMap(options);
@@ -92,8 +96,7 @@ export class BlockEncoder {
 
   /** The block's SHA-256. Throws like `frames`. */
   digest(order: BlockOrder): Promise<string> {
-    const hash = (buffer: Uint8Array, length: number) =>
-      this.#deps.threads.run(digestBlock, refOf(buffer.subarray(0, length)));
+    const hash = (input: BlockInput) => this.#deps.threads.run(digestBlock, input);
     return this.#withBlock(
       order,
       (work) =>
@@ -101,7 +104,7 @@ export class BlockEncoder {
         remember(
           this.#digests,
           work.key,
-          this.#inBuffer(order, work, hash, async ({ sha256 }) => sha256),
+          this.#inBuffer(order, work, [], hash, async ({ sha256 }) => sha256),
         ),
     );
   }
@@ -137,49 +140,55 @@ export class BlockEncoder {
     const { file, block, from, priority } = order;
     const { matches: wanted, bases, miss } = await this.#matcher.match(file, block, order.bases, priority);
     let lacksBase = miss === "base-unreadable" || miss === "base-not-free";
-    const encode = async (buffer: Uint8Array, lengthBytes: number) => {
-      const hasBases =
-        wanted.length === 0 || (await this.#readBases(wanted, bases, buffer.subarray(buffer.length / 2), priority));
+    const baseRanges = wanted.map(({ base, basePosition, position, length }) => ({
+      file: bases[base] as FileDescriptor,
+      position: basePosition,
+      offset: this.#bufferBytes / 4 + position,
+      length,
+    }));
+    const encode = (input: BlockInput, hasBases: boolean) => {
       if (!hasBases) this.#matcher.noteMiss(file, "base-unreadable");
       lacksBase ||= !hasBases;
-      metrics.encoded(lengthBytes - from);
-      return threads.run(encodeBlock, { buffer: refOf(buffer), lengthBytes, from, matches: hasBases ? wanted : [] });
+      metrics.encoded(input.lengthBytes - from);
+      return threads.run(encodeBlock, { from, matches: hasBases ? wanted : [], ...input });
     };
-    return this.#inBuffer(order, work, encode, async ({ lengthBytes, crc }, buffer) => {
+    return this.#inBuffer(order, work, baseRanges, encode, async ({ lengthBytes, crc }, buffer) => {
       // The base may be available for the next receiver.
       const untilMs = clock.monotonicMs() + (lacksBase ? limits.rememberMs : limits.keptMs);
-      return { frames: await store.put(buffer.subarray(0, lengthBytes)), crc, untilMs };
+      return { frames: await store.put(buffer.subarray(buffer.length / 2).subarray(0, lengthBytes)), crc, untilMs };
     });
   }
 
-  #readBases(
-    matches: readonly Match[],
-    bases: Bases<FileDescriptor>,
-    target: Uint8Array,
-    priority: Priority,
-  ): Promise<boolean> {
+  #readBases(ranges: readonly PlainRange[], buffer: Uint8Array, priority: Priority): Promise<boolean> {
     return withDeadline(this.#deps, async (signal) => {
       // Concurrent, so that tensors in one block of a base that is not cached share one fetch.
-      const reads = matches.map(({ base, basePosition, position, length }) => {
-        const part = target.subarray(position, position + length);
-        return readRange(this.#deps, bases[base] as FileDescriptor, basePosition, part, { priority, signal });
-      });
+      const reads = ranges.map(({ file, position, offset, length }) =>
+        readRange(this.#deps, file, position, buffer.subarray(offset, offset + length), { priority, signal }),
+      );
       return (await Promise.allSettled(reads)).every(({ status }) => status === "fulfilled");
     });
   }
 
-  /** Reads the block into a buffer for `compute`. The result goes to `keep` only if those were the right bytes. */
+  /** Provides the block and its bases to `compute`. The result goes to `keep` only if those were the right bytes. */
   async #inBuffer<Result extends { readonly checksum: Uint8Array }, T>(
     { file, block }: BlockOrder,
     work: Work,
-    compute: (buffer: Uint8Array, lengthBytes: number) => Promise<Result>,
+    baseRanges: readonly PlainRange[],
+    compute: (input: BlockInput, hasBases: boolean) => Promise<Result>,
     keep: (result: Result, buffer: Uint8Array) => Promise<T>,
   ): Promise<T> {
     const { position, length } = blockRange(block, file.sizeBytes, file.blockSizeBytes);
     const buffer = await this.#buffers.take(work.signal);
     try {
-      await readRange(this.#deps, file, position, buffer.subarray(0, length), work);
-      const result = await compute(buffer, length);
+      const input = { buffer: refOf(buffer), lengthBytes: length };
+      const ranges = [{ file, position, offset: 0, length }, ...baseRanges];
+      const onThread = withReads(this.#deps.cache, ranges, (reads) => compute({ reads, ...input }, true));
+      let result = await onThread.catch(() => undefined);
+      if (result === undefined) {
+        // These reads also find bytes in memory, report a failing disk, and fetch what it has lost.
+        await readRange(this.#deps, file, position, buffer.subarray(0, length), work);
+        result = await compute({ reads: [], ...input }, await this.#readBases(baseRanges, buffer, work.priority));
+      }
       if (Buffer.compare(result.checksum, work.checksum ?? result.checksum) === 0) return await keep(result, buffer);
       this.#deps.cache.get(file.id)?.distrustBlock(block);
       throw new HeadpondError("corrupt", `block ${block} of ${file.id} is damaged on this worker`);

@@ -9,6 +9,8 @@ import { getOrCreate } from "../../base/maps.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { WorkerOrder } from "../../base/worker-messages.ts";
 import type { DiskFile } from "../../io/disk/disk.ts";
+import { scanBlocks } from "../../io/hash/scan-blocks.ts";
+import type { IoThreads } from "../../io/io-threads.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { type Deadlines, withDeadline } from "./limits.ts";
@@ -20,6 +22,8 @@ export type OpenBase = {
   readonly close: () => void;
 };
 
+type Dependencies = Deadlines & { readonly cache: Pick<BlockCache, "get">; readonly threads: IoThreads };
+
 type LoadOrder = Pick<Extract<WorkerOrder, { kind: "load" }>, "jobId" | "bases">;
 
 /** Base files whose sample check is remembered. */
@@ -29,13 +33,15 @@ const sampleBlocksMax = 8;
 
 export class OfferedBases {
   readonly #cache: Pick<BlockCache, "get">;
+  readonly #threads: IoThreads;
   readonly #deadlines: Deadlines;
   readonly #byJob = new Map<JobId, Map<FileVersionId, readonly FileVersionId[]>>();
   readonly #suggested = new BoundedMap<FileVersionId, readonly FileVersionId[]>({ entriesMax: checksMax });
   /** Whether each base is usable, until the last load that names it ends. */
   readonly #checks = new BoundedMap<FileVersionId, Promise<boolean>>({ entriesMax: checksMax });
 
-  constructor({ cache, clock, limits }: Deadlines & { readonly cache: Pick<BlockCache, "get"> }) {
+  constructor({ cache, threads, clock, limits }: Dependencies) {
+    this.#threads = threads;
     this.#cache = cache;
     this.#deadlines = { clock, limits };
   }
@@ -107,10 +113,7 @@ export class OfferedBases {
   #check(base: CachedFile): Promise<boolean> {
     const sample = async (): Promise<boolean> => {
       const count = Math.min(base.blockCount, sampleBlocksMax);
-      const buffer = Buffer.allocUnsafe(base.blockLength(0 as BlockIndex));
-      for (let i = 0; i < count; i++) {
-        await base.readBlock(Math.floor((i * base.blockCount) / count) as BlockIndex, buffer);
-      }
+      for (let i = 0; i < count; i++) await this.#verify(base, Math.floor((i * base.blockCount) / count) as BlockIndex);
       return true;
     };
     const check =
@@ -118,6 +121,17 @@ export class OfferedBases {
       withDeadline(this.#deadlines, (signal) => untilAborted(sample(), signal)).catch(() => false);
     this.#checks.set(base.id, check);
     return check;
+  }
+
+  /** Drops a damaged block, and throws. */
+  async #verify(base: CachedFile, block: BlockIndex): Promise<void> {
+    const [blockBytes, lengthBytes] = [base.descriptor.blockSizeBytes, base.blockLength(block)];
+    const hash = async (descriptor: number): Promise<Uint8Array[]> => {
+      const range = { descriptor, position: block * blockBytes, lengthBytes, blockBytes };
+      return (await this.#threads.run(scanBlocks, range)).map(({ checksum }) => checksum);
+    };
+    if (this.#threads.count > 0 && (await base.checkBlocks(block, 1, hash)) === "intact") return;
+    await base.readBlock(block, Buffer.allocUnsafe(lengthBytes));
   }
 }
 

@@ -3,6 +3,7 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import type { BufferRead } from "../../io/ring/encode-block.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "../fill/fill.ts";
@@ -25,6 +26,34 @@ export type PlainSource = {
     ): Promise<void>;
   };
 };
+
+export type PlainRange = Omit<BufferRead, "descriptor"> & { readonly file: FileDescriptor };
+
+/** Lends the files of the ranges, for reads on another thread. Undefined unless all are verified and in data files. */
+export async function withReads<T>(
+  cache: PlainSource["cache"],
+  ranges: readonly PlainRange[],
+  use: (reads: readonly BufferRead[]) => Promise<T>,
+): Promise<T | undefined> {
+  const reads: BufferRead[] = [];
+  const lendNext = async (): Promise<T | undefined> => {
+    const range = ranges[reads.length];
+    if (range === undefined) return use(reads);
+    const { file, position, offset, length } = range;
+    const cached = cache.get(file.id);
+    if (cached === undefined || !blocksOf(file, position, length).every((block) => cached.has(block))) return undefined;
+    cached.acquire();
+    try {
+      return await cached.withDescriptor({ position, lengthBytes: length }, (descriptor) => {
+        reads.push({ descriptor, position, offset, length });
+        return lendNext();
+      });
+    } finally {
+      cached.release();
+    }
+  };
+  return lendNext();
+}
 
 /** Caches a block, so that no buffer waits for it, and returns its checksum. Does nothing if the cache has no space. */
 export async function cacheBlock(

@@ -15,9 +15,9 @@ import type { PeeringParts } from "./make-peering.ts";
 import { OwnerEncodings } from "./owner-encodings.ts";
 
 export function makeDecoding(context: WorkerContext, { egress }: OriginParts) {
-  const { cache, prices, metrics, logger, clock } = context;
+  const { cache, prices, metrics, logger, clock, threads } = context;
   const limits = context.limits.encoding;
-  const bases = new OfferedBases({ cache, clock, limits });
+  const bases = new OfferedBases({ cache, threads, clock, limits });
   const encodedReads = new EncodedReads({
     isOn: context.encoding !== "off",
     prices,

@@ -93,6 +93,24 @@ test("a small load takes one round trip on each connection, and not one per bloc
   }
 });
 
+test("the last runs of a load are single blocks on slow connections, and stay long on fast ones", async () => {
+  for (const [runMs, last] of [
+    [100, "a32333435"],
+    [5000, "a35"],
+  ] as const) {
+    const { clock, open, fetch, names } = setUp();
+    const file = new TestFile("a", 36);
+    void fetch(file);
+    let run: Run | undefined;
+    while ((await names()).length > 0) {
+      await clock.advance(runMs);
+      run = open.shift();
+      run?.finish();
+    }
+    assert.deepEqual([run?.name, file.isFull], [last, true]);
+  }
+});
+
 test("a file of higher priority and a file of another mount do not wait for the queue", async () => {
   const { fetch, names } = setUp();
   void fetch(new TestFile("a", 40));

@@ -40,6 +40,8 @@ export type SchedulerLimits = {
   readonly stallMs: number;
   /** Interval between throughput measurements. */
   readonly tickMs: number;
+  /** The same for a worker without peers, which has no claim window to adjust. */
+  readonly directTickMs: number;
   /** How long a mount's window is remembered after its last file. */
   readonly rememberMs: number;
 };
@@ -54,6 +56,7 @@ export const schedulerLimits: SchedulerLimits = {
   joinAheadFiles: 2,
   stallMs: 3000,
   tickMs: 50,
+  directTickMs: 500,
   rememberMs: 30_000,
 };
 
@@ -154,7 +157,10 @@ class MountQueue<F extends ScheduledFile> {
   /** Workers that share the current or last file. The next table need not wait for more. */
   #workers: number | undefined;
   #ticks: ProgressWatchdog | undefined;
+  #tickMs = 0;
   #tickedMs = 0;
+  /** The time per block of the run that ended last. */
+  #blockMs = 0;
 
   constructor(dependencies: SchedulerDependencies<F>) {
     this.#deps = dependencies;
@@ -167,10 +173,10 @@ class MountQueue<F extends ScheduledFile> {
   }
 
   async fetch(file: F, request: FileRequest): Promise<void> {
-    const { clock, limits, claims } = this.#deps;
+    const { clock, claims } = this.#deps;
     if (this.#entries.length === 0) {
       this.#tickedMs = clock.monotonicMs();
-      this.#ticks = new ProgressWatchdog({ clock, intervalMs: limits.tickMs, progress: () => 0, check: this.#tick });
+      this.#startTicks();
     }
     const entry = this.#entries.find((known) => known.file === file) ?? new Entry(file);
     if (entry.requests.size === 0) this.#entries.push(entry);
@@ -190,6 +196,18 @@ class MountQueue<F extends ScheduledFile> {
         await ending;
       }
     }
+  }
+
+  #wantedTickMs(): number {
+    const { limits, fetcher } = this.#deps;
+    return fetcher.hasNoPeers ? limits.directTickMs : limits.tickMs;
+  }
+
+  #startTicks(): void {
+    const { clock } = this.#deps;
+    this.#ticks?.stop();
+    this.#tickMs = this.#wantedTickMs();
+    this.#ticks = new ProgressWatchdog({ clock, intervalMs: this.#tickMs, progress: () => 0, check: this.#tick });
   }
 
   #sort(): void {
@@ -221,7 +239,7 @@ class MountQueue<F extends ScheduledFile> {
       else if (!entry.planned.isFull) this.#plan(entry, isNear);
       const allRuns = this.#runsMax(entry, claims);
       const runsMax = Math.min(allRuns - runsBefore, this.#shareOf(entry, allRuns));
-      while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, entry.pending.shift() ?? []);
+      while (entry.running < runsMax && entry.pending.length > 0) this.#start(entry, this.#nextRun(entry));
       if (entry.planned.isFull && entry.pending.length + entry.running === 0) entry.ended.resolve();
       if (entry.idleMs >= limits.stallMs) continue;
       before += entry.missing;
@@ -296,15 +314,28 @@ class MountQueue<F extends ScheduledFile> {
     return Math.max(0, claims - Math.ceil(position.before / run)) * run;
   }
 
+  /** Slow runs get shorter towards the end of the queue, or the link would idle while the slowest connection finishes. */
+  #nextRun({ pending, session, position, missing }: Entry<F>): readonly BlockIndex[] {
+    const { limits } = this.#deps;
+    const run = pending.shift() ?? [];
+    if (session?.isClosed === false) return run;
+    const perConnection = (position.before + missing + position.after) / directRunsAtOnce(limits);
+    const length = Math.floor(Math.max(1, perConnection / limits.directRounds, limits.runMs / this.#blockMs));
+    if (length < run.length) pending.unshift(run.slice(length));
+    return run.slice(0, length);
+  }
+
   #start(entry: Entry<F>, run: readonly BlockIndex[]): void {
     const { file } = entry;
     const blocks = run.filter((block) => !file.has(block));
     if (blocks.length === 0) return;
     entry.running++;
+    const startedMs = this.#deps.clock.monotonicMs();
     const fills = this.#deps.fetcher.startRun(file, blocks, { priority: entry.request.priority });
     Promise.all(fills.map(({ stored }) => stored)).then(
       () => {
         entry.running--;
+        this.#blockMs = (this.#deps.clock.monotonicMs() - startedMs) / blocks.length;
         this.#advance();
       },
       (error: unknown) => entry.ended.reject(toHeadpondError(error)),
@@ -313,7 +344,7 @@ class MountQueue<F extends ScheduledFile> {
 
   /** Measures throughput, adjusts the window, and detects a stalled file. */
   readonly #tick = (): void => {
-    const { clock, limits, fetcher } = this.#deps;
+    const { clock, fetcher } = this.#deps;
     const elapsedMs = clock.monotonicMs() - this.#tickedMs;
     this.#tickedMs += elapsedMs;
     let blocks = 0;
@@ -323,10 +354,11 @@ class MountQueue<F extends ScheduledFile> {
       const bytes = arriving.reduce((sum, fill) => sum + (file.has(fill.block) ? 0 : fill.bytes), file.heldBytes);
       const received = bytes / file.descriptor.blockSizeBytes;
       if (received > entry.received) entry.idleMs = 0;
-      else if (position.before === 0) entry.idleMs += limits.tickMs;
+      else if (position.before === 0) entry.idleMs += this.#tickMs;
       blocks += Math.max(0, received - entry.received);
       entry.received = received;
     }
+    if (this.#tickMs !== this.#wantedTickMs()) this.#startTicks();
     this.#window.measure(blocks, elapsedMs);
     this.#updateWindow();
     this.#sort();

@@ -251,20 +251,25 @@ export class SiteRoutes {
     if (failure !== undefined) throw failure as Error;
     const out = new FrameResponse(sending, response, { blockCount: parts.length, priority, signal, onSent });
     const prepared: Promise<StoredFrames>[] = [];
+    const prepare = (first: number, count: number): void => {
+      for (const part of parts.slice(first + prepared.length, first + count)) {
+        const order = { file, bases, priority, ...part };
+        const preparing = wanted.isRelayed === true ? owners.relayedFrames(order) : owners.frames(order);
+        preparing.catch(() => {});
+        prepared.push(preparing);
+      }
+    };
     try {
       for (const [index, { block, plainBytes }] of parts.entries()) {
-        for (const part of parts.slice(index + prepared.length, index + 1 + aheadBlocks)) {
-          const order = { ...part, file, bases, priority };
-          const preparing = wanted.isRelayed === true ? owners.relayedFrames(order) : owners.frames(order);
-          preparing.catch(() => {});
-          prepared.push(preparing);
-        }
+        // A load begins many responses at once, and the link is idle until their first blocks are ready.
+        prepare(index, index === 0 ? 1 : 1 + aheadBlocks);
         const frames = await out
           .during(untilAborted(prepared[0] as Promise<StoredFrames>, signal), isWaiting)
           .catch((error: unknown) => {
             if (response.headSent && !signal.aborted) this.#failures.set(`${file.id} ${block}`, error);
             throw error;
           });
+        prepare(index, 2);
         await permit(frames.lengthBytes, plainBytes);
         await out.send(frames, plainBytes);
         void prepared.shift();
