@@ -120,7 +120,7 @@ export function scaledLimits({
     },
     encoding: {
       ...encoding,
-      blocksMax: fitting(memoryShares.encoding, 3 * blockBytes, 1, scaled(encoding.blocksMax, 2, 64)),
+      blocksMax: fitting(memoryShares.encoding, 3.2 * blockBytes, 1, scaled(encoding.blocksMax, 2, 64)),
     },
     piecesMax: fitting(memoryShares.responses, pieceBytes, 8, piecesMax),
     fetcher: {

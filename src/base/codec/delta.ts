@@ -17,12 +17,13 @@ type Elements = Int8Array | Int16Array | Int32Array;
 const gapContinues = 255;
 const sampleElements = 512;
 const [differencesBuffer, gapsBuffer] = [scratchBuffer(), scratchBuffer()];
+const [nowBuffer, beforeBuffer] = [scratchBuffer(), scratchBuffer()];
 
 /** `bytes` and `base` have the same length, a multiple of `width`. */
 export function encodeDelta(bytes: Uint8Array, base: Uint8Array, width: Width, compression: Compression): Uint8Array {
-  const [now, before] = [elementsOf(bytes, width), elementsOf(base, width)];
+  const [now, before] = [elementsOf(bytes, width, nowBuffer), elementsOf(base, width, beforeBuffer)];
   const differenceBytes = differencesBuffer(bytes.length);
-  const differences = elementsOf(differenceBytes, width);
+  const differences = viewOf(differenceBytes, width);
   const shift = 32 - 8 * width;
   const isSparse = isMostlyEqual(now, before);
   const gaps = gapsBuffer(now.length);
@@ -90,8 +91,11 @@ function isMostlyEqual(now: Elements, before: Elements): boolean {
 }
 
 /** Copies bytes that are not aligned. */
-function elementsOf(bytes: Uint8Array, width: Width): Elements {
-  return viewOf(bytes.byteOffset % width === 0 ? bytes : new Uint8Array(bytes), width);
+function elementsOf(bytes: Uint8Array, width: Width, buffer: (length: number) => Uint8Array): Elements {
+  if (bytes.byteOffset % width === 0) return viewOf(bytes, width);
+  const copy = buffer(bytes.length);
+  copy.set(bytes);
+  return viewOf(copy, width);
 }
 
 function viewOf({ buffer, byteOffset, length }: Uint8Array, width: Width): Elements {

@@ -8,6 +8,7 @@ import { type FileRef, fileAt } from "../disk/node-disk.ts";
 import { frameTools } from "../frame-tools.ts";
 import { crc32, digestHex, xxh64 } from "../hash/hash.ts";
 import type { Operation } from "../io-threads.ts";
+import { directAlignmentBytes } from "../system/aligned-buffer.ts";
 import { type BytesRef, bytesAt } from "../system/shared-buffers.ts";
 
 /** `length` bytes at `position` of an open file belong at `offset` of the buffer. */
@@ -18,14 +19,16 @@ export type BufferRead = {
   readonly length: number;
 };
 
+/** Where a buffer has the block, and the bytes of each match's base. */
+export type BufferLayout = { readonly blockOffset: number; readonly baseOffset: number; readonly bufferBytes: number };
+
 export type BlockInput = {
-  /** After the reads, it begins with the block. */
   readonly buffer: BytesRef;
+  readonly layout: BufferLayout;
   readonly reads: readonly BufferRead[];
   readonly lengthBytes: number;
 };
 
-/** The buffer's second quarter has the bytes of each match's base, and its second half takes the frames. */
 type EncodeOrder = BlockInput & {
   /** The first byte to encode. */
   readonly from: number;
@@ -33,14 +36,25 @@ type EncodeOrder = BlockInput & {
   readonly matches: readonly Match[];
 };
 
+/**
+ * The frames begin at offset 0 and overwrite the block. They stay behind the piece that is being encoded, because their
+ * heads add less than an eighth even with the shortest matches.
+ */
+export function bufferLayout(blockBytesMax: number): BufferLayout {
+  const aligned = (bytes: number): number => Math.ceil(bytes / directAlignmentBytes) * directAlignmentBytes;
+  const blockOffset = aligned(frameBytesMax + blockBytesMax / 8);
+  const baseOffset = blockOffset + aligned(blockBytesMax);
+  return { blockOffset, baseOffset, bufferBytes: baseOffset + aligned(blockBytesMax) };
+}
+
 /** `checksum` is the xxh64 of the plain block, and `crc` the CRC-32 of the frames. */
 export const encodeBlock: Operation<EncodeOrder, { lengthBytes: number; checksum: Uint8Array; crc: number }> = {
   name: "encode-block",
   run: async (order) => {
-    const { lengthBytes, from, matches } = order;
-    const buffer = await filledBuffer(order);
-    const [baseBytes, frames] = [buffer.subarray(buffer.length / 4), buffer.subarray(buffer.length / 2)];
-    const checksum = Uint8Array.from(xxh64(buffer.subarray(0, lengthBytes)));
+    const { layout, lengthBytes, from, matches } = order;
+    const frames = await filledBuffer(order);
+    const [block, baseBytes] = [frames.subarray(layout.blockOffset), frames.subarray(layout.baseOffset)];
+    const checksum = Uint8Array.from(xxh64(block.subarray(0, lengthBytes)));
     let frameBytes = 0;
     const append = (part: Uint8Array): void => {
       // Unlike `set`, `fill` is a plain memory copy also for unaligned shared memory.
@@ -52,7 +66,7 @@ export const encodeBlock: Operation<EncodeOrder, { lengthBytes: number; checksum
       // The codec reads whole words, so a piece that starts inside one is copied.
       const cut = (bytes: Uint8Array) =>
         at % 4 === 0 ? bytes.subarray(at, end) : new Uint8Array(bytes.subarray(at, end));
-      const parts = encodeFrames(cut(buffer), matchesWithin(matches, at, end, at), cut(baseBytes), frameTools);
+      const parts = encodeFrames(cut(block), matchesWithin(matches, at, end, at), cut(baseBytes), frameTools);
       for (const part of parts) append(part);
       at = end;
       // The connections of this thread must not wait for a whole block.
@@ -66,7 +80,7 @@ export const encodeBlock: Operation<EncodeOrder, { lengthBytes: number; checksum
 export const digestBlock: Operation<BlockInput, { sha256: string; checksum: Uint8Array }> = {
   name: "digest-block",
   run: async (input) => {
-    const bytes = (await filledBuffer(input)).subarray(0, input.lengthBytes);
+    const bytes = (await filledBuffer(input)).subarray(input.layout.blockOffset).subarray(0, input.lengthBytes);
     return { sha256: digestHex("sha256", bytes), checksum: Uint8Array.from(xxh64(bytes)) };
   },
 };

@@ -3,7 +3,7 @@
 import type { Call } from "../io-threads.ts";
 
 export type ProgressOptions = {
-  /** How long a report may be delayed; 0 reports every piece. */
+  /** The interval between reports; 0 reports every piece. */
   readonly progressMs: number;
   /** If set, the transfer pauses after this many bytes until the main thread has answered its report. */
   readonly stepBytes: number | undefined;
@@ -56,7 +56,9 @@ export class Progress {
   /** The reports of all transfers fall on the same instants, so that they wake the main thread once. */
   #delayMs(): number {
     const { progressMs } = this.#options;
-    return progressMs === 0 ? 0 : Math.ceil(progressMs - (performance.now() % progressMs));
+    if (progressMs === 0) return 0;
+    const nowMs = performance.now();
+    return Math.ceil((Math.round(nowMs / progressMs) + 1) * progressMs - nowMs);
   }
 
   #take(): number {

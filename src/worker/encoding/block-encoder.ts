@@ -6,7 +6,14 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { type IoThreads, runInline } from "../../io/io-threads.ts";
-import { type BlockInput, checkFrames, digestBlock, encodeBlock } from "../../io/ring/encode-block.ts";
+import {
+  type BlockInput,
+  type BufferLayout,
+  bufferLayout,
+  checkFrames,
+  digestBlock,
+  encodeBlock,
+} from "../../io/ring/encode-block.ts";
 import type { ReceivedFrames } from "../../io/ring/frame-reader.ts";
 import { BufferPool } from "../../io/system/aligned-buffer.ts";
 import { refOf } from "../../io/system/shared-buffers.ts";
@@ -37,13 +44,11 @@ type Work = FetchOptions & { readonly key: string; readonly checksum: Uint8Array
 
 /** Results of each kind that are remembered: 1 TiB in blocks of 4 MiB. */
 const resultsMax = 262_144;
-/** Leaves space for the heads of frames beside the smallest blocks. */
-const bufferBytesMin = 16_384;
 
 export class BlockEncoder {
   readonly #deps: BlockEncoderDependencies;
   readonly #matcher: BaseMatcher;
-  readonly #bufferBytes: number;
+  readonly #layout: BufferLayout;
   readonly #buffers: BufferPool;
   readonly #encoded: BoundedMap<string, Promise<Encoded>>;
   readonly #digests: BoundedMap<string, Promise<string>>;
@@ -52,9 +57,9 @@ export class BlockEncoder {
     const { clock, limits, threads, blockBytesMax } = dependencies;
     this.#deps = dependencies;
     this.#matcher = new BaseMatcher(dependencies);
-    this.#bufferBytes = Math.max(bufferBytesMin, 4 * blockBytesMax);
+    this.#layout = bufferLayout(blockBytesMax);
     this.#buffers = new BufferPool({
-      bufferBytes: this.#bufferBytes,
+      bufferBytes: this.#layout.bufferBytes,
       countMax: limits.blocksMax,
       isShared: threads.countMax > 0,
     });
@@ -143,7 +148,7 @@ export class BlockEncoder {
     const baseRanges = wanted.map(({ base, basePosition, position, length }) => ({
       file: bases[base] as FileDescriptor,
       position: basePosition,
-      offset: this.#bufferBytes / 4 + position,
+      offset: this.#layout.baseOffset + position,
       length,
     }));
     const encode = (input: BlockInput, hasBases: boolean) => {
@@ -155,7 +160,7 @@ export class BlockEncoder {
     return this.#inBuffer(order, work, baseRanges, encode, async ({ lengthBytes, crc }, buffer) => {
       // The base may be available for the next receiver.
       const untilMs = clock.monotonicMs() + (lacksBase ? limits.rememberMs : limits.keptMs);
-      return { frames: await store.put(buffer.subarray(buffer.length / 2).subarray(0, lengthBytes)), crc, untilMs };
+      return { frames: await store.put(buffer.subarray(0, lengthBytes)), crc, untilMs };
     });
   }
 
@@ -180,13 +185,14 @@ export class BlockEncoder {
     const { position, length } = blockRange(block, file.sizeBytes, file.blockSizeBytes);
     const buffer = await this.#buffers.take(work.signal);
     try {
-      const input = { buffer: refOf(buffer), lengthBytes: length };
-      const ranges = [{ file, position, offset: 0, length }, ...baseRanges];
+      const offset = this.#layout.blockOffset;
+      const input = { buffer: refOf(buffer), layout: this.#layout, lengthBytes: length };
+      const ranges = [{ file, position, offset, length }, ...baseRanges];
       const onThread = withReads(this.#deps.cache, ranges, (reads) => compute({ reads, ...input }, true));
       let result = await onThread.catch(() => undefined);
       if (result === undefined) {
         // These reads also find bytes in memory, report a failing disk, and fetch what it has lost.
-        await readRange(this.#deps, file, position, buffer.subarray(0, length), work);
+        await readRange(this.#deps, file, position, buffer.subarray(offset, offset + length), work);
         result = await compute({ reads: [], ...input }, await this.#readBases(baseRanges, buffer, work.priority));
       }
       if (Buffer.compare(result.checksum, work.checksum ?? result.checksum) === 0) return await keep(result, buffer);

@@ -58,7 +58,7 @@ type Target = {
 
 type LentFile = { readonly handle: DiskFile; readonly writes: OwnWrites | undefined; giveBack(): Promise<void> };
 
-/** How long an I/O thread may delay its progress report. */
+/** The interval between the progress reports of an I/O thread. */
 const progressMs = 250;
 
 export class Run {

@@ -176,6 +176,7 @@ class MountQueue<F extends ScheduledFile> {
     const { clock, claims } = this.#deps;
     if (this.#entries.length === 0) {
       this.#tickedMs = clock.monotonicMs();
+      this.#blockMs = 0;
       this.#startTicks();
     }
     const entry = this.#entries.find((known) => known.file === file) ?? new Entry(file);
