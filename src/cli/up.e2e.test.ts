@@ -125,7 +125,9 @@ test("publish works at once and without a mount, and a user's mount replaces a d
     await writeModel(own, { "config.json": "{}", "model.onnx": "weights" });
     await using early = connect({ masters: up.master, timeoutMs: 100_000 });
     const started = up.start();
-    const [mounts] = await Promise.all([early.mounts(), early.publish(own, "acme/chat")]).finally(() => started);
+    const commands = Promise.all([early.mounts(), early.publish(own, "acme/chat")]);
+    await Promise.allSettled([started, commands]);
+    const [, [mounts]] = await Promise.all([started, commands]);
     assert.ok(mounts.some(({ path }) => path === "/artifacts"));
     await succeed("mount", "/models/team/base", `file://${own}`);
     await succeed("load", "team/base");
