@@ -5,7 +5,6 @@
 
 import { assert, present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../clock.ts";
 import { registerMemory } from "./in-place-hash.ts";
 import { sharedBuffer } from "./shared-buffers.ts";
@@ -27,11 +26,10 @@ export function alignedBuffer(lengthBytes: number): Buffer {
 }
 
 /**
- * Buffers share a memory, because each memory reserves gigabytes of address space, and a large one starts a full garbage
- * collection in every thread that gets it. Pages become resident only when they are used.
+ * Buffers share a memory because each memory reserves gigabytes of address space. Only a few do, because V8 counts
+ * unused pages too when it decides to collect garbage.
  */
-const buffersPerMemory = 128;
-const memoryBytesMax = 512 * MiB;
+const buffersPerMemory = 8;
 /** Minimum idle time before the memory of a buffer beyond `keptMax` is released. */
 const idleMs = 30_000;
 
@@ -95,12 +93,6 @@ export class BufferPool {
     return this.#waiters.size;
   }
 
-  /** Reserves the first memory now, so that its garbage collection does not delay the first use. */
-  async prepare(): Promise<void> {
-    this.#calls = await systemCalls();
-    if (this.#madeCount === 0) this.#make();
-  }
-
   /** A buffer with arbitrary old content; `undefined` if all are in use. */
   tryTake(): Buffer | undefined {
     if (this.#free.length === 0) this.#make();
@@ -159,11 +151,7 @@ export class BufferPool {
   }
 
   #make(): void {
-    const count = Math.min(
-      buffersPerMemory,
-      Math.ceil(memoryBytesMax / this.bufferBytes),
-      this.countMax - this.#madeCount,
-    );
+    const count = Math.min(buffersPerMemory, this.countMax - this.#madeCount);
     if (count === 0) return;
     const memory = (this.#isShared ? sharedBuffer : alignedBuffer)(count * this.bufferBytes);
     // Disk requests have a limited number of segments, so small pages would split a block into many requests.

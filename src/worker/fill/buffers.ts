@@ -69,8 +69,6 @@ export class FillBuffers {
       isShared: options.isShared ?? false,
       ...(surge === undefined ? {} : { keptMax: { count: countMax, clock: surge.clock } }),
     });
-    // A failure shows when a buffer is taken.
-    if (options.isShared === true) this.#pool.prepare().catch(() => {});
     this.#lentMax = Math.min(options.lentMax ?? 0, countMax - 1);
   }
 
