@@ -44,7 +44,8 @@ test("with TLS, a worker without a master serves no client, and a restored maste
 
   const master = await start("master", { ...masterIn("master"), tls });
   const worker = await start("worker", workerConfig);
-  assert.doesNotMatch(await askWorker(), /has not reached a master/);
+  // A worker listens before it has attached.
+  while (/has not reached a master/.test(await askWorker())) await clock.sleep(100, t.signal);
   await ok("journal", "backup", "backup", "--config", "master.yaml", "--masters", rpc ?? "");
   const records = ["access.json", "tls.json"].map((name) => join(directory, "cache", name));
   await rm(join(directory, "cache"), { recursive: true });
