@@ -17,6 +17,16 @@ export class SingleFlight<Key, Value> {
     return running;
   }
 
+  /**
+   * Like `run`, but the result comes from a run that starts after this call, and so reflects every earlier change.
+   * If a run that is already under way fails, so does this call, instead of waiting for a second failure.
+   */
+  async runAfterCurrent(key: Key, task: () => Promise<Value>): Promise<Value> {
+    const current = this.#running.get(key);
+    if (current !== undefined) await current;
+    return this.run(key, task);
+  }
+
   /** The run for `key`, if there is one. */
   get(key: Key): Promise<Value> | undefined {
     return this.#running.get(key);

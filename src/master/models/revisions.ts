@@ -97,7 +97,7 @@ export class Revisions {
       const isHeld = now.files.every(({ file }) => this.#isCached(file));
       const coldMs = isHeld ? Number.POSITIVE_INFINITY : Math.min(coldAgeMs, now.costMs * coldAgePerCost);
       const maxAgeMs = Math.min(coldMs, this.#deps.files.maxAgeMs(path));
-      if (askedMs - now.listedMs >= maxAgeMs) {
+      if (Math.max(0, askedMs - now.listedMs) >= maxAgeMs) {
         const listedMs = await this.#deps.files.follow(path, signal, { nowMs: askedMs, maxAgeMs });
         now = await this.#snapshot(path, signal);
         if (listedMs !== undefined) now.listedMs = Math.max(now.listedMs, listedMs);

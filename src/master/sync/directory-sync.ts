@@ -38,6 +38,14 @@ type Flight = {
   waiters: number;
 };
 
+type ListingOptions = {
+  readonly signal?: AbortSignal | undefined;
+  /** Gets the listing's counts after each page, even if another caller started it. */
+  readonly onProgress?: (counts: Readonly<SyncCounts>) => void;
+  /** The result must include every change made before this call, which a listing that is already running may miss. */
+  readonly mustBeCurrent?: boolean;
+};
+
 type DirectorySyncDependencies = {
   readonly view: SyncView;
   readonly proposer: Pick<Proposer, "propose" | "nowMs">;
@@ -86,22 +94,26 @@ export class DirectorySync {
     return this.#listingCount;
   }
 
-  /**
-   * Resolves when the whole directory is synced. `onProgress` gets the listing's counts after each page, even if
-   * another caller started the listing.
-   */
+  /** Resolves when the whole directory is synced. */
   async run(
     mount: SyncedMount,
     directory: Path,
     directoryId: InodeId,
-    signal?: AbortSignal,
-    onProgress?: (counts: Readonly<SyncCounts>) => void,
+    options: ListingOptions = {},
   ): Promise<SyncedDirectory> {
-    signal?.throwIfAborted();
-    const running = this.#flights().get(directoryId);
-    // A cancelled listing may take a while to end, so a new caller starts a new one.
-    const isCancelled = running?.controller.signal.aborted !== false;
-    const flight = isCancelled ? this.#begin(mount, directory, directoryId) : running;
+    const earlier = this.#running(directoryId);
+    if (earlier !== undefined && options.mustBeCurrent === true) await this.#join(earlier, directory, options);
+    options.signal?.throwIfAborted();
+    return this.#join(this.#running(directoryId) ?? this.#begin(mount, directory, directoryId), directory, options);
+  }
+
+  /** A cancelled listing may take a while to end, and does not count. */
+  #running(directoryId: InodeId): Flight | undefined {
+    const flight = this.#flights().get(directoryId);
+    return flight?.controller.signal.aborted === false ? flight : undefined;
+  }
+
+  async #join(flight: Flight, directory: Path, { signal, onProgress }: ListingOptions): Promise<SyncedDirectory> {
     flight.waiters++;
     const leave = (): void => {
       flight.waiters--;

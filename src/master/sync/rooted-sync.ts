@@ -150,7 +150,9 @@ export class RootedSync extends MetadataSync {
 
   /** Single-flight. Rejects with the under store's error. */
   #checkRoot(mount: SyncedMount): Promise<void> {
-    return this.#rootChecks.run(mount.id, () => untilAborted(this.#followRoot(mount), this.#deps.terms.current.signal));
+    return this.#rootChecks.runAfterCurrent(mount.id, () =>
+      untilAborted(this.#followRoot(mount), this.#deps.terms.current.signal),
+    );
   }
 
   async #followRoot({ id: mountId, path, uri }: SyncedMount): Promise<void> {

@@ -168,6 +168,37 @@ describe("metadata sync", () => {
     assert.equal(test.store.requests("head"), 1);
   });
 
+  const revision = (path: string) => test.client.call(methods.revision, { path, revision: "main" });
+  for (const [name, policy, operation, request] of [
+    ["a sync of a directory", "never", "list", () => sync("/m/d")],
+    ["a sync of a file", "never", "head", () => sync("/m/d/file")],
+    ["a listing with sync=always", "always", "list", () => list("/m/d")],
+    ["a lookup with sync=always", "always", "head", () => stat("/m/d/file")],
+    ["a revision with sync=always", "always", "list", () => revision("/m/d")],
+  ] as const) {
+    it(`${name} sees a change that an earlier request, which is still running, has missed`, async (t) => {
+      test = await TestMaster.start({ virtual: true });
+      test.memory.put("d/file", bytes(1));
+      await test.mount({ sync: policy });
+      await sync("/m");
+      const answered = Promise.withResolvers<void>();
+      const ask = test.memory[operation].bind(test.memory);
+      const { mock } = t.mock.method(test.memory, operation, async (key: string, options: never) => {
+        const answer = await ask(key, options);
+        answered.resolve();
+        await test.clock.sleep(1000);
+        return answer;
+      });
+      const earlier = request();
+      await answered.promise;
+      test.memory.put("d/file", bytes(2));
+      await Promise.all([earlier, ...Array.from({ length: 20 }, request)]);
+      const { status } = await test.client.call(methods.stat, { path: "/m/d/file", consistency: "local" });
+      assert.equal(status.sizeBytes, 2);
+      assert.equal(mock.callCount(), 2, "the later requests share one");
+    });
+  }
+
   it("with the store down, known entries are served, and lookups of others report the cause", async () => {
     test = await TestMaster.start({ virtual: true });
     test.memory.put("d/known", bytes(5));

@@ -155,7 +155,7 @@ export class MetadataSync {
     const policy = this.#policyOf(mount);
     if (inode === undefined) return this.#findUnknown(path, mount, policy);
     if (path === mount.path || !inode.complete || policy.kind === "never") return undefined;
-    if (policy.kind === "always") return this.#lookUp(path, mount);
+    if (policy.kind === "always") return this.#lookUpCurrent(path, mount);
     const parent = parentPath(path) as Path;
     const nowMs = this.#deps.clock.monotonicMs();
     if ((this.#fresh().get(parent) ?? 0) > nowMs) return undefined;
@@ -208,7 +208,7 @@ export class MetadataSync {
     if (inode?.kind !== "directory") return;
     const policy = this.#policyOf(mount);
     if (inode.syncedMs === 0 || policy.kind === "always") {
-      await this.#directories.run(mount, path, inode.inodeId, signal);
+      await this.#directories.run(mount, path, inode.inodeId, { signal, mustBeCurrent: policy.kind === "always" });
     } else if (policy.kind === "interval" && this.#isStale(inode, policy.intervalMs)) {
       await this.#relist(path, inode, mount);
     }
@@ -223,7 +223,7 @@ export class MetadataSync {
     choice: TreeChoice = {},
   ): AsyncGenerator<SyncProgress> {
     this.#absent().clear();
-    await untilAborted(this.#lookUp(path, mount), signal);
+    await untilAborted(this.#lookUpCurrent(path, mount), signal);
     const inode = this.#deps.view.inode(path);
     if (inode?.kind !== "directory") {
       if (inode === undefined)
@@ -255,7 +255,7 @@ export class MetadataSync {
 
   /**
    * Lists the directories at or below `path` that were never listed or, if the mount syncs automatically, not since
-   * `sinceMs` (cluster time). Returns the time of the oldest listing in effect.
+   * `sinceMs` (cluster time; infinity lists them all). Returns the time of the oldest listing in effect.
    */
   async ensureTree(
     path: Path,
@@ -275,8 +275,8 @@ export class MetadataSync {
       oldestMs = Math.min(oldestMs, listedMs);
       return true;
     };
-    const tree = { mount, path, directoryId: inode.inodeId, recursive: true, signal, skip, ...choice };
-    for await (const _ of this.#syncTree(tree));
+    const tree = { mount, path, directoryId: inode.inodeId, recursive: true, signal, ...choice };
+    for await (const _ of this.#syncTree(sinceMs === Number.POSITIVE_INFINITY ? tree : { ...tree, skip }));
     return oldestMs;
   }
 
@@ -299,8 +299,8 @@ export class MetadataSync {
     const { nowMs = this.#deps.proposer.nowMs(), maxAgeMs = Number.POSITIVE_INFINITY, ...choice } = age;
     const policy = this.#policyOf(mount);
     if (policy.kind === "never") return Number.POSITIVE_INFINITY;
-    // A listing from this same millisecond may predate the change.
-    if (policy.kind === "always") return this.ensureTree(path, mount, signal, { sinceMs: nowMs + 1, ...choice });
+    if (policy.kind === "always")
+      return this.ensureTree(path, mount, signal, { sinceMs: Number.POSITIVE_INFINITY, ...choice });
     const sinceMs = nowMs - Math.min(maxAgeMs, policy.intervalMs);
     return this.#renewTree(path, mount, signal, { sinceMs, ...choice });
   }
@@ -430,6 +430,11 @@ export class MetadataSync {
   /** Single-flight `head` of one path. The result adds, updates or removes the inode. */
   #lookUp(path: Path, mount: SyncedMount): Promise<void> {
     return this.#lookups.run(this.#lookupName(path, mount), () => this.#head(path, mount));
+  }
+
+  /** Like `#lookUp`, but sees every change that was made before this call. */
+  #lookUpCurrent(path: Path, mount: SyncedMount): Promise<void> {
+    return this.#lookups.runAfterCurrent(this.#lookupName(path, mount), () => this.#head(path, mount));
   }
 
   #lookupName(path: Path, mount: SyncedMount): string {

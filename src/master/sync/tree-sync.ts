@@ -27,7 +27,10 @@ export type Tree = {
   readonly directoryId: InodeId;
   readonly recursive: boolean;
   readonly signal: AbortSignal;
-  /** Selects directories that need no listing. Their subdirectories are still visited. */
+  /**
+   * Selects directories that need no listing. Their subdirectories are still visited. Without it, the sync sees every
+   * change that was made before it began.
+   */
   readonly skip?: (directory: SyncedInode) => boolean;
   /** Selects the subtrees to visit, by path relative to the root. */
   readonly isWanted?: (relative: string) => boolean;
@@ -119,9 +122,13 @@ export class TreeSync {
         if (++this.#skipped % skippedPerSlice === 0) await slices.pause(this.#signal);
         return;
       }
-      const synced = await directories.run(mount, path, directoryId, this.#signal, (now) => {
-        Object.assign(counts, now);
-        this.#changed();
+      const synced = await directories.run(mount, path, directoryId, {
+        signal: this.#signal,
+        mustBeCurrent: skip === undefined,
+        onProgress: (now) => {
+          Object.assign(counts, now);
+          this.#changed();
+        },
       });
       this.#total.directories++;
       addCounts(this.#total, synced.counts);
