@@ -192,7 +192,7 @@ describe("metadata sync", () => {
       const earlier = request();
       await answered.promise;
       test.memory.put("d/file", bytes(2));
-      await Promise.all([earlier, ...Array.from({ length: 20 }, request)]);
+      await Promise.all([earlier, ...Array.from({ length: 20 }, () => request())]);
       const { status } = await test.client.call(methods.stat, { path: "/m/d/file", consistency: "local" });
       assert.equal(status.sizeBytes, 2);
       assert.equal(mock.callCount(), 2, "the later requests share one");
