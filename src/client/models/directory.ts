@@ -16,7 +16,7 @@ import type { ModelsApi } from "../api/models.ts";
 import type { AcquireLeaseOptions, Lease, Leases } from "../leases.ts";
 import type { CallOptions } from "../master-calls.ts";
 import type { ResolvedModel } from "./resolve-name.ts";
-import { isKnownUnfinished, type UploadClient, unfinishedUpload } from "./unfinished-upload.ts";
+import { checkUpload, type UploadClient, unfinishedUpload } from "./unfinished-upload.ts";
 
 /** A model as ordinary files on a worker's machine. */
 export type ModelDirectory = {
@@ -33,7 +33,7 @@ export type ModelDirectory = {
  * @internal
  */
 export type DirectoryClient = Pick<ModelsApi, "models"> &
-  Pick<UploadClient, "stat"> & {
+  UploadClient & {
     readonly leases: Pick<Leases, "acquire" | "awaitExport">;
     cluster(options: CallOptions): Promise<{ readonly workers: readonly WorkerStatus[] }>;
   };
@@ -76,11 +76,13 @@ export class ModelDirectories {
    */
   async model(path: Path, selection?: FileSelection): Promise<ModelStatus> {
     const { client } = this.#parts;
-    const [isUnfinished, models] = await Promise.all([
-      snapshotOf(path) === undefined && isKnownUnfinished(client, path, this.#call),
-      client.models({ path, ...this.#call, selection }),
+    const list = () => client.models({ path, ...this.#call, selection });
+    const [upload, listed] = await Promise.all([
+      snapshotOf(path) === undefined && checkUpload(client, path, this.#call),
+      list(),
     ]);
-    if (isUnfinished) throw unfinishedUpload(path);
+    if (upload === "unfinished") throw unfinishedUpload(path);
+    const models = upload === "finished" ? await list() : listed;
     const model = theModel(models, path);
     if (model !== undefined) return model;
     if (models[0] !== undefined) throw ambiguous(models, path);

@@ -18,7 +18,7 @@ import type { ModelsApi } from "../api/models.ts";
 import type { CallOptions } from "../master-calls.ts";
 import { HubMount, type HubMountClient, type HubSnapshot, revisionNotFound, statIfExists } from "./hub-mount.ts";
 import { type FoundRevision, type HubLookup, ModelResolver, type ResolverClient } from "./resolve.ts";
-import { isKnownUnfinished, unfinishedUpload } from "./unfinished-upload.ts";
+import { checkUpload, type UploadClient, unfinishedUpload } from "./unfinished-upload.ts";
 
 /** Options of `resolveModel`. */
 export type ResolveModelOptions = CallOptions & {
@@ -68,6 +68,7 @@ export type ResolvedModel = {
  */
 export type NameClient = HubMountClient &
   ResolverClient &
+  UploadClient &
   Pick<ModelsApi, "authorize"> & { serverInfo(options: CallOptions): Promise<{ readonly hub?: HubSettings }> };
 
 /** One call of `resolveModel`. */
@@ -229,7 +230,7 @@ async function locateInCluster(
     // Not an error yet: the name may be that of an alias which is about to be set.
     if (isHeadpondError(error, "not-found")) {
       const version = revision !== undefined && isVersionName(revision) && joinPath(asWritten.repository, revision);
-      const isUnfinished = version !== false && (await isKnownUnfinished(client, version, call));
+      const isUnfinished = version !== false && (await checkUpload(client, version, call)) === "unfinished";
       return { ...asWritten, problem: "missing", ...(isUnfinished && { unfinished: version }) };
     }
     if (offline) return asWritten;

@@ -27,3 +27,16 @@ test("an unfinished upload is refused by path and by alias, and a finished one n
     [0, 0],
   );
 });
+
+test("an upload that another cluster has finished is returned with its last files", async (context) => {
+  const cluster = await MemoryCluster.start();
+  context.after(() => cluster.close());
+  await using client = connect({ masters: cluster.masters });
+  const path = "/models/acme/cut/v1" as Path;
+  for (const name of ["1.onnx", "publish.incomplete"]) cluster.put(`${path}/${name}`, "x");
+  await (await client.load(path)).done();
+  for (const name of ["2.onnx", "tokenizer/vocab.txt"]) cluster.put(`${path}/${name}`, "x");
+  await cluster.store(path).remove("acme/cut/v1/publish.incomplete");
+  const { version } = await new ModelDirectories({ client, clock: new NodeClock() }).model(path);
+  assert.equal(version, (await client.revision(path, "main")).commit);
+});

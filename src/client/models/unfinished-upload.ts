@@ -10,7 +10,7 @@ import { type HubMountClient, statIfExists } from "./hub-mount.ts";
 
 /** @internal */
 export type UploadClient = Pick<HubMountClient, "stat"> & {
-  list(path: Path, options: CallOptions): AsyncIterable<FileStatus>;
+  list(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<FileStatus>;
 };
 
 const versionsCheckedMax = 16;
@@ -31,18 +31,23 @@ export async function explainUnfinished(
 }
 
 /**
- * Whether the masters know of an upload marker in `directory`. The store is asked only to confirm one, because
- * another cluster may have finished the upload.
+ * Undefined unless the masters know of an upload marker in `directory`. Only then is the store asked, because another
+ * cluster may have finished the upload. After `finished`, earlier answers about the directory may lack files.
  * @internal
  */
-export async function isKnownUnfinished(
-  client: Pick<UploadClient, "stat">,
+export async function checkUpload(
+  client: UploadClient,
   directory: Path,
   call: CallOptions,
-): Promise<boolean> {
+): Promise<"unfinished" | "finished" | undefined> {
   const marker = `${directory}/${uploadMarker}`;
   const known = await statIfExists(client, marker, { ...call, consistency: "local" }).catch(ignoring("denied"));
-  return known !== undefined && (await statIfExists(client, marker, call)) !== undefined;
+  if (known === undefined) return undefined;
+  // A lookup of the marker alone would drop it without adding the last files.
+  for await (const { path } of client.list(directory, { ...call, recursive: true })) {
+    if (path === marker) return "unfinished";
+  }
+  return "finished";
 }
 
 /** @internal */
