@@ -189,12 +189,14 @@ async function locate(lookup: Lookup, named: RepositoryName): Promise<Located> {
 
 /** Undefined if there is no such repository. `path` is the name as a path below the root. */
 async function locateInCluster(
-  { client, call, settings, offline }: Lookup,
+  lookup: Lookup,
   repository: HubRepository,
   revision: string | undefined,
   path: Path,
   hub: HubLookup | undefined,
+  isRetry = false,
 ): Promise<Located | undefined> {
+  const { client, call, settings, offline } = lookup;
   const root = parsePath(settings.root);
   const asWritten = { path, source: "cluster", repository: parseModelPath(repository.name, root) } as const;
   let status: FileStatus | undefined;
@@ -230,7 +232,9 @@ async function locateInCluster(
     // Not an error yet: the name may be that of an alias which is about to be set.
     if (isHeadpondError(error, "not-found")) {
       const version = revision !== undefined && isVersionName(revision) && joinPath(asWritten.repository, revision);
-      const isUnfinished = version !== false && (await checkUpload(client, version, call)) === "unfinished";
+      const upload = version !== false && (await checkUpload(client, version, call));
+      if (upload === "finished" && !isRetry) return locateInCluster(lookup, repository, revision, path, hub, true);
+      const isUnfinished = version !== false && upload === "unfinished";
       return { ...asWritten, problem: "missing", ...(isUnfinished && { unfinished: version }) };
     }
     if (offline) return asWritten;

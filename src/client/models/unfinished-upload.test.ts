@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { HeadpondError } from "../../base/errors.ts";
 import type { Path } from "../../base/path.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { connect } from "../connect.ts";
 import { ModelDirectories } from "./directory.ts";
+import { loadablePath } from "./resolve-name.ts";
 
 test("an unfinished upload is refused by path and by alias, and a finished one needs no store", async (context) => {
   const cluster = await MemoryCluster.start();
@@ -39,4 +41,27 @@ test("an upload that another cluster has finished is returned with its last file
   await cluster.store(path).remove("acme/cut/v1/publish.incomplete");
   const { version } = await new ModelDirectories({ client, clock: new NodeClock() }).model(path);
   assert.equal(version, (await client.revision(path, "main")).commit);
+});
+
+test("an upload that another cluster has finished is accepted before the mount's next sync", async (context) => {
+  const cluster = await MemoryCluster.start({ mounts: [], stores: { "/models": {} } });
+  context.after(() => cluster.close());
+  await using client = connect({ masters: cluster.masters });
+  await client.mount("/models", "memory://models");
+  const directories = new ModelDirectories({ client, clock: new NodeClock() });
+  for (const name of ["acme/a/v1", "acme/b@v1"]) {
+    const key = name.replace("@", "/");
+    const path = `/models/${key}`;
+    const find = async () => directories.model(loadablePath(await client.resolveModel(name)));
+    for (const file of ["1.onnx", "publish.incomplete"]) cluster.put(`${path}/${file}`, key);
+    await (await client.load(path)).done();
+    await assert.rejects(find(), /was interrupted/);
+
+    await cluster.store(path).remove(`${key}/publish.incomplete`);
+    const error = new HeadpondError("under-store", "the store is down");
+    const repair = cluster.store(path).inject({ operation: "list", fault: { kind: "error", error } });
+    await assert.rejects(find(), /was interrupted/);
+    repair();
+    assert.equal((await find()).path, path);
+  }
 });

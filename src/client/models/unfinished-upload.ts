@@ -11,9 +11,11 @@ import { type HubMountClient, statIfExists } from "./hub-mount.ts";
 /** @internal */
 export type UploadClient = Pick<HubMountClient, "stat"> & {
   list(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<FileStatus>;
+  sync(path: Path, options: CallOptions & { readonly recursive?: boolean }): AsyncIterable<unknown>;
 };
 
 const versionsCheckedMax = 16;
+const syncTimeoutMs = 10_000;
 
 /**
  * Returns `error`, or a better one with the same code if `path` has nothing but unfinished uploads.
@@ -43,6 +45,12 @@ export async function checkUpload(
   const marker = `${directory}/${uploadMarker}`;
   const known = await statIfExists(client, marker, { ...call, consistency: "local" }).catch(ignoring("denied"));
   if (known === undefined) return undefined;
+  try {
+    for await (const _ of client.sync(directory, { timeoutMs: syncTimeoutMs, ...call, recursive: true }));
+  } catch (error) {
+    // If the store is down or the caller may only read, the mount's sync interval applies.
+    if (!isHeadpondError(error)) throw error;
+  }
   // A lookup of the marker alone would drop it without adding the last files.
   for await (const { path } of client.list(directory, { ...call, recursive: true })) {
     if (path === marker) return "unfinished";
