@@ -27,7 +27,7 @@ export async function explainUnfinished(
   error: unknown,
   call: CallOptions,
 ): Promise<unknown> {
-  if (!isHeadpondError(error, "not-found", "invalid")) return error;
+  if (!isHeadpondError(error, "not-found", "invalid") || error.details?.["unfinished"] !== undefined) return error;
   const version = await unfinishedVersion(client, path, call).catch(() => undefined);
   return version === undefined ? error : unfinishedUpload(version, error.code);
 }
