@@ -33,6 +33,8 @@ export const InspectRequest = Type.Object({
   mounts: Type.Array(MountIdSchema, { maxItems: probeRangesMax }),
   /** Start the I/O threads now, so that their start is not measured. */
   startsThreads: Type.Boolean(),
+  /** Asks for `pendingBytes` of the files at or below this path. Since 0.9.0. */
+  path: Type.Optional(Type.String({ maxLength: 4096 })),
 });
 
 export const WorkerFacts = Type.Object({
@@ -48,6 +50,8 @@ export const WorkerFacts = Type.Object({
   /** The price of traffic between the zones of its region. */
   zoneDollarsPerGb: Type.Number(),
   cpu: CpuTimes,
+  /** What running transfers have yet to receive. Absent once all their blocks are stored. */
+  pendingBytes: Type.Optional(Count),
 });
 export type WorkerFacts = Static<typeof WorkerFacts>;
 

@@ -114,6 +114,10 @@ test("a slow load is stopped at its time limit or by Ctrl-C, and its blocks are 
     await using client = connect({ masters: [masterAddress] });
     const isClean = async (): Promise<void> => {
       assert.equal((await client.jobs())[0]?.state, "cancelled");
+      for (const { ready } of cluster.workers) {
+        const metrics = await (await fetch(`${ready.endpoints["http"]}/metrics`)).text();
+        assert.equal(/^headpond_worker_active_fills (.+)$/m.exec(metrics)?.[1], "0", "no block arrives later");
+      }
       assert.equal((await client.planLoad("/m/large", { to: "all" })).cachedBytes, 0);
     };
     const report = await json<Report>(

@@ -7,7 +7,10 @@ import { defined } from "../../base/defined.ts";
 import { toHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus, LoadPlan } from "../../base/jobs.ts";
+import type { Path } from "../../base/path.ts";
+import { ProgressDeadline } from "../../base/progress-deadline.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
+import type { CallOptions } from "../../client/master-calls.ts";
 import type { CpuTimes, WorkerFacts } from "../../rpc/bench-schemas.ts";
 import { workerService } from "../../rpc/worker-service.ts";
 import type { Context } from "../core/context.ts";
@@ -18,6 +21,7 @@ const progressIntervalMs = 100;
 /** How long to wait until the workers have freed the model. */
 const freeTimeoutMs = 30_000;
 const freePollMs = 250;
+const transfersPollMs = 1000;
 
 /** Utilizations from 0 to 1. `process` is relative to the CPUs that the worker may use. */
 export type CpuUse = { readonly worker: WorkerId } & Readonly<Record<"mainThread" | "process" | "machine", number>>;
@@ -46,7 +50,7 @@ export async function measureLoad(
   const { output, clock, signal } = context;
   const client = context.client();
   const { to } = options;
-  const before = await inspect(context, workers);
+  const before = await inspect(context, workers, { signal });
   const spaces = workers.map(({ id }, i) => ({ id, freeBytes: before[i]?.freeBytes ?? 0 }));
   const problems = await loadProblems(client, await client.planLoad(path, { to, signal }), spaces, signal);
   if (problems.length > 0) {
@@ -63,7 +67,7 @@ export async function measureLoad(
     const job = await watch(context, started, options.loadTimeoutMs);
     const leaderMs = (job.finishedMs ?? Number.NaN) - (job.startedMs ?? job.createdMs);
     const seconds = Math.max(1, Number.isNaN(leaderMs) ? clock.monotonicMs() - beganMs : leaderMs) / 1000;
-    const after = await inspect(context, workers);
+    const after = await inspect(context, workers, { signal });
     const bytes = job.workers.length === 0 ? 0 : Math.min(...job.workers.map(({ bytesDone }) => bytesDone));
     const error =
       isRunning(job) || job.state === "succeeded" ? undefined : (job.failed[0]?.message ?? job.reason ?? job.state);
@@ -78,7 +82,9 @@ export async function measureLoad(
       ...defined({ error }),
     };
   } finally {
-    leftCached = await cleanUp(context, started, options).catch((error: unknown) => toHeadpondError(error).message);
+    leftCached = await cleanUp(context, started, workers, options).catch(
+      (error: unknown) => toHeadpondError(error).message,
+    );
     if (leftCached !== undefined && !options.keepsModel) {
       output.note(`${path} may still be cached (${leftCached}): headpond free ${path} removes it`);
     }
@@ -113,15 +119,17 @@ async function watch(context: Context, started: JobStatus, timeoutMs: number): P
 async function cleanUp(
   context: Context,
   { id, path, to }: JobStatus,
+  workers: readonly BenchWorker[],
   options: BenchOptions,
 ): Promise<string | undefined> {
   const { clock } = context;
   const client = context.client();
   if (isRunning(await client.job(id))) await client.cancelJob(id);
   if (options.keepsModel) return "--keep";
-  const isShared = (await client.jobs()).some((job) => job.id > id && job.path === path);
-  if (isShared) return "another job has loaded it meanwhile";
-  // Blocks that were in flight when the job was cancelled arrive after the first `free`.
+  const isShared = async (): Promise<boolean> => (await client.jobs()).some((job) => job.id > id && job.path === path);
+  if (!(await isShared()) && !(await awaitTransfers(context, workers, path))) return "its transfers have not ended";
+  if (await isShared()) return "another job has loaded it meanwhile";
+  // The masters may learn of the last blocks after the first `free`.
   const untilMs = clock.monotonicMs() + freeTimeoutMs;
   for (let clean = 0; clean < 2; ) {
     const { skippedPinned, skippedInUse = 0, skippedLeased = 0, skippedLoading = 0 } = await client.free(path);
@@ -133,18 +141,39 @@ async function cleanUp(
   return undefined;
 }
 
+/** Workers finish the transfers that a cancelled job has begun, and cache their blocks. False if they stall. */
+async function awaitTransfers(context: Context, workers: readonly BenchWorker[], path: Path): Promise<boolean> {
+  const { clock, output } = context;
+  const deadline = new ProgressDeadline(clock.monotonicMs(), freeTimeoutMs);
+  let leastBytes: number | undefined;
+  while (deadline.remainingMs(clock.monotonicMs()) > 0) {
+    const pending = (await inspect(context, workers, {}, path)).flatMap((facts) => facts?.pendingBytes ?? []);
+    if (pending.length === 0) return true;
+    const bytes = pending.reduce((sum, each) => sum + each, 0);
+    if (leastBytes === undefined) output.note(`waiting for ${formatBytes(bytes)} in transit before freeing the model`);
+    else if (bytes < leastBytes) deadline.progressed(clock.monotonicMs());
+    leastBytes = Math.min(bytes, leastBytes ?? bytes);
+    await clock.sleep(transfersPollMs);
+  }
+  return false;
+}
+
 function isRunning({ state }: JobStatus): boolean {
   return state === "planning" || state === "running";
 }
 
 /** Undefined for a worker that does not respond. */
-async function inspect(context: Context, workers: readonly BenchWorker[]): Promise<(WorkerFacts | undefined)[]> {
-  const { signal } = context;
-  const probe = await context.client().openProbe({ signal });
-  const request = { mounts: [], startsThreads: false };
-  const read = (worker: BenchWorker) => probe(worker, workerService.methods.benchInspect, request, { signal });
+async function inspect(
+  context: Context,
+  workers: readonly BenchWorker[],
+  call: CallOptions,
+  path?: Path,
+): Promise<(WorkerFacts | undefined)[]> {
+  const probe = await context.client().openProbe(call);
+  const request = { mounts: [], startsThreads: false, ...defined({ path }) };
+  const read = (worker: BenchWorker) => probe(worker, workerService.methods.benchInspect, request, call);
   const facts = await Promise.all(workers.map((worker) => read(worker).catch(() => undefined)));
-  signal.throwIfAborted();
+  call.signal?.throwIfAborted();
   return facts;
 }
 

@@ -4,12 +4,14 @@ import { defined } from "../../base/defined.ts";
 import { type PriceView, regionOf } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { MountId } from "../../base/ids.ts";
+import { parsePath } from "../../base/path.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
 import { cpuTimes, usableCpus } from "../../io/system/cpu-times.ts";
 import type { WorkerFacts } from "../../rpc/bench-schemas.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { WorkerMethods } from "../../rpc/worker-service.ts";
+import type { Fetcher } from "../fetch/fetcher.ts";
 import { probeDisks } from "./disk-probe.ts";
 import { LinkProbe, type LinkProbeDependencies } from "./link-probe.ts";
 import { type OriginProbeDependencies, probeOrigin } from "./origin-probe.ts";
@@ -24,6 +26,7 @@ type Reply<K extends keyof WorkerMethods> = Promise<ReplyOf<WorkerMethods[K]>>;
 export type WorkerBenchDependencies = LinkProbeDependencies &
   OriginProbeDependencies & {
     readonly prices: PriceView;
+    readonly fetcher: Pick<Fetcher, "pendingBytes">;
     /** The worker exports models, so it keeps each in one cache directory. */
     readonly keepsModelsTogether: boolean;
   };
@@ -38,20 +41,21 @@ export class WorkerBench {
     this.#link = new LinkProbe(dependencies);
   }
 
-  async inspect({ mounts, startsThreads }: Request<"benchInspect">, signal: AbortSignal): Promise<WorkerFacts> {
+  async inspect({ mounts, startsThreads, path }: Request<"benchInspect">, signal: AbortSignal): Promise<WorkerFacts> {
     const { cache, threads, tls, members, prices, keepsModelsTogether } = this.#deps;
     if (startsThreads) await this.#startThreads(signal);
     const free = cache.directories.filter(({ state }) => state === "healthy").map(({ freeBytes }) => freeBytes);
     // A model that is kept together may go to any directory, and would evict there.
     const freeBytes = free.length === 0 ? 0 : keepsModelsTogether ? Math.min(...free) : Math.max(...free);
     const originDollarsPerGb = this.#originPrice(mounts);
+    const pendingBytes = path === undefined ? undefined : this.#deps.fetcher.pendingBytes(parsePath(path));
     return {
       cpus: usableCpus(),
       threads: threads.countMax,
       hasTls: tls !== undefined,
       freeBytes: Math.floor(freeBytes),
       keepsModelsTogether,
-      ...defined({ originDollarsPerGb }),
+      ...defined({ originDollarsPerGb, pendingBytes }),
       zoneDollarsPerGb: prices.current.betweenZones(regionOf(members.domain)),
       cpu: cpuTimes(),
     };

@@ -6,6 +6,7 @@
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
+import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Ring } from "../../io/ring/ring.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
@@ -203,6 +204,12 @@ export class Fetcher {
       if (filledBytes > 0 && !file.has(block)) bytes.set(file.id, (bytes.get(file.id) ?? 0) + filledBytes);
     }
     return bytes;
+  }
+
+  /** What the fills of files at or below `path` have yet to receive. Undefined if there are none. */
+  pendingBytes(path: Path): number | undefined {
+    const fills = [...this.#fills.values()].filter(({ file }) => isWithin(file.descriptor.path, path));
+    return fills.length === 0 ? undefined : fills.reduce((sum, fill) => sum + fill.length - fill.filledBytes, 0);
   }
 
   /** The fill of a block that is arriving, or was just stored and is still in memory. */

@@ -66,6 +66,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     onFailure: ({ id }, error) => failures.note(id, error),
   });
   const bench = new WorkerBench({
+    fetcher,
     ...origin,
     bandwidth: peering.bandwidth,
     clock,
