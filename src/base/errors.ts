@@ -123,6 +123,11 @@ export function isOutage(error: unknown): error is HeadpondError {
   return isHeadpondError(error, "unavailable", "not-leader", "timeout");
 }
 
+/** Such an error must not be replaced by one that says that nothing happened, such as a cancellation. */
+export function mayHaveTakenEffect(error: unknown): boolean {
+  return isHeadpondError(error) && error.outcome === "unknown";
+}
+
 /** Converts any thrown value to a `HeadpondError`. */
 export function toHeadpondError(error: unknown): HeadpondError {
   if (error instanceof HeadpondError) return error;

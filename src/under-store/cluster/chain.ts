@@ -5,7 +5,7 @@
  */
 
 import { isChainError } from "../../base/cluster-chain.ts";
-import type { HeadpondError } from "../../base/errors.ts";
+import { type HeadpondError, mayHaveTakenEffect } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 
 export type ChainLimits = {
@@ -50,7 +50,7 @@ export class HeadpondChain {
     try {
       return await request(signal === undefined ? cycle.signal : AbortSignal.any([signal, cycle.signal]));
     } catch (error) {
-      throw cycle.signal.aborted ? cycle.signal.reason : error;
+      throw cycle.signal.aborted && !mayHaveTakenEffect(error) ? cycle.signal.reason : error;
     } finally {
       hasEnded = true;
       timer.clear();

@@ -9,7 +9,14 @@
 import type { ClusterLink } from "../../base/cluster-chain.ts";
 import { shareLineage } from "../../base/cluster-lineage.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError, throwIfCancelled, toHeadpondError } from "../../base/errors.ts";
+import {
+  HeadpondError,
+  ignoring,
+  isHeadpondError,
+  mayHaveTakenEffect,
+  throwIfCancelled,
+  toHeadpondError,
+} from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type ClusterId, fileVersionId } from "../../base/ids.ts";
 import { isWithin, type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
@@ -444,7 +451,7 @@ export class HeadpondUnderStore implements UnderStore {
       this.#metrics.request({ store, operation, outcome: "ok" });
       return result;
     } catch (thrown) {
-      throwIfCancelled(signal);
+      if (!mayHaveTakenEffect(thrown)) throwIfCancelled(signal);
       if (!(thrown instanceof HeadpondError)) throw thrown;
       const error = toHeadpondError(thrown);
       this.#metrics.request({ store, operation, outcome: error.code });

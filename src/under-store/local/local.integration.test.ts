@@ -199,6 +199,26 @@ claim("20,000 names come in pages, each once", async ({ store, root }) => {
   assert.equal(entries.length, 20_000);
 });
 
+for (const [step, ifAbsent] of [
+  ["rename", false],
+  ["link", true],
+  ["unlink", true],
+  ["syncDirectory", false],
+] as const) {
+  test(`local: a write is not reported as undone if ${step} takes effect and then fails`, async (t) => {
+    const { store, root, close } = await open();
+    t.after(close);
+    const original = NodeDisk.prototype[step];
+    t.mock.method(NodeDisk.prototype, step, async function (this: NodeDisk, ...args: unknown[]) {
+      await Reflect.apply(original, this, args);
+      throw Object.assign(new Error("input/output error"), { code: "EIO" });
+    });
+    const writing = store.write("f", { body: bodyOf("mine"), ifAbsent });
+    await (step === "rename" || step === "link" ? writing : rejectsWith("unknown-outcome", writing));
+    assert.equal(fs.readFileSync(path.join(root, "f"), "utf8"), "mine");
+  });
+}
+
 test("local: a root that does not exist, or is a file, is refused with what to do", async () => {
   const disk = new NodeDisk();
   const common = { disk, random: new Random(1), logger: silentLogger };

@@ -14,10 +14,10 @@ import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
 import { isWithin } from "../../base/path.ts";
 import type { LinkUse } from "../../base/symlinks.ts";
-import type { Disk, FileStat } from "../../io/disk/disk.ts";
+import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import { type RemoveOptions, type RenameOptions, requireEtag } from "../conditions.ts";
-import { checkNotReserved, isStagedName, type ObjectStaging } from "../staging.ts";
+import { checkNotReserved, isStagedName } from "../staging.ts";
 import {
   type CallOptions,
   checkFileKey,
@@ -55,7 +55,7 @@ export class LocalUnderStore implements UnderStore {
     digestsByHead: false,
     streamsRanges: true,
   };
-  readonly staging: ObjectStaging;
+  readonly staging: LocalStaging;
   readonly #root: LocalRoot;
   readonly #disk: Disk;
   readonly #logger: Logger;
@@ -144,19 +144,14 @@ export class LocalUnderStore implements UnderStore {
       if (kind === "directory") throw new HeadpondError("is-a-directory", `${key} is a directory`);
       if (ifAbsent && kind !== "absent") throw new HeadpondError("already-exists", `${key} already exists`);
       const temporary = await this.#root.createTemporary(directory);
-      let stat: FileStat;
       try {
-        stat = await fill(temporary, key, options);
+        const stat = await fill(temporary, key, options);
         throwIfCancelled(signal);
-        if (ifAbsent) await this.#disk.link(temporary.path, path);
-        else await this.#disk.rename(temporary.path, path);
+        return await this.staging.moveIntoPlace(temporary.path, directory, this.#root.infoOf(key, stat), ifAbsent);
       } catch (error) {
         await this.#disk.unlink(temporary.path).catch(() => {});
         throw error;
       }
-      if (ifAbsent) await this.#disk.unlink(temporary.path);
-      await this.#disk.syncDirectory(directory);
-      return await this.#root.named(path, this.#root.infoOf(key, stat));
     } catch (error) {
       throw this.#root.failure(error, key);
     }

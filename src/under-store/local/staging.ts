@@ -115,21 +115,31 @@ export class LocalStaging implements ObjectStaging {
       throw new HeadpondError("version-mismatch", `${key} is ${etag ?? "absent"} in ${this.#root.uri}, not ${ifEtag}`);
     }
     const directory = await this.#root.resolveParent(key, true);
-    const path = `${directory}/${lastName(key)}`;
+    if (staged !== undefined && !isPublished) return this.moveIntoPlace(staged, directory, info, ifAbsent === true);
+    return this.#makeDurable(staged, directory, info);
+  }
+
+  /** Gives the complete file at `source` its final name in `directory`. Direct writes end with this step too. */
+  async moveIntoPlace(source: string, directory: string, info: ObjectInfo, ifAbsent: boolean): Promise<ObjectInfo> {
+    const { key, etag } = info;
     try {
-      if (staged !== undefined && !isPublished) await this.#disk[ifAbsent === true ? "link" : "rename"](staged, path);
+      await this.#disk[ifAbsent ? "link" : "rename"](source, `${directory}/${lastName(key)}`);
     } catch (error) {
       // A network file system can report an error for a repeated request that succeeded the first time.
       const now = await this.#head(key).catch((thrown: unknown) => Promise.reject(maybePublished(key, thrown)));
-      if (now?.kind !== "file" || !isSameFile(now.info.etag, receipt)) throw error;
+      if (now?.kind !== "file" || !isSameFile(now.info.etag, etag)) throw error;
     }
+    return this.#makeDurable(source, directory, info);
+  }
+
+  async #makeDurable(source: string | undefined, directory: string, info: ObjectInfo): Promise<ObjectInfo> {
     try {
-      if (staged !== undefined) await unlinkIfThere(this.#disk, staged);
+      if (source !== undefined) await unlinkIfThere(this.#disk, source);
       await this.#disk.syncDirectory(directory);
     } catch (error) {
-      throw maybePublished(key, error);
+      throw maybePublished(info.key, error);
     }
-    return this.#root.named(path, info);
+    return this.#root.named(`${directory}/${lastName(info.key)}`, info);
   }
 
   async #findStaged(key: string, name: string): Promise<string | undefined> {

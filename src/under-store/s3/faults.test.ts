@@ -369,6 +369,12 @@ claim("a write whose effect cannot be determined has an unknown outcome", async 
   }
 });
 
+claim("a confirmed write succeeds although the store fails afterwards", async ({ server, store }) => {
+  server.inject({ kind: "status", status: 500 }, { method: "HEAD", times: 100 });
+  const written = await store.write("slot", { body: bodyOf("mine") });
+  assert.deepEqual([written.etag, written.sizeBytes], [`"${digestHex("md5", "mine")}"`, 4]);
+});
+
 claim("a conditional write that was only throttled is tried again", async ({ server, store }) => {
   server.inject({ kind: "status", status: 503, headers: { "retry-after": "0" } }, { method: "PUT", times: 2 });
   server.inject({ kind: "status", status: 412 }, { method: "PUT" });

@@ -181,11 +181,14 @@ class S3Objects implements ObjectProtocol {
   async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
     throwIfCancelled(options.signal);
     const written = await this.#upload.write(objectKey, options);
-    const found = await this.head(objectKey, options.signal);
+    // The object is written, so no error from here on may say that nothing happened.
+    const found = await this.head(objectKey, options.signal).catch((error: unknown): undefined => {
+      if (written.etag === undefined) throw maybePublished(objectKey, error);
+    });
     const etag = written.etag ?? found?.etag;
     if (found !== undefined && found.etag === etag) return found;
-    if (etag === undefined) throw noIdentity(objectKey);
-    // Another writer has already replaced the object. Report the version that this call wrote.
+    if (etag === undefined) throw replacedSince(objectKey);
+    // The object is unreadable, or another writer has already replaced it. Report the version that this call wrote.
     return { objectKey, etag, sizeBytes: written.sizeBytes, modifiedMs: Math.floor(this.#clock.wallMs()) };
   }
 
