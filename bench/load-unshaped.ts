@@ -30,6 +30,7 @@ import { type Benchmark, type BenchmarkContext, bySize, median, round } from "./
 import { makeCertificate } from "./lib/certificates.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { type Usage, usageOf } from "./lib/process-usage.ts";
+import { touchMemory } from "./lib/touch-memory.ts";
 import { type Cluster, type ClusterOptions, type Rig, withRig } from "./lib/unshaped-rig.ts";
 
 const workers = 3;
@@ -124,6 +125,7 @@ function besideRelays(context: BenchmarkContext, variant: string): Promise<numbe
     const samples = new Map([...systems.keys()].map((system) => [system, [] as Sample[]]));
     for (let turn = 0; turn < warmUps + runs; turn++) {
       for (const [system, once] of inTurn(systems, turn)) {
+        await touchMemory(workers * bytes);
         const sample = await once();
         samples.get(system)?.push(sample);
         note(`${turn < warmUps ? "warm-up" : "run"}${variant}, ${system}: ${shown(sample)}`);

@@ -15,7 +15,7 @@ import { join } from "node:path";
 import { MiB } from "../src/base/units.ts";
 import { runInNamespaces, whyNoNamespaces } from "../src/testing/processes/network-namespaces.ts";
 import { findS3Clients } from "../src/testing/processes/s3-clients.ts";
-import { type Benchmark, type BenchmarkContext, bySize, isSmoke } from "./lib/benchmark.ts";
+import { type Benchmark, type BenchmarkContext, bySize } from "./lib/benchmark.ts";
 import { emitTurns, inTurn } from "./lib/in-turns.ts";
 import { cpuSeconds, withDirectory } from "./lib/processes.ts";
 import { SlowDisk, whyNoSlowDisk } from "./lib/slow-disk.ts";
@@ -32,6 +32,7 @@ import {
   writeShards,
 } from "./lib/start-rig.ts";
 import { firstToken } from "./lib/start-vllm.ts";
+import { touchMemory } from "./lib/touch-memory.ts";
 
 export const start: Benchmark = {
   name: "start",
@@ -40,7 +41,12 @@ export const start: Benchmark = {
 };
 
 type Row = { readonly metric: string; readonly kind: string; readonly hasSlowDisk: boolean; readonly digest: string };
-type Rig = { readonly bucket: Bucket; readonly s5cmd: string; readonly prefix: readonly string[] };
+type Rig = {
+  readonly bucket: Bucket;
+  readonly s5cmd: string;
+  readonly prefix: readonly string[];
+  readonly shardBytes: number;
+};
 
 const slowDiskBytesPerSecond = 125e6;
 /** So slow that two cores keep up with eight new workers. */
@@ -70,7 +76,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       continue;
     }
     using disk = row.hasSlowDisk ? new SlowDisk(directory, slowDiskBytesPerSecond) : undefined;
-    await compare(context, row, { bucket, s5cmd, prefix: disk?.prefix ?? [] }, shardBytes);
+    await compare(context, row, { bucket, s5cmd, prefix: disk?.prefix ?? [], shardBytes });
   }
 }
 
@@ -82,7 +88,8 @@ function parseRow(metric: string): Row {
   return { metric, kind, hasSlowDisk: slowDisk !== undefined, digest };
 }
 
-async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Rig, shardBytes: number): Promise<void> {
+async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Rig): Promise<void> {
+  const { shardBytes } = rig;
   const { metric, kind, digest, hasSlowDisk } = row;
   const [own, plain, cpuPerGb]: [number[], number[], number[]] = [[], [], []];
   const systems = [
@@ -104,7 +111,7 @@ async function compare({ size, emit, note }: BenchmarkContext, row: Row, rig: Ri
   emitTurns(emit, { metric: `${metric}_cpu`, unit: "s/GB", conditions }, new Map([["headpond", cpuPerGb]]), []);
 }
 
-async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix }: Rig, directory: string) {
+async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix, shardBytes }: Rig, directory: string) {
   const load = `model=$(${headpond} load acme/model --path)`;
   if (kind === "restart") {
     await using first = await startNode(directory, { bucket, digest });
@@ -114,7 +121,7 @@ async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix }: Ri
   }
   await using node = await startNode(directory, kind === "restart" ? undefined : { bucket, digest }, prefix);
   const script = kind === "streamed" ? streamShards(s5cmd, "models") : `${load}; ${readShards("$model")}`;
-  await touchMemory();
+  await touchMemory(shardNames.length * shardBytes);
   const cpuBefore = cpuSeconds(node.server);
   const seconds = await timeScript(script, node.environment, prefix);
   return { seconds, cpu: cpuSeconds(node.server) - cpuBefore };
@@ -122,7 +129,7 @@ async function withHeadpond({ kind, digest }: Row, { bucket, s5cmd, prefix }: Ri
 
 async function withoutHeadpond(
   { kind, digest }: Row,
-  { bucket, s5cmd, prefix }: Rig,
+  { bucket, s5cmd, prefix, shardBytes }: Rig,
   directory: string,
 ): Promise<number> {
   const environment = clientEnvironment(bucket.endpoint);
@@ -132,20 +139,8 @@ async function withoutHeadpond(
     await dropPages(directory);
   }
   const read = kind === "streamed" ? streamShards(s5cmd, digest) : readShards(directory);
-  await touchMemory();
+  await touchMemory(shardNames.length * shardBytes);
   return timeScript(kind === "files" ? `${download}; ${read}` : read, environment, prefix);
-}
-
-/**
- * A VM may return free memory to its host, and get it back slowly. That would favour whichever system follows sooner.
- * The pages must be written: `fallocate` does not touch them.
- */
-async function touchMemory(): Promise<void> {
-  if (isSmoke) return;
-  await withDirectory(
-    (memory) => timeScript(`dd if=/dev/zero of='${memory}/pages' bs=1M count=4096 || true`, process.env),
-    "/dev/shm",
-  );
 }
 
 function streamShards(s5cmd: string, bucket: string): string {

@@ -44,7 +44,7 @@ export async function runChain(given: ShapedCase, directory: string): Promise<Sh
     if (warm !== undefined) await take(warm.name, warm.sizeBytes);
     const sentBefore = (await origin.count()).payloadBytes;
     const cpuBegan = relays.map(cpuSeconds);
-    const timed = new Timed(network, given);
+    const timed = await Timed.start(network, given);
     await take(file.name, file.sizeBytes);
     const seconds = (Date.now() - timed.beganMs) / 1000;
     const { links } = timed;

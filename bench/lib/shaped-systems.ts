@@ -63,7 +63,7 @@ async function load(cluster: ShapedCluster, given: ShapedCase): Promise<ShapedRe
   const counted = names.filter((name) => name !== killed && name !== slow && !isCut(name));
   const cpuOf = (): number[] => counted.map((name) => cpuSeconds(cluster.worker(name).process));
   const cpuBegan = cpuOf();
-  const timed = new Timed(cluster.network, given);
+  const timed = await Timed.start(cluster.network, given);
   const job = await cluster.client.load(file.path, { to: "all" });
   if (killed !== undefined || cutRegion !== undefined) {
     await until("half of the bytes", loadTimeoutMs, async () => {
@@ -117,7 +117,7 @@ async function publishOne(
 ): Promise<ShapedResult> {
   await preparePublish(cluster, directory, publisher);
   const names = cluster.workerNames;
-  const timed = new Timed(cluster.network, given);
+  const timed = await Timed.start(cluster.network, given);
   const { beganMs, path, sha256, readyMs, noticedMs, originBytes } = await publish(cluster, { ...given, publisher });
   const { links } = timed;
   for (const name of names) cluster.network.unshape(name);
@@ -144,7 +144,7 @@ async function readAtOnce(cluster: ShapedCluster, given: ShapedCase, readers: nu
   const sentBefore = (await cluster.origin.count()).payloadBytes;
   const cpuOf = (): number[] => names.map((name) => cpuSeconds(cluster.worker(name).process));
   const cpuBegan = cpuOf();
-  const timed = new Timed(cluster.network, given);
+  const timed = await Timed.start(cluster.network, given);
   const done = await Promise.all(names.map((name) => readOn(cluster, name, descriptor.id, readers, file.file.sha256)));
   const links = timed.links;
   return {
@@ -184,7 +184,7 @@ export async function runDirect(given: ShapedCase, directory: string): Promise<S
   });
   try {
     const [file] = await origin.files();
-    const timed = new Timed(network, given);
+    const timed = await Timed.start(network, given);
     const seconds = await Promise.all(
       names.map(async (name) => {
         const words = [
@@ -242,7 +242,7 @@ export async function runBitTorrent(given: ShapedCase, directory: string): Promi
   try {
     await Promise.all(nodes.map((node) => node.event("listening")));
     const cpuBegan = nodes.slice(1).map(({ process }) => cpuSeconds(process));
-    const timed = new Timed(network, given);
+    const timed = await Timed.start(network, given);
     for (const node of nodes) node.go();
     const ends = await Promise.all(nodes.slice(1).map((node) => node.event("done")));
     const links = timed.links;

@@ -4,6 +4,7 @@ import { createHash } from "node:crypto";
 import { createReadStream, readFileSync } from "node:fs";
 import { ShapedNetwork } from "../../src/testing/processes/shaped-network.ts";
 import type { ShapedCase, ShapedResult } from "./shaped-case.ts";
+import { touchMemory } from "./touch-memory.ts";
 
 /** Begins with the part that is timed. */
 export class Timed {
@@ -11,7 +12,12 @@ export class Timed {
   readonly #given: ShapedCase;
   readonly #began = { ms: Date.now(), stat: machineTicks(), origin: 0, cross: 0, into: [0] };
 
-  constructor(network: ShapedNetwork, given: ShapedCase) {
+  static async start(network: ShapedNetwork, given: ShapedCase): Promise<Timed> {
+    await touchMemory(given.nodes * given.fileBytes);
+    return new Timed(network, given);
+  }
+
+  private constructor(network: ShapedNetwork, given: ShapedCase) {
     this.#network = network;
     this.#given = given;
     this.#began.origin = network.sentBytes("origin");
