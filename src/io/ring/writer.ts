@@ -30,6 +30,8 @@ export type WriteOrder = {
   readonly ring: RingRef;
   /** The file, and the position of the run in it. Absent if every block has a slot of its own. */
   readonly target: WriteTarget | undefined;
+  /** The xxh64 that each block must have, where that is known beforehand. */
+  readonly knownChecksums?: readonly (Uint8Array | undefined)[];
   /** Also computes this CRC of each block. */
   readonly crc: CrcAlgorithm | undefined;
   /** The writer may wait `firstMs` for followers, and `share` more for each millisecond in which it does not wait. */
@@ -95,14 +97,15 @@ export class RingWriter {
     this.#hash();
   }
 
-  /** Completes the full block. If it does not have the `expected` xxh64, discards its bytes and returns false. */
+  /** Completes the full block. If its xxh64 is not the `expected` or the known one, discards its bytes and returns false. */
   endBlock(expected: Uint8Array | undefined): boolean {
     const { ring, block } = this;
     const { xxh64: hash, crc } = this.#hash();
     const bytes = ring.bytesOf(block);
     const checksum = hash?.digest(bytes.length) ?? xxh64(bytes);
     this.#hashes = undefined;
-    if (expected !== undefined && Buffer.compare(checksum, expected) !== 0) {
+    const required = [expected, this.#order.knownChecksums?.[block]];
+    if (required.some((each) => each !== undefined && Buffer.compare(checksum, each) !== 0)) {
       ring.set("received", block * ring.ref.blockBytes);
       return false;
     }

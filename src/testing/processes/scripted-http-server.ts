@@ -26,6 +26,8 @@ export type HttpFault =
   | { readonly kind: "silence" }
   /** Called when that many bytes of the body are out. */
   | { readonly kind: "change"; readonly afterBytes: number; readonly change: () => void }
+  /** Flips one bit of the body. */
+  | { readonly kind: "flip"; readonly atByte: number }
   | { readonly kind: "ignore-range" }
   | { readonly kind: "wrong-range" }
   /** A shorter range than requested, correctly declared. */
@@ -221,6 +223,10 @@ export class ScriptedHttpServer {
   }
 
   async #send(body: Uint8Array, response: http.ServerResponse, fault: HttpFault | undefined): Promise<void> {
+    if (fault?.kind === "flip") {
+      const flipped = body.map((byte, at) => (at === fault.atByte ? byte ^ 1 : byte));
+      return this.#send(flipped, response, undefined);
+    }
     const isPartial = fault?.kind === "cut" || fault?.kind === "stall" || fault?.kind === "change";
     const first = isPartial ? body.subarray(0, fault.afterBytes) : body;
     this.sentBytes += first.length;

@@ -15,6 +15,8 @@ export class BlockStates {
   wasComplete: boolean;
   /** There is reason to doubt the data file, and not every block has been verified since. */
   isSuspect = false;
+  /** The file had matched its digest when it lost a block, so the checksums of missing blocks are known. */
+  knowsChecksums = false;
   readonly #drops = new Map<BlockIndex, number>();
 
   constructor(durable: BlockBitmap, isComplete: boolean, clock: Clock, limits: VerifiedBlocksLimits) {

@@ -19,6 +19,7 @@ import type { DiskFile, FileStat } from "../../io/disk/disk.ts";
 import type { OwnWrites } from "../../io/disk/own-writes.ts";
 import { directAlignmentBytes } from "../../io/system/aligned-buffer.ts";
 import { BackgroundUses } from "./background-uses.ts";
+import { BlockDiffers } from "./block-differs.ts";
 import { checksumOf, type IndexState } from "./block-index.ts";
 import { BlockStates } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
@@ -238,6 +239,19 @@ export class CachedFile {
     return checksumOf(this.#state, block);
   }
 
+  /**
+   * The xxh64 that a block must have when it is fetched again. A repair writes into a file that programs may be
+   * reading, so it cannot leave a damaged transfer for the file's digest to find.
+   */
+  knownChecksum(block: BlockIndex): Uint8Array | undefined {
+    return this.#blocks.knowsChecksums ? Uint8Array.from(checksumOf(this.#state, block)) : undefined;
+  }
+
+  /** The blocks with these checksums have failed the file's digest. */
+  forgetChecksums(): void {
+    this.#blocks.knowsChecksums = false;
+  }
+
   blockLength(block: BlockIndex): number {
     return blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes).length;
   }
@@ -353,10 +367,11 @@ export class CachedFile {
 
   /**
    * Writes a verified block from the start of the aligned `buffer`. The block is present when this resolves, and
-   * durable later. Throws `no-space`.
+   * durable later. Throws `no-space` or `BlockDiffers`.
    */
   async commit(block: BlockIndex, buffer: Uint8Array, checksum: Uint8Array): Promise<void> {
     if (this.isGone) throw this.goneError();
+    if (Buffer.compare(this.knownChecksum(block) ?? checksum, checksum) !== 0) throw new BlockDiffers(this, block);
     const { position, length } = blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes);
     if (this.isSmall && !this.#records.index.exists) {
       const stored = await commitTogether([{ file: this, bytes: buffer.subarray(0, length), checksum }]);

@@ -119,6 +119,7 @@ export class FileRecords<File extends Owner> {
 
   drop(block: BlockIndex): void {
     if (!this.#blocks.drop(block)) return;
+    this.#blocks.knowsChecksums ||= this.#state.digestVerified && this.#state.descriptor.digest !== undefined;
     this.#state.digestVerified = false;
     this.#deps.onChange(this.#file, { removed: block });
     if (this.#file.isPacked) {

@@ -5,10 +5,12 @@ import { type TestContext, test } from "node:test";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import { IoThreads } from "../../io/io-threads.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { FileSender } from "../../io/sendfile/file-sender.ts";
+import { hasBytes } from "../../testing/faults/cached-files.ts";
 import {
   type TestCluster,
   type TestWorkerOptions,
@@ -79,6 +81,21 @@ for (const countMax of [2, 0]) {
       assert.equal(fills.filter(({ isReadable }) => isReadable).length, 2, "only the ring's buffers were used");
       assert.ok((await cluster.getBytes(worker, file.id)).equals(bytes));
       assert.equal(ranges().length, 2);
+    }));
+
+  test(`a repair asks again for a block that differs from its verified predecessor, ${where}`, (context) =>
+    withOrigin(context, countMax, 16, async ({ cluster, origin, options, file: plain, bytes, ranges }) => {
+      const file = { ...plain, digest: { algorithm: "sha256", value: digestHex("sha256", bytes) } } as const;
+      cluster.master.descriptors.set(file.id, file);
+      const worker = await cluster.addWorker("w1", options);
+      await allStored(await startWhole(worker, file));
+      const cached = await worker.cache.open(file);
+      await cluster.until("it is verified", () => cached.digestVerified);
+      for (let block = 0 as BlockIndex; block < cached.blockCount; block++) worker.fetcher.discard(cached, block);
+      origin.inject({ kind: "flip", atByte: 5 * testBlockBytes + 123 });
+      await allStored(await startWhole(worker, file));
+      assert.deepEqual(ranges().slice(2), [`bytes=${5 * testBlockBytes}-${bytes.length - 1}`]);
+      assert.ok(hasBytes(cached.dataPath, bytes));
     }));
 
   test(`a run that a reader waits for stays in memory, ${where}`, (context) =>

@@ -21,6 +21,7 @@ import type { FileRange } from "../../io/ring/receive-file.ts";
 import type { ReceiveOrder, ReceiveOutcome, ReceiveUpdate } from "../../io/ring/receive-run.ts";
 import { Ring } from "../../io/ring/ring.ts";
 import { RingWriter, type WriteFailure, type WriteOrder } from "../../io/ring/writer.ts";
+import { BlockDiffers } from "../cache/block-differs.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Fill } from "./fill.ts";
 import type { FillResources } from "./resources.ts";
@@ -179,6 +180,10 @@ export class Run {
       if (next === undefined) throw this.#writeFailed(writer.failure as WriteFailure);
       space = next;
     };
+    const endBlock = (): void => {
+      if (writer.endBlock(undefined)) return;
+      throw new BlockDiffers(this.file, (this.block + this.#ringFrom + writer.block) as BlockIndex);
+    };
     const append = (chunk: Uint8Array): Promise<void> | undefined => {
       if (!isOpen) throw new HeadpondError("cancelled", "the read is over");
       const placed = space.subarray(0, chunk.length);
@@ -190,7 +195,7 @@ export class Run {
       if (!isOneRead || writer.block === ring.blockCount - 1) {
         throw new HeadpondError("under-store", `${this.file.descriptor.path}: the under store returned too many bytes`);
       }
-      writer.endBlock(undefined);
+      endBlock();
       const appended = nextSpace().then(() => append(chunk.subarray(placed.length)));
       this.#pending = appended.catch(() => {});
       return appended;
@@ -202,7 +207,7 @@ export class Run {
         const length = isOneRead ? ring.ref.lengthBytes - from : space.length;
         await read({ position: this.#ringPosition() + from, length, into: space, append });
         if (ring.get("received") !== from + length) return "short";
-        if (writer.block < ring.blockCount) writer.endBlock(undefined);
+        if (writer.block < ring.blockCount) endBlock();
         this.#collect();
       }
     } finally {
@@ -269,6 +274,7 @@ export class Run {
     const ring = present(this.#ring, "a run that has begun");
     const { holdMs, holdShare, originHoldShare } = this.#last.capacity.limits;
     const hold = { firstMs: holdMs, share: this.current.readsOrigin ? originHoldShare : holdShare };
+    const knownChecksums = this.#blocks.slice(this.#ringFrom).map(({ fill }) => this.file.knownChecksum(fill.block));
     let lent: LentFile | undefined;
     try {
       if (ring.keptFrom > 0) lent = await borrowFile(this.file, ring.keptFrom * ring.ref.blockBytes);
@@ -281,7 +287,7 @@ export class Run {
         const file = (isPosted ? lent?.handle.descriptor : undefined) ?? lent?.handle;
         const target =
           file === undefined ? undefined : { file, position: this.#ringPosition(), writes: lent?.writes?.buffer };
-        return { ring: ring.ref, target, crc: this.#crc, hold };
+        return { ring: ring.ref, target, knownChecksums, crc: this.#crc, hold };
       },
       close: async () => {
         try {

@@ -15,6 +15,7 @@ import type { Priority } from "../../base/slots.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { CallerError, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
+import { BlockDiffers } from "../cache/block-differs.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import { type EncodedRead, UnusableBase } from "../encoding/encoded-reads.ts";
 import type { Fill } from "../fill/fill.ts";
@@ -132,6 +133,7 @@ export async function readOrigin(
   const progress = new RangeProgress(() => run.filledBytes);
   let throttledSinceMs = clock.monotonicMs();
   let restarts = 0;
+  let damagedBlock: number | undefined;
   for (let attempts = 0; ; ) {
     try {
       await readOnce(run, dependencies, policy, restarts < limits.restartsMax, signal);
@@ -145,6 +147,12 @@ export async function readOrigin(
       if (thrown instanceof ReadRestarted) {
         restarts++;
         dependencies.onRestarted(run);
+        continue;
+      }
+      // As with a file's digest, only a second mismatch shows that the store's own copy is wrong.
+      if (thrown instanceof BlockDiffers && damagedBlock !== run.current.block) {
+        damagedBlock = run.current.block;
+        dependencies.onFailure?.(run, thrown);
         continue;
       }
       const error = toHeadpondError(thrown);
@@ -222,6 +230,7 @@ async function readOnce(
       const mayResume = !run.hasDiskFailed && !attempt.signal.aborted && countedTo === run.filledBytes;
       throw mayResume ? error : new CallerError(error);
     });
+    if (outcome === "mismatch") throw new CallerError(new BlockDiffers(run.file, run.current.block));
     if (outcome === "long") throw new CallerError(wrongBytes(run, "more bytes than it announced"));
   };
   const common: Pick<ReadOptions, "etag" | "onUnused" | "budget"> = {

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import fs from "node:fs";
 import { test } from "node:test";
 import type { ContentDigest, FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, JobId } from "../../base/ids.ts";
@@ -224,3 +225,28 @@ test("loaded files are read ahead in order until spare memory is used up", async
     assert.ok(node.worker.cache.get((files[0] as FileDescriptor).id)?.isChecked(40 as BlockIndex));
   });
 });
+
+const repairCases = [
+  { name: "one block", keptBytes: 40 * testBlockBytes + 3 },
+  { name: "many blocks", keptBytes: 3 },
+];
+
+for (const { name, keptBytes } of repairCases) {
+  test(`a repair of ${name} writes no damaged transfer into a file that programs may have open`, async () => {
+    await withCluster(async (cluster) => {
+      const nodes = await addNodes(cluster, [{}]);
+      const { file, bytes } = addFile(cluster, "sha256");
+      assert.deepEqual(await load(cluster, nodes, [file]), ["ok"]);
+      const cached = nodes[0]?.worker.cache.get(file.id) ?? assert.fail();
+      const heal = cluster.origin.inject({ operation: "read", fault: { kind: "flip", atByte: 1 } });
+      fs.truncateSync(cached.dataPath, keptBytes);
+      await cached.inspect();
+      assert.deepEqual(await load(cluster, nodes, [file]), ["corrupt"]);
+      assert.ok(fs.readFileSync(cached.dataPath).subarray(0, keptBytes).equals(bytes.subarray(0, keptBytes)));
+      heal();
+      await cluster.until("no fill is running", () => nodes[0]?.worker.fetcher.activeFills === 0);
+      assert.deepEqual(await load(cluster, nodes, [file]), ["ok"]);
+      assert.ok(fs.readFileSync(cached.dataPath).equals(bytes));
+    });
+  });
+}

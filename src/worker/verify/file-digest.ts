@@ -344,6 +344,7 @@ export class FileDigests {
       mismatches: count,
     });
     this.#discard(file, 0 as BlockIndex, file.blockCount);
+    file.forgetChecksums();
     this.#deps.onMismatch(file);
   }
 
