@@ -2,10 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { BlockIndex } from "../../base/ids.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
 import { silentLogger } from "../../io/logger.ts";
 import { Metrics } from "../../io/metrics.ts";
 import { NodeClock } from "../../io/node-clock.ts";
+import { masterService } from "../../rpc/master-service.ts";
 import { bodyOf, holdsUnderStoreContract } from "../../testing/contracts/under-store.ts";
 import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { openUnderStore } from "../open.ts";
@@ -57,4 +59,35 @@ test("headpond: a write that is cancelled during its commit has an unknown outco
     publish(...args).finally(() => controller.abort()),
   );
   await assert.rejects(store.write("f", { body: bodyOf("mine"), signal: controller.signal }), { outcome: "unknown" });
+});
+
+test("headpond: a repair makes the other cluster replace a wrong block that it has cached", async (t) => {
+  const home = await MemoryCluster.start({ clusterId: "home" });
+  const site = await MemoryCluster.start({ clusterId: "site", mounts: [] });
+  const store = await openOver(home, "/models");
+  for (const each of [store, site, home]) t.after(() => each.close());
+  const { mount, location } = masterService.methods;
+  const { sizeBytes } = await store.write("f", { body: bodyOf(Buffer.alloc(20_000_000, 7), 1 << 20) });
+  await site.master.client.call(mount, { path: "/h", uri: store.uri, options: {} });
+  const { file } = await site.master.client.call(location, { path: "/h/f" });
+  const { file: original } = await home.master.client.call(location, { path: "/models/f" });
+  const { worker } = site.workers[0] ?? assert.fail();
+  const { cache: homeCache } = home.workers[0]?.worker ?? assert.fail();
+  const read = () => worker.reader.read(file, { position: 0, length: sizeBytes }, { write: async () => {} });
+  await read();
+  const cached = await worker.cache.open(file);
+  await site.until("it is verified", () => cached.digestVerified);
+  await home.until("home has freed it", async () => {
+    await homeCache.free([original.id]);
+    return homeCache.get(original.id) === undefined;
+  });
+  home.store("/models").inject({ operation: "read", times: 1, fault: { kind: "flip", atByte: 1 } });
+  const block = 1 as BlockIndex;
+  const checksum = Buffer.from(cached.checksum(block));
+  worker.fetcher.discard(cached, block);
+  await home.until("the wrong block is gone", async () => {
+    await read().catch(() => {});
+    const copy = homeCache.get(original.id) ?? assert.fail();
+    return !copy.has(block) || checksum.equals(copy.checksum(block));
+  });
 });

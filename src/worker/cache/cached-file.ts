@@ -247,7 +247,7 @@ export class CachedFile {
     return this.#blocks.knowsChecksums ? Uint8Array.from(checksumOf(this.#state, block)) : undefined;
   }
 
-  /** The blocks with these checksums have failed the file's digest. */
+  /** From now on, only the file's digest checks the blocks that are fetched again. */
   forgetChecksums(): void {
     this.#blocks.knowsChecksums = false;
   }

@@ -9,6 +9,7 @@ import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Ring } from "../../io/ring/ring.ts";
+import { BlockDiffers } from "../cache/block-differs.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
@@ -44,6 +45,8 @@ export type FetcherLimits = FillLimits & {
   readonly loadBeginsMs: number;
   /** How long content that its store did not have counts as gone; the store may recover it. */
   readonly staleMs: number;
+  /** How long nothing is fetched for a file after its store has twice sent a wrong block for a repair. */
+  readonly wrongCopyMs: number;
 };
 
 export const fetcherLimits: FetcherLimits = {
@@ -67,6 +70,7 @@ export const fetcherLimits: FetcherLimits = {
   claimWaitMs: 30_000,
   loadBeginsMs: 2000,
   staleMs: 10_000,
+  wrongCopyMs: 60_000,
 };
 
 /** How often a reader retries a block that left memory before it could be copied. */
@@ -121,6 +125,7 @@ export class Fetcher {
   readonly #originOnly = new BoundedMap<FileVersionId, true>({ entriesMax: originOnlyFilesMax });
   /** Until when a content counts as missing from its store. */
   readonly #staleUntilMs = new WeakMap<CachedFile, number>();
+  readonly #wrongCopies = new WeakMap<CachedFile, { readonly error: BlockDiffers; readonly untilMs: number }>();
 
   constructor(dependencies: FetcherDependencies) {
     const { signal } = this.#closing;
@@ -355,18 +360,27 @@ export class Fetcher {
   /** False if the new fill has failed at once. Otherwise `#finish` must follow. */
   #register(fill: Fill, { isForPeer = false }: FetchOptions): boolean {
     const { file, block } = fill;
-    const isStale = file.isStale && !file.has(block);
-    const isKnownStale = isStale && this.#deps.clock.monotonicMs() < (this.#staleUntilMs.get(file) ?? 0);
     fill.isForPeer = isForPeer;
-    if (this.#closing.signal.aborted || isKnownStale) {
-      fill.fail(this.#closing.signal.reason ?? changedContent(fill));
+    const refusal = (this.#closing.signal.reason as HeadpondError | undefined) ?? this.#recentFailure(fill);
+    if (refusal !== undefined) {
+      fill.fail(refusal);
       return false;
     }
-    if (isStale) file.setStale(false);
+    if (file.isStale && !file.has(block)) file.setStale(false);
     this.#fills.set(warmKey(file, block), fill);
     this.#ends.set(fill, Promise.withResolvers());
     file.protect();
     return true;
+  }
+
+  /** Why another transfer of a missing block would only be wasted. */
+  #recentFailure(fill: Fill): HeadpondError | undefined {
+    const { file, block } = fill;
+    if (file.has(block)) return undefined;
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (file.isStale && nowMs < (this.#staleUntilMs.get(file) ?? 0)) return changedContent(fill);
+    const wrong = this.#wrongCopies.get(file);
+    return wrong !== undefined && nowMs < wrong.untilMs ? wrong.error : undefined;
   }
 
   #runsOf(blocks: readonly FillResources[]): FillResources[][] {
@@ -426,6 +440,10 @@ export class Fetcher {
     const { file, block } = fill;
     resources.giveUp();
     if (isHeadpondError(failure, "version-mismatch") && file.isStale) this.#noteStale(file);
+    if (failure instanceof BlockDiffers) {
+      const { clock, limits } = this.#deps;
+      this.#wrongCopies.set(file, { error: failure, untilMs: clock.monotonicMs() + limits.wrongCopyMs });
+    }
     if (failure !== undefined) fill.fail(failure);
     file.unprotect();
     if (this.#fills.get(warmKey(file, block)) === fill) this.#fills.delete(warmKey(file, block));

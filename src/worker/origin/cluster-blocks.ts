@@ -41,6 +41,8 @@ export async function receiveBlocks(run: Run, store: UnderStore, transfer: Trans
     const block = `block ${run.current.block}`;
     if (outcome !== "mismatch") throw new HeadpondError("corrupt", `${path}: the response for ${block} is malformed`);
     if (relay !== undefined) throw new HeadpondError("corrupt", `${path}: ${block} does not match home's digest`);
+    // The other cluster may have cached a wrong block. It finds that only if the digest makes us fetch the whole file.
+    run.file.forgetChecksums();
     // Counted as a failed attempt, because the store would repeat the request until its timeout.
     throw new CallerError(new HeadpondError("under-store", `${path}: the under store gave damaged bytes of ${block}`));
   };

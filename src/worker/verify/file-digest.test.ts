@@ -234,7 +234,7 @@ const repairCases = [
 for (const { name, keptBytes } of repairCases) {
   test(`a repair of ${name} writes no damaged transfer into a file that programs may have open`, async () => {
     await withCluster(async (cluster) => {
-      const nodes = await addNodes(cluster, [{}]);
+      const nodes = await addNodes(cluster, [{ limits: { fetcher: { ...testLimits.fetcher, wrongCopyMs: 0 } } }]);
       const { file, bytes } = addFile(cluster, "sha256");
       assert.deepEqual(await load(cluster, nodes, [file]), ["ok"]);
       const cached = nodes[0]?.worker.cache.get(file.id) ?? assert.fail();
@@ -250,3 +250,19 @@ for (const { name, keptBytes } of repairCases) {
     });
   });
 }
+
+test("a store that sends a wrong block twice for a repair is not asked again at once", async (t) => {
+  await withCluster(async (cluster) => {
+    const nodes = await addNodes(cluster, [{}]);
+    const { worker } = nodes[0] as Node;
+    const { file } = addFile(cluster, "sha256");
+    await load(cluster, nodes, [file]);
+    cluster.origin.inject({ operation: "read", fault: { kind: "flip", atByte: 1 } });
+    const reads = t.mock.method(cluster.origin, "read");
+    const [cached, block] = [await worker.cache.open(file), 3 as BlockIndex];
+    worker.fetcher.discard(cached, block);
+    for (let i = 0; i < 3; i++)
+      await assert.rejects(worker.fetcher.start(cached, block, { priority: 0 }).stored, { code: "corrupt" });
+    assert.equal(reads.mock.callCount(), 2);
+  });
+});
