@@ -5,7 +5,7 @@
  */
 
 import { etagMismatch, metadataAttributes } from "../base/content-metadata.ts";
-import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
+import { HeadpondError, isHeadpondError, mayHaveTakenEffect, toHeadpondError } from "../base/errors.ts";
 import type { FileStatus } from "../base/file.ts";
 import { fileVersionId } from "../base/ids.ts";
 import type { CreatedFile } from "../rpc/master/namespace-changes.ts";
@@ -46,13 +46,16 @@ export async function writeDirectly(
     await parts.masters.call(methods.stat, { path: options.within }, { ...callOptions(options), readOnly: true });
   }
   if (options.ifEtag !== undefined) return withMetadata(write, await locked(write, () => writeOnce(write, source)));
+  let uncertain: unknown;
   for (let attempt = 1; ; attempt++) {
     try {
       return await withMetadata(write, await writeOnce(write, source));
     } catch (error) {
+      // A superseded attempt may have reached the store, however definite the failure of the next one is.
+      if (mayHaveTakenEffect(error)) uncertain = error;
       const isPlain = options.exclusive !== true && options.requestId === undefined;
       const isSuperseded = isHeadpondError(error) && error.details?.["isSuperseded"] === true;
-      if (!isSuperseded || !isPlain || !source.isRepeatable || attempt === attemptsMax) throw error;
+      if (!isSuperseded || !isPlain || !source.isRepeatable || attempt === attemptsMax) throw uncertain ?? error;
     }
   }
 }

@@ -22,6 +22,7 @@ import {
 import type { ObjectRequest, ObjectRequests, ObjectRequestsDependencies, ObjectResponse } from "../object/requests.ts";
 import { contentCoding } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
+import { maybePublished } from "../staging.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { CompositeUpload } from "./composite-upload.ts";
 import { googleError, googleFailure } from "./errors.ts";
@@ -112,7 +113,12 @@ export class GoogleObjects implements ObjectProtocol {
   }
 
   async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
-    return storedObject(await this.#upload.write(objectKey, options));
+    const written = await this.#upload.write(objectKey, options);
+    try {
+      return storedObject(written);
+    } catch (error) {
+      throw maybePublished(objectKey, error);
+    }
   }
 
   /** A long copy takes several requests ("Objects: rewrite"). */

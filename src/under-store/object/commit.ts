@@ -6,6 +6,7 @@
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import type { RequestGate } from "../requests/gate.ts";
+import { maybePublished } from "../staging.ts";
 import type { WriteOptions } from "../under-store.ts";
 import type { Attempts } from "./requests.ts";
 
@@ -50,9 +51,8 @@ export async function commitObject<T>(commit: ObjectCommit<T>): Promise<T> {
         outcome: "unknown",
       });
     }
-    if (!attempts.mayHaveHappened || !isHeadpondError(error) || error.code === "already-exists") throw error;
-    const message = `it is not known whether ${key} was written: ${error.message}`;
-    throw new HeadpondError("unknown-outcome", message, { cause: error });
+    if (!attempts.mayHaveHappened || isHeadpondError(error, "already-exists")) throw error;
+    throw maybePublished(key, error);
   }
 }
 

@@ -77,9 +77,10 @@ export class ObjectRequests {
       if (attempts !== undefined && !neverSent(error)) attempts.mayHaveHappened = true;
       return await requested(() => Promise.reject(error as Error));
     }
+    // A success may turn out to be malformed, and a proxy may return these errors after the store has applied the write.
+    const mayBeApplied = answer.status < 300 || answer.status >= 500 || answer.status === 408;
+    if (attempts !== undefined && mayBeApplied) attempts.mayHaveHappened = true;
     if (statuses.includes(answer.status)) return answer;
-    // A proxy may return this status after the store has applied the write.
-    if (attempts !== undefined && (answer.status >= 500 || answer.status === 408)) attempts.mayHaveHappened = true;
     throw this.#deps.error(answer, key, sent);
   }
 
