@@ -23,7 +23,7 @@ const runBytes = 64 * MiB;
  * A worker's CPU seconds per GB. `all` is `cpu_s_per_gb_tls` of `load-unshaped`. `main` is from a profile of a real load on
  * two cores, where runs are short. `mainWithLongRuns` is from the scale model `serial_share_blocks`.
  */
-const cost = { main: 0.33, mainWithLongRuns: 0.05, all: 3.98 };
+const cost = { main: 0.33, mainWithLongRuns: 0.05, all: 5.36 };
 /** A coordinator's main-thread time for one report. An estimate: an HTTP request, and a reply that lists the ring. */
 const reportMs = 0.2;
 const memoryBytes = 2e12;
