@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { mkdir, rm } from "node:fs/promises";
+import { mkdir, rename } from "node:fs/promises";
 import { join } from "node:path";
 import { test } from "node:test";
 import { HttpClient } from "../../io/http/client.ts";
@@ -48,7 +48,8 @@ test("with TLS, a worker without a master serves no client, and a restored maste
   while (/has not reached a master/.test(await askWorker())) await clock.sleep(100, t.signal);
   await ok("journal", "backup", "backup", "--config", "master.yaml", "--masters", rpc ?? "");
   const records = ["access.json", "tls.json"].map((name) => join(directory, "cache", name));
-  await rm(join(directory, "cache"), { recursive: true });
+  // In one step: the worker would put its records back during a recursive removal, which then fails.
+  await rename(join(directory, "cache"), join(directory, "removed"));
   while (!records.every((path) => existsSync(path))) await clock.sleep(100, t.signal);
   await worker.stop();
   await master.stop();
