@@ -60,6 +60,10 @@ const commandFiles: readonly CommandFile[] = [
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/credentials.ts")).addKubernetesCredentials },
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/controller.ts")).addKubernetesController },
   { names: ["kubernetes"], load: async () => (await import("./kubernetes/prepare.ts")).addKubernetesPrepare },
+  {
+    names: ["kubernetes"],
+    load: async () => (await import("./kubernetes/forget-workloads.ts")).addKubernetesForgetWorkloads,
+  },
   { names: ["version"], load: async () => (await import("./version.ts")).addVersion },
   { names: ["completion"], load: async () => (await import("./completion.ts")).addCompletion },
 ];

@@ -11,6 +11,7 @@
 import type { Credential, Identification } from "../base/auth/access.ts";
 import type { ClusterStatus } from "../base/cluster.ts";
 import { defined } from "../base/defined.ts";
+import type { WorkloadReport } from "../base/models/workload-report.ts";
 import type { ClusterFacts } from "../base/status/checks.ts";
 import type { KubernetesReport, KubernetesStatus } from "../base/status/pods.ts";
 import { type AskLeader, collectFacts } from "../rpc/cluster-facts.ts";
@@ -240,6 +241,11 @@ export class HeadpondClient extends ModelsApi implements AsyncDisposable {
   /** @internal */
   async reportKubernetes(report: KubernetesReport, options: CallOptions = {}): Promise<void> {
     await this.#core.masters.call(methods.reportKubernetes, report, { ...options, retryUnknown: true });
+  }
+
+  /** @internal */
+  async reportWorkloads(report: WorkloadReport, options: CallOptions = {}): Promise<void> {
+    await this.#core.masters.call(methods.reportWorkloads, report, { ...options, retryUnknown: true });
   }
 
   /**

@@ -52,6 +52,7 @@ import type { Sites } from "./sites/make-sites.ts";
 import type { EventLog } from "./state/events.ts";
 import type { ReadLeases } from "./state/read-leases.ts";
 import type { MasterLists } from "./workers/master-lists.ts";
+import type { WorkloadTable } from "./workloads/workload-table.ts";
 
 export type Services = {
   readonly access: AccessService;
@@ -80,6 +81,7 @@ export type Services = {
   readonly activity: Activity;
   readonly waits: Waits;
   readonly kubernetes: KubernetesReports;
+  readonly workloads: WorkloadTable;
   readonly mountHealth: () => MountHealth[];
   readonly archiver: Archiver;
   readonly events: EventLog;
@@ -302,6 +304,7 @@ export function masterHandlers(services: Services): Handlers<MasterMethods> {
       services.kubernetes.receive(report);
       return {};
     }),
+    reportWorkloads: leader((report) => services.workloads.receive(report).then(() => ({}))),
     kubernetesStatus: leader(() => services.kubernetes.status()),
 
     logLevel: () => diagnostics().logLevel(),

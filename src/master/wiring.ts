@@ -46,6 +46,7 @@ import { makeSites } from "./sites/make-sites.ts";
 import { makeState } from "./state/make-state.ts";
 import type { LeaderDuty } from "./state/term.ts";
 import { makeWorkers } from "./workers/make-workers.ts";
+import { WorkloadTable } from "./workloads/workload-table.ts";
 
 export type MasterParts = ReturnType<typeof makeMaster>;
 
@@ -62,6 +63,7 @@ export function makeMaster(context: MasterContext) {
   const workers = makeWorkers({ ...base, leads });
   const { registry, known } = workers;
   const core = { ...base, ...leader, ...workers, leads, nodeToken: context.nodeToken };
+  const workloads = new WorkloadTable(base);
   const selections = new SelectionStore(state);
   const models = makeModels({
     ...core,
@@ -194,6 +196,7 @@ export function makeMaster(context: MasterContext) {
   const uses = new RecordedUses({ ...core, forgotten, sites: follow.tracker });
   const parts = {
     uses,
+    workloads,
     follow,
     sites,
     state,

@@ -69,6 +69,9 @@ const wavesLevel = 13;
 /** From this level on, leaders record the versions in use and unfinished deletions. An older one would let them go stale. */
 export const pruningLevel = 13;
 
+/** From this level on, leaders record the workloads that follow an alias. An older one would let them go stale. */
+export const workloadsLevel = 14;
+
 /** The level that introduced each kind after the first release. New fields of old kinds are checked per command. */
 const levelsOfKinds: Partial<Record<CommandKind, number>> = {
   "share-contents": contentsLevel,

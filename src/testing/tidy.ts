@@ -54,6 +54,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
       "replication",
       "rollout",
       "policies",
+      "workloads",
       "quotas",
       "hub",
       "hooks",

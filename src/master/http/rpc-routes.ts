@@ -115,6 +115,7 @@ const summaries: Readonly<Record<keyof MasterMethods, string | typeof notOverHtt
   reportSite: "For a site: reports its versions, workers, waits, findings and traffic.",
   siteReports: "The last report of each site and its age. At a site: the state of its connection to home.",
   reportKubernetes: "For the Kubernetes controller: reports the pods that wait for a model volume.",
+  reportWorkloads: "For the Kubernetes controller: reports the workloads that follow an alias, and their pods.",
   kubernetesStatus: "The pods that wait for a model volume, and when the controller last reported them.",
   logLevel: "This master's log level.",
   setLogLevel: "Changes this master's log level.",

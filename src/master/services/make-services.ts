@@ -49,6 +49,7 @@ import type { ReplicationParts } from "../replication/make-replication.ts";
 import type { Sites } from "../sites/make-sites.ts";
 import type { StateParts } from "../state/make-state.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
+import type { WorkloadTable } from "../workloads/workload-table.ts";
 import { Activity } from "./activity.ts";
 import { aliased, pinnedReads } from "./alias-middleware.ts";
 import { requireMounted, withAwaitedMounts } from "./awaited-mounts-middleware.ts";
@@ -102,6 +103,7 @@ export type Components = {
   readonly mirror: HomeMirror;
   readonly selections: SelectionStore;
   readonly uses: RecordedUses;
+  readonly workloads: WorkloadTable;
   readonly forgotten: ForgottenWorkers;
   readonly quotas: Quotas;
   readonly rolloutController: RolloutController;
@@ -370,6 +372,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     pruning,
     waits,
     kubernetes,
+    workloads: parts.workloads,
     mountHealth: health,
     archiver,
     activity,

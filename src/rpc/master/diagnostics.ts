@@ -1,5 +1,6 @@
 /** Methods behind `headpond bench`, log levels, support reports and the list of pods that wait. */
 
+import { WorkloadReport } from "../../base/models/workload-report.ts";
 import { Type } from "../../base/schema.ts";
 import { KubernetesReport, KubernetesStatus } from "../../base/status/pods.ts";
 import { LogLevelChange, LogLevelStatus, NodeReport, WantedLogLevel } from "../diagnostics-schemas.ts";
@@ -14,6 +15,8 @@ export const diagnosticsMethods = {
   reportKubernetes: unary("reportKubernetes", KubernetesReport, Empty),
   /** The controller's last report. Since 0.7.0. */
   kubernetesStatus: unary("kubernetesStatus", Empty, KubernetesStatus),
+  /** The controller reports the workloads that follow an alias. Masters up to 0.9.0 lack it. */
+  reportWorkloads: unary("reportWorkloads", WorkloadReport, Empty),
 
   // Diagnostics of the responding master, which need not be the leader.
   logLevel: unary("logLevel", Empty, LogLevelStatus),

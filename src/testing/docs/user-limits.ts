@@ -135,6 +135,11 @@ export const userLimits: Readonly<Record<string, readonly UserLimit[]>> = {
       "Waiting pods that `why` and the console know",
       "Those that cannot start come first",
     ],
+    [
+      "base/models/workload-report.ts#rowsMax",
+      "Pairs of a workload and an alias that it follows",
+      "Available ones are not reported, and `doctor` says so",
+    ],
   ],
   "The cluster": [
     [

@@ -15,6 +15,7 @@ export const diagnosticsRules: RulesOf<typeof diagnosticsMethods> = {
     ticketed: (_reply, ticket) => ({ ticket: ticket({ bench: true }) }),
   },
   reportKubernetes: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
+  reportWorkloads: { ...administrator, audit: "quiet", workerCertificate: "deny", aliases: "ignore" },
   kubernetesStatus: {
     ...member,
     audit: "quiet",
