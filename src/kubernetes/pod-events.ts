@@ -1,5 +1,5 @@
 /**
- * Records events on pods, as `kubectl describe pod` shows them. Best effort: it never delays or fails its caller.
+ * Records events on pods and their workloads, as `kubectl describe` shows them. Best effort: it never delays or fails its caller.
  * A repeated event updates one object, so that a long load does not fill the API server with progress reports.
  */
 
@@ -18,6 +18,9 @@ const podEventLimits = {
 
 export type PodReference = { readonly namespace: string; readonly name: string; readonly uid: string };
 
+/** Without `kind`, a pod. */
+type Subject = PodReference & { readonly apiVersion?: string; readonly kind?: string };
+
 export type PodEvent = {
   /** An event replaces the message of an earlier one with the same subject and reason. */
   readonly subject: string;
@@ -27,7 +30,7 @@ export type PodEvent = {
 };
 
 export interface PodEvents {
-  record(pod: PodReference, event: PodEvent): void;
+  record(pod: Subject, event: PodEvent): void;
 }
 
 type Dependencies = {
@@ -37,7 +40,7 @@ type Dependencies = {
   readonly logger: Logger;
 };
 
-type Pending = { readonly pod: PodReference; readonly event: PodEvent };
+type Pending = { readonly pod: Subject; readonly event: PodEvent };
 
 export class ApiPodEvents implements PodEvents {
   readonly #deps: Dependencies;
@@ -50,7 +53,7 @@ export class ApiPodEvents implements PodEvents {
     this.#deps = dependencies;
   }
 
-  record(pod: PodReference, event: PodEvent): void {
+  record(pod: Subject, event: PodEvent): void {
     const hash = digestHex("sha256", `${pod.uid} ${event.subject} ${event.reason}`).slice(0, 16);
     this.#pending.set(`${pod.name.slice(0, 200).replace(/[.-]+$/, "")}.${hash}`, { pod, event });
     if (!this.#isSending) void this.#sendAll();
@@ -71,13 +74,14 @@ export class ApiPodEvents implements PodEvents {
 
   async #send(name: string, { pod: { namespace, ...pod }, event: { type, reason, ...event } }: Pending): Promise<void> {
     const { api, source, clock } = this.#deps;
+    const { apiVersion = "v1", kind = "Pod" } = pod;
     const count = (this.#counts.get(name) ?? 0) + 1;
     this.#counts.set(name, count);
     const now = new Date(clock.wallMs());
     const changes = { message: event.message.slice(0, podEventLimits.messageLengthMax), count, lastTimestamp: now };
     const body: CoreV1Event = {
       metadata: { name, namespace },
-      involvedObject: { apiVersion: "v1", kind: "Pod", namespace, name: pod.name, uid: pod.uid },
+      involvedObject: { apiVersion, kind, namespace, name: pod.name, uid: pod.uid },
       type,
       reason,
       source,

@@ -126,11 +126,10 @@ test("a site joins by helm install, and its pod mounts a version that was publis
     });
     for await (const _ of home.admin.sync("/models", { recursive: true }));
     await serves(config);
-    const generation = () =>
-      cluster.kubectl("get", "deployment/chat", "-n", "team", "-o=jsonpath={.metadata.generation}");
-    const before = await generation();
+    const template = () => cluster.kubectl("get", "deployment/chat", "-n", "team", "-o=jsonpath={.spec.template}");
+    const before = await template();
     await cluster.apply([deployment], "-n", "team");
-    assert.equal(await generation(), before, "applying the manifest again, as a GitOps tool does, keeps the commit");
+    assert.equal(await template(), before, "applying the manifest again, as a GitOps tool does, keeps the commit");
     await home.admin.aliases.set("/models/acme/chat@prod", "/models/acme/chat/v1", { rollback: true });
     await serves("{}");
   });

@@ -238,6 +238,49 @@ test(
   },
 );
 
+test("no new pod gets a rejected commit under the alias's name, with or without masters", options, async () => {
+  await withNode(async ({ node, admin, store }) => {
+    const setProd = async (version: string, rollback = false) =>
+      (await admin.aliases.set("/models/acme/chat@prod", `/models/acme/chat/${version}`, { rollback })).target.commit;
+    const pinned = async (version: string) => {
+      await writeModel(join(store, "acme/chat", version), { "model.bin": weights(version.slice(1)) });
+      return { model: "acme/chat@prod", commit: await setProd(version), commitOf: "acme/chat@prod" };
+    };
+    const [v1, v2] = [await pinned("v1"), await pinned("v2")];
+    assertWeights(join(await node.publish("older", v1), "model.bin"), "1");
+    const running = await node.publish("running", v2);
+    await setProd("v1", true);
+    const refusal = { code: status.INVALID_ARGUMENT, message: /of acme\/chat@prod was rejected by a rollback/ };
+    await assert.rejects(node.publish("new", v2), refusal);
+    assertWeights(join(running, "model.bin"), "2");
+    assertWeights(join(await node.publish("examining", { model: `acme/chat@${v2.commit}` }), "model.bin"), "2");
+
+    const list = join(node.cluster.directory, "cache/files/.rejected");
+    await until("the worker knows", () => existsSync(list) && readFileSync(list, "utf8").includes("v2"));
+    await node.cluster.master.process.stop("SIGKILL");
+    await assert.rejects(node.publish("offline", v2), refusal);
+  });
+});
+
+test("a pod whose load outlasts a rollback gets the version that the alias has returned to", options, async () => {
+  await withNode(async ({ node, admin, store }) => {
+    for (const fill of ["1", "2"]) {
+      await writeModel(join(store, `acme/chat/v${fill}`), { "model.bin": weights(fill) });
+      await admin.aliases.set("/models/acme/chat@prod", `/models/acme/chat/v${fill}`);
+    }
+    const { pid } = node.cluster.workers[0]?.process ?? assert.fail();
+    process.kill(pid, "SIGSTOP");
+    const published = node.publish("slow", { model: "acme/chat@prod" });
+    try {
+      await until("the load has begun", async () => (await admin.jobs()).length > 0);
+      await admin.aliases.set("/models/acme/chat@prod", "/models/acme/chat/v1", { rollback: true });
+    } finally {
+      process.kill(pid, "SIGCONT");
+    }
+    assertWeights(join(await published, "model.bin"), "1");
+  });
+});
+
 test("a pod that a quota or a full cache refuses learns who protects the space", options, async () => {
   await withNode(async ({ node, admin, store }) => {
     for (const name of ["b", "c", "d"])

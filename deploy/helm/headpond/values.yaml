@@ -199,8 +199,8 @@ controller:
   startupTimeout: 10m
   # A taint key to treat like headpond.dev/not-ready. On GKE and AKS: startup-taint.cluster-autoscaler.kubernetes.io/headpond.
   startupTaint: ""
-  # Roll the Deployments and StatefulSets with the label headpond.dev/follow=true when their model's alias moves. This lets
-  # the controller patch those kinds in every namespace.
+  # Roll the Deployments and StatefulSets with the label headpond.dev/follow=true when their model's alias moves, and let
+  # rollouts wait for them. This lets the controller patch those kinds, and delete pods, in every namespace.
   followAliases: false
   podLabels: {}
   podAnnotations: {}

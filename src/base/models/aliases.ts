@@ -78,6 +78,10 @@ export function splitAlias(path: Path): { readonly series: Path; readonly name: 
   return { series: joinPath(parentPath(path) ?? ("/" as Path), last.slice(0, at)), name };
 }
 
+export function isAliasName(name: string): boolean {
+  return namePattern.test(name) && !/^[0-9a-f]{40}$/.test(name) && name !== "HEAD";
+}
+
 /** A fast check that rules out most paths. */
 export function mayHaveAlias(path: string): boolean {
   return path.includes("@");

@@ -54,6 +54,8 @@ export const WorkloadReport = Type.Object({
   rows: Type.Array(WorkloadReportRow, { maxItems: workloadLimits.rowsMax }),
   /** Workloads that the controller could not examine completely. Their earlier rows stay, unless `rows` replaces them. */
   incomplete: Type.Optional(Type.Array(WorkloadName, { maxItems: workloadLimits.rowsMax })),
+  /** Rows of workloads that may not read their model. They only replace rows that the leader has. */
+  updates: Type.Optional(Type.Array(WorkloadReportRow, { maxItems: workloadLimits.rowsMax })),
 });
 export type WorkloadReport = Static<typeof WorkloadReport>;
 

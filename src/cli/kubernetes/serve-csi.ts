@@ -17,7 +17,7 @@ import { connectToKubernetes } from "../../kubernetes/api.ts";
 import { LazyMounts } from "../../kubernetes/csi/lazy-mounts.ts";
 import { CsiMetrics } from "../../kubernetes/csi/metrics.ts";
 import { ModelAccess } from "../../kubernetes/csi/model-access.ts";
-import { followNodeName } from "../../kubernetes/csi/node-names.ts";
+import { followNodeName, isRejectedOnNode } from "../../kubernetes/csi/node-names.ts";
 import { PodMirrors } from "../../kubernetes/csi/pod-mirrors.ts";
 import { driverName } from "../../kubernetes/csi/protocol.ts";
 import { CsiServer } from "../../kubernetes/csi/server.ts";
@@ -122,6 +122,7 @@ async function openVolumes(config: Config, runtime: Runtime, parts: VolumeParts)
   const [links, hubRoot] = [new NodeLinks(), parsePath(config["gateways.hubRoot"])];
   return Volumes.open({
     followName: (earlier) => followNodeName(earlier, { disk, links, cacheDirectories, hubRoot }),
+    isRejectedOnNode: (exported) => isRejectedOnNode(exported, { disk, links, cacheDirectories, hubRoot }),
     access: new ModelAccess({ node, connectAs, worker, hubRoot, clock, logger }),
     leases: node.leases,
     workerAddress: formatAddress({ host: advertisedHost(host, undefined), port }),

@@ -4,12 +4,12 @@
  */
 
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
-import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { isAliasName, mainName, mayHaveAlias } from "../../base/models/aliases.ts";
 import { directoryOfRepository } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
-import type { NameUse } from "../../base/models/name.ts";
+import { type NameUse, splitSpelledRevision } from "../../base/models/name.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import { type Path, parsePath, rootPath } from "../../base/path.ts";
+import { baseName, type Path, parsePath, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import type { ModelsApi } from "../api/models.ts";
 import type { CallOptions } from "../master-calls.ts";
@@ -61,6 +61,19 @@ export async function followedPath(
   const path = loadablePath(model);
   if (mayHaveAlias(path)) return (await client.revision(path, "main", call)).path;
   return revision === "main" ? (repository ?? path) : path;
+}
+
+/**
+ * The alias that a name goes through, as `/models/acme/chat@prod`, or `…@main` for a name without a revision. Undefined
+ * if no rollout can move the name: it is a version, a commit, another path or a repository of the Hub.
+ */
+export function movingAlias({ source, path, repository, name, revision }: ResolvedModel): Path | undefined {
+  if (source === "hub") return undefined;
+  const [, model = "", alias = ""] = /^(.+)@([^@]+)$/.exec(baseName(path)) ?? [];
+  if (model !== "") return isAliasName(alias) ? path : undefined;
+  if (repository === undefined || (revision ?? mainName) !== mainName) return undefined;
+  const isSpelled = name !== undefined && splitSpelledRevision({ kind: "model", name }) !== undefined;
+  return isSpelled ? undefined : parsePath(`${repository}@${mainName}`);
 }
 
 /** The path of the present content, after a check of its store. An alias remains only if it selects one of its path's commits. */

@@ -20,11 +20,12 @@ import type { PendingPod } from "../../base/status/pods.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { kubernetesError } from "../api.ts";
 import { Informer, type InformerParts } from "../informer.ts";
+import { ApiPodEvents, type PodEvent } from "../pod-events.ts";
 import type { CachedModel, CachedModelStatus } from "./cached-model.ts";
 import type { ControlledObjects } from "./controller.ts";
 import { nameOf } from "./nodes.ts";
 import { pendingPods } from "./pending-pods.ts";
-import { followSelector, type Workload } from "./workloads.ts";
+import { followSelector, podSelector, type Workload } from "./workloads.ts";
 
 const kind = { group: "headpond.dev", version: "v1alpha1", plural: "cachedmodels" };
 /** The client library has no timeout, and one stalled request would stop the controller. */
@@ -44,6 +45,9 @@ export class ApiObjects implements ControlledObjects {
   readonly #storage: StorageV1Api;
   readonly #apps: AppsV1Api;
   readonly #workloads = new Map<Workload["kind"], Informer<V1Deployment | V1StatefulSet>>();
+  /** By `podsKeyOf`. One watch for each workload, because all pods of a large cluster would not fit into memory. */
+  readonly #pods = new Map<string, Informer<V1Pod>>();
+  readonly #events: ApiPodEvents;
   readonly #cachedModels: Informer<CachedModel>;
   readonly #nodes: Informer<V1Node>;
   /** Absent without a CSI driver. */
@@ -52,6 +56,11 @@ export class ApiObjects implements ControlledObjects {
   constructor(options: Options) {
     const { api, onChange, onNodeDeleted } = options;
     this.#options = options;
+    this.#events = new ApiPodEvents({
+      ...options,
+      api: api.core,
+      source: { component: "headpond-controller", host: "" },
+    });
     this.#custom = api.config.makeApiClient(CustomObjectsApi);
     this.#storage = api.config.makeApiClient(StorageV1Api);
     this.#cachedModels = new Informer(
@@ -127,14 +136,27 @@ export class ApiObjects implements ControlledObjects {
     return pendingPods(objects, this.#options.csiDriver ?? "", this.#options.clock.wallMs());
   }
 
-  get workloads(): readonly Workload[] {
-    return [...this.#workloads].flatMap(([name, { objects = [] }]) =>
-      objects.map(({ metadata, spec }) => ({
-        kind: name,
-        metadata: metadata as Workload["metadata"],
-        template: spec?.template ?? {},
-      })),
+  get workloads(): readonly Workload[] | undefined {
+    if ([...this.#workloads.values()].some(({ objects }) => objects === undefined)) return undefined;
+    const workloads = [...this.#workloads].flatMap(([name, { objects = [] }]) =>
+      objects.map(({ metadata, spec = {}, status }) => ({ kind: name, metadata, spec, status }) as Workload),
     );
+    this.#watchPods(workloads);
+    return workloads;
+  }
+
+  podsOf(workload: Workload): readonly V1Pod[] | undefined {
+    return this.#pods.get(podsKeyOf(workload))?.objects;
+  }
+
+  async deletePod({ metadata: { name = "", namespace = "", uid = "" } = {} }: V1Pod): Promise<void> {
+    const request = this.#options.api.core.deleteNamespacedPod({ name, namespace, body: { preconditions: { uid } } });
+    await this.#call(`delete the pod ${namespace}/${name}`, request);
+  }
+
+  recordEvent({ kind: name, metadata }: Workload, event: PodEvent): void {
+    const subject = { namespace: metadata.namespace, name: metadata.name, uid: metadata.uid ?? "" };
+    this.#events.record({ apiVersion: "apps/v1", kind: name, ...subject }, event);
   }
 
   async patchWorkload(workload: Workload, body: object): Promise<void> {
@@ -185,10 +207,37 @@ export class ApiObjects implements ControlledObjects {
 
   async close(): Promise<void> {
     await Promise.all(
-      [this.#cachedModels, this.#nodes, ...this.#workloads.values(), ...(this.#forPods ?? [])].map((informer) =>
-        informer.close(),
-      ),
+      [
+        this.#cachedModels,
+        this.#nodes,
+        ...this.#workloads.values(),
+        ...this.#pods.values(),
+        ...(this.#forPods ?? []),
+      ].map((informer) => informer.close()),
     );
+  }
+
+  #watchPods(workloads: readonly Workload[]): void {
+    const { api, onChange } = this.#options;
+    const wanted = new Map(workloads.map((workload) => [podsKeyOf(workload), workload]));
+    for (const [key, informer] of this.#pods) {
+      if (wanted.has(key)) continue;
+      this.#pods.delete(key);
+      void informer.close();
+    }
+    for (const [key, workload] of wanted) {
+      if (this.#pods.has(key)) continue;
+      const { namespace } = workload.metadata;
+      const labelSelector = podSelector(workload);
+      const source = {
+        what: `the pods of ${namespace}`,
+        path: `/api/v1/namespaces/${namespace}/pods`,
+        labelSelector,
+        list: () => api.core.listNamespacedPod({ namespace, labelSelector }),
+        onChange,
+      };
+      this.#pods.set(key, new Informer(source, this.#options));
+    }
   }
 
   async #patchNode(node: V1Node, body: object): Promise<void> {
@@ -210,4 +259,8 @@ export class ApiObjects implements ControlledObjects {
       timer.clear();
     }
   }
+}
+
+function podsKeyOf(workload: Workload): string {
+  return `${workload.metadata.namespace} ${podSelector(workload)}`;
 }

@@ -8,7 +8,8 @@
 import type { V1Node } from "@kubernetes/client-node";
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError, ignoring, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring, isHeadpondError, isOutage, toHeadpondError } from "../../base/errors.ts";
+import { workloadLimits } from "../../base/models/workload-report.ts";
 import { type PendingPod, podLimits } from "../../base/status/pods.ts";
 import type { HeadpondClient } from "../../client/connect.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -20,7 +21,7 @@ import { steerRollout } from "./model-rollouts.ts";
 import { DeletedNodes, labelPatch, nameOf, startupGoal, startupTaint } from "./nodes.ts";
 import { Resolutions } from "./resolutions.ts";
 import { type Observation, observe } from "./status.ts";
-import { type Workload, WorkloadPatches } from "./workloads.ts";
+import { reportOf, WorkloadFollower, type WorkloadObjects } from "./workload-follower.ts";
 
 const controllerLimits = {
   /** Pause between passes while something is changing. */
@@ -38,15 +39,11 @@ const controllerLimits = {
 };
 
 /** The Kubernetes objects of the controller. Lists are undefined until they are known. */
-export interface ControlledObjects {
+export interface ControlledObjects extends WorkloadObjects {
   readonly cachedModels: readonly CachedModel[] | undefined;
   readonly nodes: readonly V1Node[] | undefined;
   /** Empty without a CSI driver. */
   readonly pendingPods: readonly PendingPod[];
-  /** Those that follow a name. */
-  readonly workloads: readonly Workload[];
-  /** Throws `already-exists` if the workload has changed since it was read. */
-  patchWorkload(workload: Workload, patch: object): Promise<void>;
   writeStatus(resource: CachedModel, status: CachedModelStatus): Promise<void>;
   patchLabels(node: V1Node, labels: Readonly<Record<string, string | null>>): Promise<void>;
   /** Throws `already-exists` if the Node has changed since it was read. */
@@ -78,6 +75,7 @@ type Observed = {
 export class Controller {
   readonly #deps: ControllerDependencies;
   readonly #resolutions: Resolutions;
+  readonly #follower: WorkloadFollower;
   readonly #deletedNodes = new DeletedNodes();
   /** Monotonic times by uid: when each status was last written, and when each startup taint was first seen. */
   readonly #writtenMs = new Map<string, number>();
@@ -89,6 +87,7 @@ export class Controller {
   constructor(dependencies: ControllerDependencies) {
     this.#deps = dependencies;
     this.#resolutions = new Resolutions({ ...dependencies, onResolved: () => this.wake() });
+    this.#follower = new WorkloadFollower(dependencies);
   }
 
   /** Requests a pass within `busyMs`. */
@@ -138,23 +137,25 @@ export class Controller {
       await this.#writeStatuses(observed);
     }
     await this.#removeTaints(observed);
-    if (observed !== undefined) await this.#attempt(this.#rollWorkloads());
+    if (observed !== undefined || !isOutage(this.#failure)) await this.#attempt(this.#followWorkloads());
     await this.#attempt(this.#report());
     return this.#failure;
   }
 
-  async #rollWorkloads(): Promise<void> {
-    const { client, objects, logger, signal } = this.#deps;
+  /** Reports even without workloads, because only a report removes the masters' rows. */
+  async #followWorkloads(): Promise<void> {
+    const { client, objects, metrics, signal } = this.#deps;
     const { workloads } = objects;
-    if (workloads.length === 0) return;
-    const patches = new WorkloadPatches({ client, access: await client.permissions.state({ signal }), signal });
-    await this.#forEach(workloads, async (workload) => {
-      const patch = await patches.of(workload);
-      if (patch === undefined) return;
-      await objects.patchWorkload(workload, patch);
-      const { namespace, name } = workload.metadata;
-      logger.info("changed a workload that follows a model", { workload: `${namespace}/${name}`, patch });
-    });
+    if (workloads === undefined) return;
+    const pass = this.#follower.begin(workloads, await client.permissions.state({ signal }));
+    await this.#forEach(workloads, (workload) => this.#follower.follow(workload, pass));
+    metrics.workloads = [...pass.rows, ...pass.updates].map(({ state }) => state);
+    await client
+      .reportWorkloads(reportOf(pass), { signal, timeoutMs: controllerLimits.reportMs })
+      .catch(ignoring("unsupported"));
+    if (pass.rows.length <= workloadLimits.rowsMax) return;
+    const limit = `rollouts can wait for at most ${workloadLimits.rowsMax}: remove the label headpond.dev/follow from some`;
+    throw new HeadpondError("overloaded", `workloads follow ${pass.rows.length} aliases in all, but ${limit}`);
   }
 
   /** Also tells the masters that the controller is alive, and whether this pass has failed. */

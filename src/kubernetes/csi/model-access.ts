@@ -8,6 +8,8 @@ import { defined } from "../../base/defined.ts";
 import { type ErrorCode, errorTable, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
+import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { versionOfPath } from "../../base/models/hub-layout.ts";
 import { hubSettingsDefault } from "../../base/models/hub-settings.ts";
 import { localName, repositoryName } from "../../base/models/model-roots.ts";
 import { type Path, parsePath, rootPath } from "../../base/path.ts";
@@ -15,7 +17,7 @@ import type { Wait } from "../../base/status/waits.ts";
 import type { HeadpondClient, ResolvedModel } from "../../client/connect.ts";
 import { isFixed, ModelDirectories, type WantedModel } from "../../client/models/directory.ts";
 import { HubMount } from "../../client/models/hub-mount.ts";
-import { currentPath } from "../../client/models/name-paths.ts";
+import { currentPath, movingAlias } from "../../client/models/name-paths.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Credentials, VolumeSpec } from "./volume-request.ts";
@@ -58,6 +60,13 @@ export class ModelAccess {
       const isMeant = spec.commit === undefined || spec.commit === named.commit;
       const resolved = isMeant ? named : await this.#resolve(pod, { ...spec, model: pinned }, hubToken, signal);
       const path = await currentPath(pod, resolved, { signal });
+      const alias = movingAlias(named);
+      if (
+        !isMeant &&
+        alias !== undefined &&
+        (await this.#isRejected(alias, { path, ...defined({ commit: resolved.version }) }, signal))
+      )
+        throw rejectedCommit(spec);
       await pod.authorize(path, { to: "bytes", signal, token: hubToken });
       const model = await this.#directories(signal).model(path, spec.selection);
       const { hubRoot } = this.#deps;
@@ -67,6 +76,7 @@ export class ModelAccess {
         // A version directory is a revision of its repository.
         name: resolved.name ?? name.split("/").slice(0, 2).join("/"),
         ...defined({
+          alias,
           revision: named.revision ?? (spec.model.startsWith("/") ? /@([^/]+)$/.exec(spec.model)?.[1] : undefined),
         }),
         ...fixedCommitOf(resolved),
@@ -75,6 +85,22 @@ export class ModelAccess {
     }).catch((error: unknown) => {
       throw credentials.hubToken === undefined ? withSecretHint(error) : error;
     });
+  }
+
+  /** Whether the alias has left this version by a rollback since the pod was admitted. */
+  async isRolledBack(
+    { alias }: AdmittedModel,
+    { path, directory }: ExportedModel,
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    if (alias === undefined) return false;
+    const { series, name } = splitAlias(alias);
+    const version = { path, ...defined({ commit: versionOfPath(directory)?.commit }) };
+    // The cheaper request first, because most names have not moved.
+    const present = await this.#deps.node
+      .revision(series, name, { signal, timeoutMs: modelAccessLimits.mastersMs })
+      .catch(ignoring("not-found", "under-store"));
+    return !isSameVersion(present, version, series) && (await this.#isRejected(alias, version, signal));
   }
 
   /** Undefined unless the selected files are READY and exported on this node. */
@@ -158,6 +184,15 @@ export class ModelAccess {
     }
   }
 
+  /** A version that the alias serves is not rejected under that name: someone has chosen it. */
+  async #isRejected(alias: Path, version: ModelVersion, signal: AbortSignal): Promise<boolean> {
+    const call = { path: alias, signal, timeoutMs: modelAccessLimits.mastersMs };
+    const [rollout] = (await this.#deps.node.rollouts.list(call).catch(ignoring("unsupported"))) ?? [];
+    const isThis = (other: ModelVersion | undefined): boolean =>
+      isSameVersion(other, version, splitAlias(alias).series);
+    return rollout !== undefined && !isThis(rollout.serving) && rollout.rejected.some(isThis);
+  }
+
   #directories(signal: AbortSignal): ModelDirectories {
     return new ModelDirectories({ client: this.#deps.node, clock: this.#deps.clock, signal });
   }
@@ -209,6 +244,12 @@ export class ModelAccess {
       return pod.resolveModel(model, options);
     }
   }
+}
+
+export function rejectedCommit({ model, commit }: VolumeSpec): HeadpondError {
+  const remedy =
+    "check that the workload has the label headpond.dev/follow=true and is not paused, or remove the attributes commit and commitOf";
+  return new HeadpondError("invalid", `commit ${commit} of ${model} was rejected by a rollback: ${remedy}`);
 }
 
 function fixedCommitOf(resolved: ResolvedModel): Pick<AdmittedModel, "fixed"> {

@@ -13,6 +13,7 @@ import { isWithin, type Path, parsePath } from "../../base/path.ts";
 import { type Disk, readTextFile } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import type { KnownModel } from "./volume.ts";
+import type { ExportedModel } from "./volume-store.ts";
 
 export type NodeNamesParts = {
   readonly disk: Disk;
@@ -35,12 +36,15 @@ export async function followNodeName(earlier: KnownModel, parts: NodeNamesParts)
     !isWithin(found.exported.path, parsePath(snapshot?.repository ?? `${parts.hubRoot}/${name}`))
   )
     return undefined;
-  const { path, directory } = found.exported;
+  return (await isRejectedOnNode(found.exported, parts)) ? undefined : found;
+}
+
+export async function isRejectedOnNode({ path, directory }: ExportedModel, parts: NodeNamesParts): Promise<boolean> {
   for (const cache of parts.cacheDirectories) {
     const list = await readTextFile(parts.disk, `${cache}/${rejectedListName}`).catch(() => "");
-    if (isOnRejectedList(list, path, versionOfPath(directory)?.commit)) return undefined;
+    if (isOnRejectedList(list, path, versionOfPath(directory)?.commit)) return true;
   }
-  return found;
+  return false;
 }
 
 /** Undefined if the node has no link of that name, or it leads to the earlier version. */

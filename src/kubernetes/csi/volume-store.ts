@@ -17,6 +17,8 @@ export type AdmittedModel = {
   /** `org/name`, and the revision that the pod asked for: how Hub clients look it up. */
   readonly name: string;
   readonly revision?: string;
+  /** The alias that the name goes through, if a rollback can move it. */
+  readonly alias?: Path;
   /** For a model from the Hub: `hf://org/name@COMMIT`. */
   readonly hubUri?: string;
   /** If the name fixes a commit of a directory that can be overwritten: its id for Hub clients, and the cluster's own. */

@@ -16,7 +16,7 @@ import type { Lease, Leases } from "../../client/leases.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { PodEvent, PodEvents } from "../pod-events.ts";
-import type { ModelAccess } from "./model-access.ts";
+import { type ModelAccess, rejectedCommit } from "./model-access.ts";
 import type { VolumeMounts } from "./volume-mounts.ts";
 import type { Credentials } from "./volume-request.ts";
 import {
@@ -54,6 +54,8 @@ export type VolumeDependencies = {
   readonly known: (accessHash: string) => KnownModel | undefined;
   /** What the name of that model means on this node now. */
   readonly followName: (earlier: KnownModel) => Promise<KnownModel | undefined>;
+  /** Whether this node's worker last knew the version as rejected. */
+  readonly isRejectedOnNode: (exported: ExportedModel) => Promise<boolean>;
   readonly onMounted: (waitedMs: number) => void;
 };
 
@@ -197,12 +199,12 @@ export class Volume {
     await this.#update({});
     if (this.#record.isPublished === true) await this.#publishEarly(signal, onPublished);
     if (this.#record.staysLazy) return;
-    if (this.#record.model === undefined) await this.#admit(signal);
+    const isNew = this.#record.model === undefined;
+    if (isNew) await this.#admit(signal);
     const model = this.#record.model as AdmittedModel;
-    const exported =
-      this.#record.exported ??
-      (await access.find(spec, model, signal)) ??
-      (await this.#load(model, signal, onPublished));
+    const cached = this.#record.exported ?? (await access.find(spec, model, signal));
+    const exported = cached ?? (await this.#load(model, signal, onPublished));
+    if (!isNew || cached === undefined) await this.#refuseRolledBack(model, exported, signal);
     if (this.#record.exported === undefined) await this.#update({ exported, jobId: undefined });
     const { commit, bytes } = await this.#lease(exported, signal);
     if (spec.isLazy && (await this.#mustStayLazy(model, exported, commit, signal))) {
@@ -261,16 +263,38 @@ export class Volume {
   }
 
   async #admit(signal: AbortSignal): Promise<void> {
-    const { access, known, followName, logger } = this.#deps;
+    const { access, known, followName, isRejectedOnNode, logger } = this.#deps;
     try {
       await this.#update({ model: await access.admit(this.#record.spec, this.#credentials, signal) });
     } catch (error) {
       const earlier = isOutage(error) ? known(this.#record.accessHash) : undefined;
       const present = earlier && this.#record.spec.commit === undefined ? await followName(earlier) : earlier;
       if (present === undefined) throw error;
+      const isUnderAlias = this.#record.spec.commit !== undefined && present.model.alias !== undefined;
+      if (isUnderAlias && (await isRejectedOnNode(present.exported))) throw rejectedCommit(this.#record.spec);
       logger.warn("no master responds: reusing the service account's last admission", { target: this.#record.target });
       await this.#update(present);
     }
+  }
+
+  /** A load can outlast a rollback. A pod that has already seen the files keeps them. */
+  async #refuseRolledBack(model: AdmittedModel, exported: ExportedModel, signal: AbortSignal): Promise<void> {
+    const { access, isRejectedOnNode, leases, workerAddress: address } = this.#deps;
+    const { commit, pinned, isPublished, leaseKey: key } = this.#record;
+    if (commit !== undefined || pinned !== undefined) return;
+    const isRolledBack = await access.isRolledBack(model, exported, signal).catch((error: unknown) => {
+      if (!isOutage(error)) throw error;
+      return isRejectedOnNode(exported);
+    });
+    if (!isRolledBack) return;
+    const message = `${exported.path} was rejected by a rollback during its load`;
+    // The driver has restarted, and the kubelet will not send the token for another admission.
+    if (isPublished === true && this.#credentials.token === undefined)
+      throw new HeadpondError("invalid", `${message}: delete the pod`);
+    if (this.#record.exported !== undefined)
+      await leases.release({ worker: exported.worker, key, address }, { signal });
+    await this.#update({ model: undefined, exported: undefined, jobId: undefined });
+    throw new HeadpondError("unavailable", `${message}: resolving the name again`);
   }
 
   async #load(model: AdmittedModel, signal: AbortSignal, onPublished: () => void): Promise<ExportedModel> {

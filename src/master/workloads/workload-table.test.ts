@@ -73,6 +73,13 @@ test("a new leader knows the followers, and counts none as available until the c
   assert.deepEqual(table.all(), []);
 });
 
+test("an update replaces a row, and adds none", async () => {
+  const { table } = start();
+  await table.receive({ rows: [rowOf("a")] });
+  await table.receive({ rows: [], updates: ["a", "b"].map((name) => rowOf(name, { state: "failed" })) });
+  assert.deepEqual(table.all(), [{ ...rowOf("a", { state: "failed" }), ageMs: 0 }]);
+});
+
 test("below its feature level, the table works from memory", async () => {
   const { table, written } = start(workloadsLevel - 1);
   await table.receive({ rows: [rowOf("a")] });

@@ -55,15 +55,18 @@ export class WorkloadTable {
   }
 
   /** The rows take effect at once. Resolves when the journal has their workloads. */
-  async receive({ rows, incomplete = [] }: WorkloadReport): Promise<void> {
+  async receive({ rows, incomplete = [], updates = [] }: WorkloadReport): Promise<void> {
     const confirmedMs = this.#deps.clock.monotonicMs();
     const former = this.#entries();
     const staying = new Set(incomplete);
+    const updated = new Map(updates.map((row) => [keyOf(row), row]));
     const entries = new Map<string, Entry>(rows.map((row) => [keyOf(row), { row, confirmedMs }]));
     for (const entry of former) {
       const key = keyOf(entry.row);
-      if (staying.has(entry.row.workload) && !entries.has(key) && entries.size < workloadLimits.rowsMax)
-        entries.set(key, entry);
+      if (entries.has(key) || entries.size >= workloadLimits.rowsMax) continue;
+      const row = updated.get(key);
+      if (row !== undefined) entries.set(key, { row, confirmedMs });
+      else if (staying.has(entry.row.workload)) entries.set(key, entry);
     }
     const ordered = [...entries].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, entry]) => entry);
     const before = Map.groupBy(former, ({ row }) => row.model);

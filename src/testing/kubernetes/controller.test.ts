@@ -2,11 +2,13 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import type { V1Node } from "@kubernetes/client-node";
+import type { V1Node, V1Pod } from "@kubernetes/client-node";
 import { formatAddress } from "../../base/address.ts";
 import type { Right } from "../../base/auth/access.ts";
+import { HeadpondError } from "../../base/errors.ts";
 import { checkLabels } from "../../base/labels.ts";
 import { policyNamePattern } from "../../base/models/policies.ts";
+import type { WorkloadReport } from "../../base/models/workload-report.ts";
 import type { Path } from "../../base/path.ts";
 import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import { connect } from "../../client/connect.ts";
@@ -23,7 +25,9 @@ import {
 import { type ControlledObjects, Controller } from "../../kubernetes/controller/controller.ts";
 import { ControllerMetrics } from "../../kubernetes/controller/metrics.ts";
 import { nameOf, startupTaint } from "../../kubernetes/controller/nodes.ts";
+import { modelUses, type Workload } from "../../kubernetes/controller/workloads.ts";
 import { eventually, FakeWorker, type FakeWorkerOptions, nodeToken, TestMaster } from "../fixtures/master.ts";
+import { crashLoop, podOf, type Volumes, workloadOf } from "./workload-objects.ts";
 
 const otherTaint = "startup-taint.cluster-autoscaler.kubernetes.io/headpond";
 
@@ -41,13 +45,38 @@ function resourceOf(name: string, spec: Partial<CachedModelSpec> = {}, generatio
   return { metadata: { name, namespace: "team", uid: name, generation }, spec: { model: "/m/chat", ...spec } };
 }
 
+/** A strategic merge, for objects whose lists are keyed by `name`. */
+function merged(object: unknown, patch: unknown): unknown {
+  if (typeof patch !== "object" || patch === null) return patch;
+  type Named = { readonly name: string };
+  if (Array.isArray(patch))
+    return (object as Named[]).map((each) =>
+      merged(each, (patch as Named[]).find(({ name }) => name === each.name) ?? {}),
+    );
+  const before = (object ?? {}) as Record<string, unknown>;
+  const changed = Object.entries(patch).map(([key, value]) => [key, merged(before[key], value) ?? undefined] as const);
+  return { ...before, ...Object.fromEntries(changed) };
+}
+
 class MemoryObjects implements ControlledObjects {
   cachedModels: CachedModel[] | undefined = [];
   nodes: V1Node[] = [];
   pendingPods: ControlledObjects["pendingPods"] = [];
-  workloads: ControlledObjects["workloads"] = [];
-  patches: object[] = [];
-  patchWorkload: ControlledObjects["patchWorkload"] = async (_workload, patch) => void this.patches.push(patch);
+  workloads: Workload[] | undefined = [];
+  pods: V1Pod[] | undefined = [];
+  events: string[] = [];
+  refusal: HeadpondError | undefined;
+  podsOf = () => this.pods;
+  patchWorkload: ControlledObjects["patchWorkload"] = async (workload, patch) => {
+    if (this.refusal !== undefined) throw this.refusal;
+    this.writes++;
+    this.workloads = this.workloads?.map((each) => (each === workload ? (merged(each, patch) as Workload) : each));
+  };
+  deletePod: ControlledObjects["deletePod"] = async (pod) => {
+    this.pods = this.pods?.filter((each) => each !== pod);
+  };
+  recordEvent: ControlledObjects["recordEvent"] = (_, { reason, message }) =>
+    void this.events.push(`${reason}: ${message}`);
   writes = 0;
   isDriverRegistered = true;
 
@@ -299,30 +328,121 @@ test("a pod that cannot mount its volume is a problem in the checks, the console
   );
 });
 
-test("a workload gets the commit of its alias, if its service account may read the model", async (context) => {
-  const { master, client, objects, pass } = await start(context);
-  master.memory.put("acme/chat/v1/model.safetensors", Buffer.alloc(100));
+/** `acme/chat@prod` leads to v2, after v1. The team may read that model and `acme/base`. */
+async function startFollowing(context: TestContext) {
+  const started = await start(context);
+  const { master, client, objects } = started;
+  for (const name of ["chat/v1", "chat/v2", "base/v1", "secret/v1"])
+    master.memory.put(`acme/${name}/model.safetensors`, Buffer.from(name.padEnd(100)));
   await client.unmount("/m");
   await client.mount("/models", master.memory.uri);
-  const { commit = "" } = (await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat/v1")).target;
-  const model = "acme/chat@prod";
-  const volumesWith = (volumeAttributes: Record<string, string>) => [
-    { name: "m", csi: { driver: "csi.headpond.dev", volumeAttributes } },
-  ];
-  const patchFor = async (attributes: Record<string, string>) => {
-    const template = { spec: { containers: [], volumes: volumesWith({ model, ...attributes }) } };
-    objects.workloads = [{ kind: "Deployment", metadata: { name: "chat", namespace: "team" }, template }];
-    await pass();
-    return objects.patches.pop();
+  const setProd = async (model: string, version: string, rollback = false) => {
+    const { target } = await client.aliases.set(`/models/acme/${model}@prod`, `/models/acme/${model}/${version}`, {
+      rollback,
+    });
+    return target.commit ?? "";
   };
-  assert.match(JSON.stringify(await patchFor({})), /^(?!.*"spec").*follow-error":"[^"]*may not read/);
-  await client.permissions.change({ grant: [{ to: team, right: "read", path: "/models/acme/chat" }] });
-  const pinned = { commit, commitOf: model };
-  assert.partialDeepStrictEqual(await patchFor({ ...pinned, commit: "0".repeat(40) }), {
-    spec: { template: { spec: { volumes: volumesWith(pinned) } } },
-  });
-  assert.equal(await patchFor(pinned), undefined);
-  assert.equal((await client.resolveModel("acme/chat.at.prod")).commit, commit);
+  const [v1, v2] = [await setProd("chat", "v1"), await setProd("chat", "v2"), await setProd("secret", "v1")];
+  const grants = ["chat", "base"].map((name) => ({ to: team, right: "read" as const, path: `/models/acme/${name}` }));
+  await client.permissions.change({ grant: grants });
+  const reports = context.mock.method(client, "reportWorkloads");
+  return {
+    ...{ ...started, v1, v2, setProd },
+    commits: () => modelUses(objects.workloads?.[0]?.spec.template).map(({ commit }) => commit),
+    problem: () => objects.workloads?.[0]?.metadata.annotations?.["headpond.dev/follow-error"],
+    report: (): WorkloadReport | undefined => reports.mock.calls.at(-1)?.arguments[0],
+  };
+}
+
+const prod = "acme/chat@prod";
+const pinned = (commit: string): Volumes => ({ m: { model: prod, commit, commitOf: prod } });
+
+test("each volume follows by itself: fixed and Hub models stay, and a refused one is named", async (context) => {
+  const { client, objects, pass, v1, v2, setProd, commits, problem, report } = await startFollowing(context);
+  const models = ["/models/acme/base/v1", "hf://acme/tiny", "acme/secret@prod", "/models/acme/base@next", prod];
+  objects.workloads = [workloadOf("Deployment", Object.fromEntries(models.map((model, i) => [`v${i}`, { model }])))];
+  await pass();
+  assert.deepEqual(commits(), [undefined, undefined, undefined, undefined, v2]);
+  assert.match(problem() ?? "", /^volume v2: \S+ may not read acme\/secret@prod.*; volume v3: \S+ is a path[^;]*$/);
+  await setProd("chat", "v1", true);
+  await pass();
+  assert.equal(commits().at(-1), v1);
+  assert.deepEqual(
+    report()
+      ?.rows.map(({ model, alias, commit, failure }) => [model, alias, commit, failure])
+      .sort(),
+    [
+      ["/models/acme/base", "next", undefined, "cannot-follow"],
+      ["/models/acme/chat", "prod", v1, undefined],
+    ],
+  );
+  assert.deepEqual(
+    report()?.updates?.map(({ model }) => model),
+    ["/models/acme/secret"],
+  );
+  const { writes } = objects;
+  await pass();
+  assert.equal(objects.writes, writes);
+  assert.equal((await client.resolveModel("acme/chat.at.prod")).commit, v1);
+});
+
+test("a report never calls a workload available or gone on missing knowledge", async (context) => {
+  const { client, objects, controller, pass, v1, v2, report } = await startFollowing(context);
+  objects.workloads = undefined;
+  await pass();
+  assert.equal(report(), undefined);
+  objects.workloads = [workloadOf("Deployment", pinned(v2), { replicas: 0 })];
+  objects.pods = undefined;
+  await pass();
+  assert.equal(report()?.rows[0]?.state, "progressing");
+
+  objects.workloads = [workloadOf("Deployment", pinned(v1))];
+  objects.pods = [podOf("chat-a", pinned(v1))];
+  objects.refusal = new HeadpondError("denied", "a webhook refuses");
+  assert.equal(await controller.reconcile(), objects.refusal);
+  const cannotFollow = { commit: v1, failure: "cannot-follow", problem: { message: "a webhook refuses" } };
+  assert.partialDeepStrictEqual(report()?.rows, [cannotFollow]);
+  objects.refusal = undefined;
+  context.mock.method(client, "resolveModel", () => Promise.reject(new HeadpondError("timeout", "a slow store")));
+  await controller.reconcile();
+  assert.deepEqual([report()?.rows, report()?.incomplete], [[], ["Deployment/team/chat"]]);
+});
+
+test("a rollback deletes a StatefulSet's crashed pod, and an undone template gets an event", async (context) => {
+  const { objects, pass, v1, v2, setProd, commits, report } = await startFollowing(context);
+  objects.workloads = [workloadOf("StatefulSet", pinned(v2), { replicas: 2 })];
+  objects.pods = [podOf("chat-0", pinned(v1)), podOf("chat-1", pinned(v2), 0, crashLoop)];
+  await pass();
+  assert.deepEqual([objects.pods.length, report()?.rows[0]?.problem?.pod], [2, "team/chat-1"]);
+  await setProd("chat", "v1", true);
+  await pass();
+  await pass();
+  assert.deepEqual(
+    objects.pods.map(({ metadata }) => metadata?.name),
+    ["chat-0"],
+  );
+  objects.workloads = [workloadOf("StatefulSet", pinned(v2))];
+  await pass();
+  assert.deepEqual(commits(), [v1]);
+  assert.match(
+    objects.events.join("\n"),
+    /^ModelCommitSet.*\nModelPodDeleted.*chat-1.*\nModelCommitRestored.*rollout undo.*headpond rollback acme\/chat@prod.*$/,
+  );
+});
+
+test("only an administrator reports workloads, and the journal follows the reports", async (context) => {
+  const { master, client, objects, pass, v2 } = await startFollowing(context);
+  objects.workloads = [workloadOf("Deployment", pinned(v2))];
+  await pass();
+  const stored = () => master.namespace.documents.setting("workloads//models/acme/chat");
+  assert.match(stored() ?? "", /Deployment\/team\/chat/);
+  const addCredentials = [{ id: "user", name: "user", hash: digestHex("sha256", "secret") }];
+  await client.permissions.change({ addCredentials, grant: [{ to: "user", right: "admin", path: "/models" }] });
+  await using user = connect({ masters: formatAddress(master.master.rpcAddress), token: "hp_user_secret" });
+  await assert.rejects(user.reportWorkloads({ rows: [] }), { code: "denied" });
+  objects.workloads = [];
+  await pass();
+  assert.equal(stored(), undefined);
 });
 
 test("a resource shows its rollout, and an annotation promotes only the wave that it names", async (context) => {

@@ -22,6 +22,9 @@ rules:
   - { apiGroups: [storage.k8s.io], resources: [csinodes], verbs: [get] }
   {{- if .Values.controller.followAliases }}
   - { apiGroups: [apps], resources: [deployments, statefulsets], verbs: [list, watch, patch] }
+  # To report their pods to the masters, and to delete a broken pod that keeps a StatefulSet from rolling back.
+  - { apiGroups: [""], resources: [pods], verbs: [list, watch, delete] }
+  - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   {{- end }}
   {{- if .Values.csi.enabled }}
   # To tell the masters which pods wait for a model volume, and why. It reads only pending pods.
