@@ -23,7 +23,7 @@ const programs = [
     package: "zookeeper",
     program: "/usr/share/java/zookeeper.jar",
     purpose: "elects masters over a shared store; a peer of the benchmarks",
-    gates: ["bench", "integration", "e2e", "system"],
+    gates: ["bench", "integration", "e2e", "system", "kubernetes"],
   },
   {
     package: "iproute2",

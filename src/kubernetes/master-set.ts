@@ -4,7 +4,18 @@ import { AppsV1Api } from "@kubernetes/client-node";
 import { type Kubernetes, kubernetesError } from "./api.ts";
 
 /** `revision` is the chart's hash of the pod's template. Charts before 0.9.0 set none. */
-export type MasterPod = { readonly isReady: boolean; readonly revision: string | undefined };
+export type MasterPod = {
+  readonly isReady: boolean;
+  readonly revision: string | undefined;
+  readonly isUnscheduled?: boolean;
+};
+
+/** What the StatefulSet gives its new pods. `config` is the masters' configuration file. */
+export type MasterTemplate = {
+  readonly revision: string | undefined;
+  readonly config: string | undefined;
+  readonly storageClass: string | undefined;
+};
 
 export type MasterSet = {
   /** Undefined if the pod does not exist. */
@@ -12,11 +23,18 @@ export type MasterSet = {
   scale(replicas: number): Promise<void>;
   /** Undefined if the StatefulSet does not exist. */
   replicas(): Promise<number | undefined>;
-  /** Starts deleting the StatefulSet, which exists until its last pod is gone. The claims stay. */
-  remove(): Promise<void>;
+  /** Undefined if the StatefulSet does not exist. */
+  template(): Promise<MasterTemplate | undefined>;
+  /** Starts deleting the StatefulSet. By default it exists until its last pod is gone. The claims stay. */
+  remove(propagation?: "Foreground" | "Background"): Promise<void>;
+  removePod(ordinal: number): Promise<void>;
+  /** Whether the claim exists, and has no volume yet. */
+  isClaimUnbound(ordinal: number): Promise<boolean>;
   /** Kubernetes keeps the claim until its pod is gone. */
   removeClaim(ordinal: number): Promise<void>;
 };
+
+const revisionAnnotation = "headpond.dev/revision";
 
 export function masterSet({ config, core, namespace }: Kubernetes, name: string): MasterSet {
   const apps = config.makeApiClient(AppsV1Api);
@@ -38,15 +56,32 @@ export function masterSet({ config, core, namespace }: Kubernetes, name: string)
       const isReady = pod.status?.conditions?.some(({ type, status }) => type === "Ready" && status === "True");
       return {
         isReady: isReady === true && pod.metadata?.deletionTimestamp === undefined,
-        revision: pod.metadata?.annotations?.["headpond.dev/revision"],
+        revision: pod.metadata?.annotations?.[revisionAnnotation],
+        isUnscheduled: pod.spec?.nodeName === undefined,
       };
+    },
+    template: async () => {
+      const set = await unlessMissing(`read ${name}`, apps.readNamespacedStatefulSet({ name, namespace }));
+      const annotations = set?.spec?.template.metadata?.annotations;
+      const storageClass = set?.spec?.volumeClaimTemplates?.[0]?.spec?.storageClassName;
+      const config = annotations?.["headpond.dev/master-config"];
+      return set && { revision: annotations?.[revisionAnnotation], config, storageClass };
+    },
+    removePod: async (ordinal) => {
+      const pod = { name: `${name}-${ordinal}`, namespace };
+      await unlessMissing(`delete ${pod.name}`, core.deleteNamespacedPod(pod));
+    },
+    isClaimUnbound: async (ordinal) => {
+      const claim = { name: `data-${name}-${ordinal}`, namespace };
+      const found = await unlessMissing(`read ${claim.name}`, core.readNamespacedPersistentVolumeClaim(claim));
+      return found !== undefined && !found.spec?.volumeName;
     },
     scale: async (replicas) => {
       const body = { metadata: { name, namespace }, spec: { replicas } };
       await unlessMissing(`scale ${name}`, apps.replaceNamespacedStatefulSetScale({ name, namespace, body }));
     },
-    remove: async () => {
-      const request = apps.deleteNamespacedStatefulSet({ name, namespace, propagationPolicy: "Foreground" });
+    remove: async (propagationPolicy = "Foreground") => {
+      const request = apps.deleteNamespacedStatefulSet({ name, namespace, propagationPolicy });
       await unlessMissing(`delete ${name}`, request);
     },
     removeClaim: async (ordinal) => {

@@ -2,7 +2,14 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Clock } from "../io/clock.ts";
 import type { Entries } from "./credentials.ts";
-import { requestRestore, requireSpareMaster, shrinkMasters } from "./release-changes.ts";
+import type { MasterPod } from "./master-set.ts";
+import {
+  checkJournalChange,
+  replaceStuckMasters,
+  requestRestore,
+  requireSpareMaster,
+  shrinkMasters,
+} from "./release-changes.ts";
 
 /** A StatefulSet `m` whose pods take `stopMs` to end, and the steps that are taken on it. */
 function world(replicas: number, stopMs = 0) {
@@ -15,6 +22,9 @@ function world(replicas: number, stopMs = 0) {
     remove: async () => void (steps.push("stop") && (goneMs = nowMs + stopMs)),
     pod: async () => (nowMs < goneMs ? { isReady: true, revision: "old" } : undefined),
     scale: async (count: number) => void (steps.push(`scale ${count} at ${nowMs}`) && (goneMs = nowMs + stopMs)),
+    template: async () => ({ revision: "old", config: undefined, storageClass: undefined }),
+    removePod: async (ordinal: number) => void steps.push(`pod ${ordinal}`),
+    isClaimUnbound: async (ordinal: number) => ordinal > 0,
     removeClaim: async (ordinal: number) => void steps.push(`claim ${ordinal}`),
   };
   const parts = {
@@ -113,4 +123,37 @@ test("a restore that failed after its release was applied does not start with a 
   await assert.rejects(requestRestore("a", valid, configMaps, parts), /set a new restore.id/);
   assert.deepEqual(steps, []);
   assert.equal(await requestRestore("b", valid, configMaps, parts), true);
+});
+
+test("masters are replaced at once only if none works, or if one has no node and downtime is allowed", async () => {
+  const [ready, unready, unscheduled] = [
+    { isReady: true },
+    { isReady: false },
+    { isReady: false, isUnscheduled: true },
+  ];
+  const stepsFor = async (pods: Omit<MasterPod, "revision">[], wanted = {}, applied = "old") => {
+    const { steps, parts } = world(3);
+    const pod = async (ordinal: number) => ({ revision: "old", ...(pods[ordinal] ?? assert.fail()) });
+    const template = async () => ({ revision: applied, config: undefined, storageClass: undefined });
+    const release = { revision: "new", storageClass: undefined, allowsDowntime: false, ...wanted };
+    await replaceStuckMasters(release, { ...parts, set: { ...parts.set, pod, template } });
+    return steps.join();
+  };
+  const pending = [unready, unscheduled, unscheduled];
+  assert.equal(await stepsFor(pending), "stop");
+  assert.equal(await stepsFor([unready, unready, unready]), "stop");
+  assert.equal(await stepsFor(pending, {}, "new"), "pod 0,pod 1,pod 2");
+  assert.equal(await stepsFor(pending, { revision: "old" }), "");
+  assert.equal(await stepsFor(pending, { revision: "old", storageClass: "fast" }), "stop,claim 1,claim 2");
+  assert.equal(await stepsFor([ready, ready, unscheduled]), "");
+  assert.equal(await stepsFor([ready, ready, unscheduled], { allowsDowntime: true }), "stop");
+  assert.equal(await stepsFor([ready, ready, ready], { allowsDowntime: true }), "");
+});
+
+test("only a restore changes the journal's type, and it needs a new store and root", () => {
+  const [raft, shared] = [{ type: "raft" }, { type: "zookeeper", store: "s3://a", root: "/a" }] as const;
+  assert.throws(() => checkJournalChange(raft, shared, false), /set a new restore\.id/);
+  assert.throws(() => checkJournalChange(shared, { ...shared, root: "/b" }, true), /never overwrites a journal/);
+  checkJournalChange(raft, shared, true);
+  checkJournalChange(shared, { ...shared, store: "s3://b", root: "/b" }, true);
 });

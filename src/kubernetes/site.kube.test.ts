@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { randomFillSync } from "node:crypto";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";
-import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -26,18 +25,12 @@ test("a site joins by helm install, and its pod mounts a version that was publis
   t.after(() => rm(directory, { recursive: true, force: true }));
   await mkdir(join(directory, "store"));
   await using home = await startSecureHome(join(directory, "home"), join(directory, "store"), 1);
-  const { server, address } = await cluster.listen();
-  t.after(() => void server.close());
   let linkBytes = 0;
-  server.on("connection", (near) => {
-    const far = net.connect(home.dataAddresses[0] ?? assert.fail());
-    for (const [from, to] of [
-      [near, far],
-      [far, near],
-    ] as const)
-      from.on("error", () => to.destroy()).pipe(to);
-    far.on("data", (chunk) => (linkBytes += chunk.length));
-  });
+  const { server, address } = await cluster.forward(
+    home.dataAddresses[0] ?? assert.fail(),
+    (count) => (linkBytes += count),
+  );
+  t.after(() => void server.close());
 
   const { invitation } = await home.admin.sites.invite("tokyo", ["/models"], { address });
   const release = await Release.install(cluster, {

@@ -52,6 +52,13 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
       [{ image: {} }, /set image\.repository/],
       [{ cache: { hostpath: "/mnt" } }, /hostpath/],
       [{ masters: { replicas: 2 } }, /replicas/],
+      [{ journal: { type: "zookeeper" } }, /set journal\.zookeeper\.servers/],
+      [
+        { config: { journal: { type: "zookeeper", zookeeper: { servers: ["z:2181"] } } } },
+        /zookeeper\.store to a bucket/,
+      ],
+      [{ journal: { type: "zookeeper", zookeeper: { servers: ["z:2181"], store: "file:///tmp" } } }, /shared volume/],
+      [{ journal: { zookeeper: { servers: ["z:2181"] } } }, /no effect without journal\.type/],
       [{ podLabels: { "app.kubernetes.io/name": "x" } }, /remove app\.kubernetes\.io\/name from podLabels/],
       [{ config: { worker: { files: "off" } } }, /the CSI driver needs config\.worker\.files/],
       [{ csi: { enabled: false, lazy: { enabled: true } } }, /csi\.lazy\.enabled needs the CSI driver/],
@@ -64,6 +71,27 @@ describe("the chart's templates", { skip: whyNoCluster() }, () => {
     ] as const) {
       await assert.rejects(template(values), message);
     }
+  });
+
+  test("give the masters of a ZooKeeper journal no claims, and only them its volume and Secret", async () => {
+    const zookeeper = { servers: ["z:2181"], existingClaim: "shared", existingSecret: "login" };
+    const auth = { auth: "sasl", user: "u", passwordFile: "/run/headpond/journal/password" };
+    const values = {
+      journal: { zookeeper },
+      config: { journal: { type: "zookeeper", zookeeper: auth } },
+      masters: { replicas: 2 },
+    };
+    const { config, master, worker } = await render(values);
+    assert.partialDeepStrictEqual(config("master"), {
+      "journal.type": "zookeeper",
+      "journal.zookeeper.store": "file:///mnt/journal",
+      "journal.zookeeper.root": "/headpond/ml/cache-headpond",
+      "journal.zookeeper.user": "u",
+    });
+    assert.equal(config("worker")["journal.zookeeper.user"], undefined);
+    assert.match(JSON.stringify(master?.volumes), /"emptyDir":\{\},"name":"data".*"shared".*"login"/);
+    assert.doesNotMatch(JSON.stringify(worker?.volumes), /"shared"|"login"/);
+    assert.doesNotMatch(await template(values), /volumeClaimTemplates/);
   });
 
   test("give only the masters a site's invitation, as a value or in an existing Secret", async () => {

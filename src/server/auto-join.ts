@@ -9,6 +9,8 @@
  *   Silence is never enough. The cluster id is random, so workers cannot mistake the new cluster for one whose disks
  *   were all lost. With a bootstrap record (bootstrap-record.ts), such masters wait for the operator instead.
  * - After a restore request, one master restores instead of bootstrapping (restore-request.ts), and the others join it.
+ *
+ * With the ZooKeeper journal, the store decides instead (shared-store-start.ts), and a master needs no lasting disk.
  */
 
 import { randomBytes, randomUUID } from "node:crypto";
@@ -38,6 +40,7 @@ import { journalToFormat } from "./new-journal.ts";
 import { type RestoreRequest, readRestoreRequest, restoreMaster, setAside } from "./restore-request.ts";
 import type { Runtime, Served } from "./serve.ts";
 import { serveMaster } from "./serve-master.ts";
+import { prepareSharedStore } from "./shared-store-start.ts";
 
 const retryMs = 500;
 const recordEveryMs = 2000;
@@ -64,13 +67,16 @@ export async function serveAutoJoining(
     seeds,
     restoreFile === undefined ? undefined : readRestoreRequest(restoreFile),
   );
-  const identity = await master.prepare(signal);
-  const served = await serveMaster(identity === undefined ? config : master.configOf(identity.id), runtime);
-  if (identity === undefined) return served;
+  const isShared = config["journal.type"] === "zookeeper";
+  if (isShared) await master.waitForStore(signal);
+  const identity = isShared ? undefined : await master.prepare(signal);
+  const id = isShared ? config["master.id"] : identity?.id;
+  const served = await serveMaster(id === undefined ? config : master.configOf(id), runtime);
+  if (id === undefined) return served;
   // In the background, because the others may need this master's vote to elect a leader.
   const closing = new AbortController();
   const background = Promise.allSettled([
-    identity.founders === undefined ? master.becomeVoter(identity.id, closing.signal) : Promise.resolve(),
+    isShared || identity?.founders !== undefined ? Promise.resolve() : master.becomeVoter(id, closing.signal),
     master.keepRecord(closing.signal),
   ]);
   const close = async (): Promise<void> => {
@@ -100,10 +106,11 @@ class ConfiguredMaster {
     this.#seeds = seeds;
     this.#name = config["master.id"];
     this.#directory = config["master.dir"];
-    if (config["journal.type"] !== "raft" || config["journal.raft.members"][this.#name] === undefined) {
+    const isMember = config["journal.type"] === "raft" && config["journal.raft.members"][this.#name] !== undefined;
+    if (!isMember && config["journal.type"] !== "zookeeper") {
       throw new HeadpondError(
         "invalid",
-        `--auto-join needs journal.type raft, and ${this.#name} (master.id) in journal.raft.members`,
+        `--auto-join needs journal.type raft, and ${this.#name} (master.id) in journal.raft.members; or journal.type zookeeper`,
       );
     }
   }
@@ -131,6 +138,24 @@ class ConfiguredMaster {
       return await identity();
     } finally {
       await lock.release();
+    }
+  }
+
+  /** Resolves when the store of the ZooKeeper journal has a cluster. Meanwhile, `doctor` can ask why not. */
+  async waitForStore(signal: AbortSignal): Promise<void> {
+    const parts = {
+      config: this.#config,
+      runtime: this.#runtime,
+      record: this.#record,
+      restore: this.#restore,
+      signal,
+    };
+    const state = () => ({ clusterId: undefined, reason: this.#reason });
+    const listener = await answerProbes(this.#runtime, this.#config["journal.raft.listen"], state);
+    try {
+      await this.#retry("this master is waiting to start", signal, () => prepareSharedStore(parts));
+    } finally {
+      await listener.close();
     }
   }
 

@@ -121,21 +121,45 @@ tls:
   # Or name your own Secrets with ca.crt, tls.crt and tls.key: { master: NAME, worker: NAME }.
   existingSecrets: {}
 
+# Where the masters keep their metadata (docs/journals.md). An installed release changes it only through a restore.
+journal:
+  # raft: on the masters' own volumes. zookeeper: in a bucket or a shared volume, so that masters need no volumes.
+  type: raft
+  zookeeper:
+    # An existing ensemble, e.g. [zk-0.zk.infra:2181, zk-1.zk.infra:2181, zk-2.zk.infra:2181].
+    servers: []
+    # Default: /headpond/NAMESPACE/NAME. Each cluster needs its own.
+    root: ""
+    sessionTimeout: 2s
+    # s3://bucket/prefix or gs://bucket/prefix, with options as for a mount.
+    store: ""
+    storeOptions: {}
+    # Or a ReadWriteMany claim, which masters mount at /mnt/journal. `store` then defaults to file:///mnt/journal.
+    existingClaim: ""
+    # A Secret whose keys only masters get, as files in /run/headpond/journal. Name them in storeOptions as "file:/run/…",
+    # or in config.journal.zookeeper, which takes the settings for authentication and TLS.
+    existingSecret: ""
+
+# Lets `helm install` read the cluster's nodes and storage classes, and fail at once if Headpond could not start.
+preflight: true
+
 masters:
+  # 1, 3, 5 or 7. With the ZooKeeper journal, any number up to 7.
   replicas: 3
   # Overrides image.tag, to upgrade the workers before the masters.
   imageTag: ""
-  # Kubernetes refuses to change these in an upgrade. To grow a volume, edit its claim.
+  # For the Raft journal. Kubernetes refuses to change these in an upgrade. To grow a volume, edit its claim.
   storage:
     size: 50Gi
     # Default: the cluster's default StorageClass.
     className: ""
+  # Three masters fit on a small node. Give each a CPU and 2Gi for a large fleet.
   resources:
-    requests: { cpu: "1", memory: 2Gi }
+    requests: { cpu: 250m, memory: 1Gi }
   # Set to false if the cluster has only GPU nodes.
   avoidGpuNodes: true
-  # Whether masters must run on different nodes: required or preferred.
-  antiAffinity: required
+  # Whether masters must run on different nodes: preferred, or required for production.
+  antiAffinity: preferred
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
@@ -156,7 +180,7 @@ workers:
   tolerations:
     - operator: Exists
   resources:
-    requests: { cpu: "2", memory: 2Gi }
+    requests: { cpu: "1", memory: 2Gi }
   # Default: a class that the chart creates, above ordinary workloads.
   priorityClassName: ""
   maxUnavailable: 10%

@@ -11,7 +11,7 @@ import { spawn } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { existsSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import type net from "node:net";
+import net from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -169,6 +169,17 @@ export class TestCluster {
     });
     const [, server] = (await once(child, "message")) as [unknown, net.Server];
     return { server, address: `${controlAddress}:${(server.address() as net.AddressInfo).port}` };
+  }
+
+  /** Like `listen`, for a server on this machine's loopback. `onBytes` counts what that server sends. */
+  async forward(to: net.TcpNetConnectOpts, onBytes?: (count: number) => void): ReturnType<TestCluster["listen"]> {
+    const listening = await this.listen();
+    listening.server.on("connection", (near) => {
+      const far = net.connect(to).on("data", (chunk) => onBytes?.(chunk.length));
+      near.on("error", () => far.destroy()).pipe(far);
+      far.on("error", () => near.destroy()).pipe(near);
+    });
+    return listening;
   }
 
   async #updateImage(builds: boolean, nodes: Promise<unknown>): Promise<void> {

@@ -33,9 +33,10 @@ export class Release {
     this.#values = values;
   }
 
-  /** Runs `helm install`, and waits until all pods are ready. */
-  static async install(cluster: TestCluster, values: Values = {}): Promise<Release> {
+  /** Runs `helm install`, and waits until all pods are ready. `prepare` runs on the empty cluster first. */
+  static async install(cluster: TestCluster, values: Values = {}, prepare?: () => Promise<void>): Promise<Release> {
     await reset(cluster);
+    await prepare?.();
     const release = new Release(cluster, values);
     await release.#deploy("install", {});
     return release;

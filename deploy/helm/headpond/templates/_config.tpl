@@ -14,6 +14,32 @@
 {{- end -}}
 {{- end -}}
 
+{{/* "true" with the ZooKeeper journal, which `config` can select too. */}}
+{{- define "headpond.usesZooKeeper" -}}
+{{- if eq (((.Values.config).journal).type | default (.Values.journal).type | default "raft") "zookeeper" }}true{{ end -}}
+{{- end -}}
+
+{{/* Refuses values with which the journal could not start. */}}
+{{- define "headpond.checkJournal" -}}
+{{- $journal := (include "headpond.allMasterSettings" . | fromYaml).journal -}}
+{{- $values := (.Values.journal).zookeeper | default dict -}}
+{{- if eq $journal.type "zookeeper" -}}
+{{- if not $journal.zookeeper.servers -}}
+{{- fail "set journal.zookeeper.servers to the HOST:PORT of each server of your ZooKeeper ensemble" -}}
+{{- else if not $journal.zookeeper.store -}}
+{{- fail "set journal.zookeeper.store to a bucket, or journal.zookeeper.existingClaim to a ReadWriteMany claim" -}}
+{{- else if and (hasPrefix "file:" $journal.zookeeper.store) (not .Values.volumes) (not (and $values.existingClaim (hasPrefix "file:///mnt/journal/" (printf "%s/" $journal.zookeeper.store)))) -}}
+{{- fail "a file:// store must be on a shared volume: set journal.zookeeper.existingClaim, and use file:///mnt/journal or a directory in it" -}}
+{{- end -}}
+{{- else if ne $journal.type "raft" -}}
+{{- fail "the chart runs the journals raft and zookeeper: for a single master, set masters.replicas to 1" -}}
+{{- else if or $values.servers $values.store $values.existingClaim -}}
+{{- fail "journal.zookeeper has no effect without journal.type: zookeeper" -}}
+{{- else if eq (mod (int .Values.masters.replicas) 2) 0 -}}
+{{- fail "with the Raft journal, masters.replicas must be 1, 3, 5 or 7" -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "headpond.commonConfig" -}}
 cluster:
   name: {{ include "headpond.name" . }}
@@ -40,7 +66,24 @@ master:
   http: "[::]:7071"
   secretsFile: /run/headpond/keys/secrets.key
 journal:
+  {{- if include "headpond.usesZooKeeper" . }}
+  {{- $values := (.Values.journal).zookeeper | default dict }}
+  type: zookeeper
+  zookeeper:
+    servers: {{ $values.servers | default list | toJson }}
+    root: {{ $values.root | default (printf "/headpond/%s/%s" .Release.Namespace $name) | quote }}
+    sessionTimeout: {{ $values.sessionTimeout | default "2s" | quote }}
+    store: {{ $values.store | default (ternary "" "file:///mnt/journal" (empty $values.existingClaim)) | quote }}
+    {{- with $values.storeOptions }}
+    storeOptions:
+      {{- range $key, $value := . }}
+      {{ $key }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+      {{- end }}
+    {{- end }}
+  {{- /* Masters still take their addresses from `members`, and say on that port why they wait. */}}
+  {{- else }}
   type: raft
+  {{- end }}
   raft:
     listen: "[::]:7072"
     # A pod shares its node's CPUs, and pauses longer than the default timeout allows.
@@ -120,7 +163,10 @@ gateways:
 {{- end -}}
 
 {{- define "headpond.workerConfig" -}}
-{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.workerSettings" . | fromYaml) (.Values.config | default dict | deepCopy) | toYaml | include "headpond.withoutDeclared" }}
+{{- $own := .Values.config | default dict | deepCopy -}}
+{{- /* Without the chart's part of that section, a worker would refuse it as incomplete. */ -}}
+{{- if include "headpond.usesZooKeeper" . }}{{ $own = omit $own "journal" }}{{ end -}}
+{{ mergeOverwrite (include "headpond.commonConfig" . | fromYaml) (include "headpond.workerSettings" . | fromYaml) $own | toYaml | include "headpond.withoutDeclared" }}
 {{- end -}}
 
 {{/* The file that the leader reloads (declared.file). */}}

@@ -18,6 +18,8 @@
 {{- define "headpond.masterPod" -}}
 {{- $name := printf "%s-master" (include "headpond.name" .) -}}
 {{- $component := list . "master" -}}
+{{- $isShared := include "headpond.usesZooKeeper" . -}}
+{{- $zookeeper := ternary ((.Values.journal).zookeeper | default dict) (dict) (not (empty $isShared)) -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "headpond.selector" $component | fromYaml)) -}}
 metadata: {{- include "headpond.podMetadata" (list . "master" "master") | nindent 2 }}
 spec:
@@ -86,8 +88,27 @@ spec:
         {{- if include "headpond.invitationSecret" . }}
         - { name: site, mountPath: /run/headpond/site, readOnly: true }
         {{- end }}
+        {{- if $zookeeper.existingClaim }}
+        - { name: journal, mountPath: /mnt/journal }
+        {{- end }}
+        {{- if $zookeeper.existingSecret }}
+        - { name: journal-secret, mountPath: /run/headpond/journal, readOnly: true }
+        {{- end }}
         {{- include "headpond.volumeMounts" . | nindent 8 }}
   volumes:
+    {{- if $isShared }}
+    # Only a copy of the store's state.
+    - name: data
+      emptyDir: {}
+    {{- end }}
+    {{- with $zookeeper.existingClaim }}
+    - name: journal
+      persistentVolumeClaim: { claimName: {{ quote . }} }
+    {{- end }}
+    {{- with $zookeeper.existingSecret }}
+    - name: journal-secret
+      secret: { secretName: {{ quote . }}, defaultMode: 0440 }
+    {{- end }}
     # Optional, because a rollback to a chart before 0.9.0 removes it while these pods still run.
     - name: declared
       configMap: { name: {{ $name }}-declared, optional: true }

@@ -1,5 +1,7 @@
 {{- $name := printf "%s-master" (include "headpond.name" .) -}}
 {{- $component := list . "master" -}}
+{{- include "headpond.checkJournal" . -}}
+{{- include "headpond.preflight" . -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -114,6 +116,7 @@ spec:
   {{- $pod := include "headpond.masterPod" . | fromYaml }}
   {{- $_ := set $pod.metadata.annotations "headpond.dev/revision" (include "headpond.masterRevision" .) }}
   template: {{- toYaml $pod | nindent 4 }}
+  {{- if not (include "headpond.usesZooKeeper" .) }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -124,3 +127,4 @@ spec:
         storageClassName: {{ . | quote }}
         {{- end }}
         resources: { requests: { storage: {{ .Values.masters.storage.size | quote }} } }
+  {{- end }}

@@ -1,6 +1,7 @@
 {{- /*
 Runs before Helm changes anything: refuses settings with which no pod could start and restarts that would cost the
-majority, removes masters from the cluster before their pods go, and stops all masters for a restore.
+majority, removes masters from the cluster before their pods go, replaces masters that cannot start, and stops all
+masters for a restore.
 Its pod needs the values' `env` and `volumes` only for a
 restore, because they may name objects that the release has yet to create.
 */ -}}
@@ -16,7 +17,7 @@ restore, because they may name objects that the release has yet to create.
 {{- $pods = append $pods (printf "%s-%d" $masters $i) -}}
 {{- end -}}
 {{- $claims := list -}}
-{{- range $i := untilStep (int .Values.masters.replicas) 7 1 -}}
+{{- range $i := until 7 -}}
 {{- $claims = append $claims (printf "data-%s-%d" $masters $i) -}}
 {{- end -}}
 apiVersion: v1
@@ -33,16 +34,15 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   {{- include "headpond.metadata" (list . "prepare" dict $hook) | nindent 2 }}
 rules:
-  - { apiGroups: [apps], resources: [statefulsets], verbs: [get{{ if $restore.id }}, delete{{ end }}], resourceNames: [{{ $masters }}] }
-  - { apiGroups: [""], resources: [pods], verbs: [get], resourceNames: {{ toJson $pods }} }
-  {{- with $claims }}
-  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [delete], resourceNames: {{ toJson . }} }
-  {{- end }}
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get, delete], resourceNames: [{{ $masters }}] }
+  - { apiGroups: [apps], resources: [statefulsets/scale], verbs: [update], resourceNames: [{{ $masters }}] }
+  - { apiGroups: [""], resources: [pods], verbs: [get, delete], resourceNames: {{ toJson $pods }} }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, delete], resourceNames: {{ toJson $claims }} }
+  - { apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [{{ $masters }}-bootstrap] }
   {{- if $restore.id }}
   - { apiGroups: [""], resources: [configmaps], verbs: [create] }
   - { apiGroups: [""], resources: [configmaps], verbs: [get, update], resourceNames: [{{ $masters }}-restore] }
   - { apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [{{ $masters }}-declared] }
-  - { apiGroups: [apps], resources: [statefulsets/scale], verbs: [update], resourceNames: [{{ $masters }}] }
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -84,8 +84,12 @@ spec:
             - --check=master=/etc/headpond/headpond.yaml
             - --check=worker=/etc/headpond/worker.yaml
             - --check=declared=/etc/headpond/declared.yaml
-            {{- if not .Values.masters.allowDowntime }}
             - --revision={{ include "headpond.masterRevision" . }}
+            {{- if .Values.masters.allowDowntime }}
+            - --allow-downtime
+            {{- end }}
+            {{- with .Values.masters.storage.className }}
+            - {{ printf "--storage-class=%s" . | quote }}
             {{- end }}
             {{- with .Values.masters.imageTag }}
             - {{ printf "--held-at=%s" . | quote }}
