@@ -22,6 +22,18 @@ export const noticeTexts = {
     remedy:
       "The worker's log has the error. Check the relay's address in `headpond sites` at home, its firewall and its budgets.",
   },
+  "relay-left": {
+    code: "relay-slow",
+    message: "read from home, at home's price, because that is much faster than the relay",
+    remedy:
+      "Check the relay's uplink. To keep the site on its relay, set a hard budget for traffic from home's region.",
+  },
+  "relay-slow": {
+    code: "relay-slow",
+    message: "reads slowly from a relay",
+    remedy:
+      "Check the relay's uplink and this site's downlink, or choose another source with `headpond sites set --via` at home.",
+  },
   "not-safetensors": missedDelta("only safetensors files have deltas"),
   "no-common-tensors": missedDelta("no tensor has the same name, type and shape in the base"),
   "base-not-free": {
@@ -37,7 +49,11 @@ export type NoticeReason = keyof typeof noticeTexts;
 
 /** `reason` is a `NoticeReason`, or one of a newer release. `path` is the last file that it concerned. */
 export const TransferNotices = Type.Array(
-  Type.Object({ reason: Type.String({ maxLength: 64 }), path: Type.Optional(Type.String()) }),
+  Type.Object({
+    reason: Type.String({ maxLength: 64 }),
+    path: Type.Optional(Type.String()),
+    detail: Type.Optional(Type.String({ maxLength: 512 })),
+  }),
   { maxItems: 32 },
 );
 export type TransferNotices = Static<typeof TransferNotices>;

@@ -85,7 +85,8 @@ export function addSites({ program, signal }: Commands): void {
       await list(context, signal);
     });
   leaf(sites, "revoke", "End a site's access", "headpond sites revoke tokyo", {
-    details: "Takes effect at once, also on open connections. The site keeps the files that it has cached.",
+    details:
+      "Workers stop sending at their next heartbeat, also on open connections. Blocks that they have already sent still arrive. The site keeps the files that it has cached, and the options of `sites set` apply again if it returns.",
   })
     .argument("<name>", "Name of the site")
     .run(signal, async (context, _flags, name: string) => {

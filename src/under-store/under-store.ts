@@ -122,6 +122,8 @@ export type BlocksRead = Pick<ReadOptions, "etag" | "signal" | "onUnused" | "bud
   readonly onWaiting?: () => void;
   /** A relay has failed, and the store's own cluster sends the blocks. */
   readonly onRelayFailed?: () => void;
+  /** A relay is slow. `isLeft`: the store's own cluster sends the blocks. `detail` names the relay and its speed. */
+  readonly onRelaySlow?: (isLeft: boolean, detail: string) => void;
 };
 
 export type BlocksBody = Pick<ReceiveOrder, "checksums" | "digests" | "blockCount"> & {
@@ -130,6 +132,8 @@ export type BlocksBody = Pick<ReceiveOrder, "checksums" | "digests" | "blockCoun
   readonly relay?: PriceLocation | undefined;
   /** This cluster relays the file to other sites. */
   readonly isPassedOn?: boolean | undefined;
+  /** Called as bytes arrive, several times a second. */
+  readonly onBytes?: (wireBytes: number, plainBytes: number) => void;
 };
 
 export type WriteOptions = {

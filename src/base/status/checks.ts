@@ -177,7 +177,9 @@ function checkTransfers(workers: ClusterStatus["workers"]): Finding[] {
   return Object.entries<NoticeText>(noticeTexts).flatMap(([reason, text]): Finding[] => {
     const noted = all.filter((notice) => notice.reason === reason);
     if (noted.length === 0) return [];
-    const message = [some(noted.map(({ id }) => id)), noted[0]?.path, text.message].filter(Boolean).join(": ");
+    const message = [some(noted.map(({ id }) => id)), noted[0]?.path, text.message, noted[0]?.detail]
+      .filter(Boolean)
+      .join(": ");
     return [{ ...text, check: "transfers", state: text.remedy === undefined ? "ok" : "warning", message }];
   });
 }

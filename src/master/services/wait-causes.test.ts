@@ -66,6 +66,11 @@ test("a pause that the mount's rate limit explains is not a stall", () => {
   assert.deepEqual(causes, ["origin-slow", "stalled"]);
 });
 
+test("a slow relay is named, although its blocks are far apart", () => {
+  const wait = only({ worker: { idleMs, slowRelay: "the relay oregon sends 586 KiB/s" } });
+  assert.deepEqual([wait.cause, wait.detail], ["origin-slow", "the relay oregon sends 586 KiB/s"]);
+});
+
 test("a file that is retried after long throttling is still throttled, and no error", () => {
   assert.equal(only({ retries: failure("overloaded"), isThrottled: true }).cause, "origin-throttled");
 });

@@ -26,6 +26,8 @@ import type { Problem } from "../policies/obstacles.ts";
 export const waitCauseLimits = {
   /** A refusing budget is a worker's cause after this long without data. It may cover only other workers' links. */
   budgetIdleMs: 3000,
+  /** A slow relay is a worker's cause for this long without data. The worker gives it as long for a block. */
+  relayIdleMs: 120_000,
   /** A worker's load counts as stopped after this long without data. */
   stalledMs: 10_000,
 } as const;
@@ -35,6 +37,8 @@ export type WorkerFacts = {
   readonly limit: WorkerLimit | undefined;
   /** The peer that holds back its loads. */
   readonly slowPeer?: WorkerId | undefined;
+  /** Names the relay that has sent this load's files slowly, and its speed. */
+  readonly slowRelay?: string | undefined;
   readonly hasProblems: boolean;
   /** Time since it last received data for this load. */
   readonly idleMs: number;
@@ -179,6 +183,7 @@ export function loadWaits(facts: LoadFacts): Wait[] {
     const detail =
       stopping?.reason ??
       (cause === "stalled" && facts.isCutOff === true ? cutOff : undefined) ??
+      (cause === "origin-slow" ? facts.worker(parts[0]?.worker as WorkerId).slowRelay : undefined) ??
       (peer && `the slow peer is ${peer}`) ??
       workers.map(errorOf).find((error) => error !== undefined)?.message;
     const resetSeconds = stopping && Math.max(0, stopping.untilMs - nowMs) / 1000;
@@ -212,6 +217,8 @@ function causeOfProgress(part: JobWorkerProgress, worker: WorkerFacts, facts: Lo
   if (budget !== undefined && (part.bytesDone === 0 || worker.idleMs >= waitCauseLimits.budgetIdleMs)) return "budget";
   // A worker that is saturated itself finds every peer slow.
   if (worker.slowPeer !== undefined && (worker.limit ?? "origin") === "origin") return "peer-slow";
+  // Reads that share a slow link complete their blocks rarely.
+  if (worker.slowRelay !== undefined && worker.idleMs < waitCauseLimits.relayIdleMs) return "origin-slow";
   if (worker.idleMs < waitCauseLimits.stalledMs) {
     const cause = worker.limit === undefined ? "transferring" : limitCauses[worker.limit];
     return isThrottled && (cause === "transferring" || cause === "origin-slow") ? "origin-throttled" : cause;

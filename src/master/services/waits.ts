@@ -254,6 +254,9 @@ export class Waits {
           isServing: isServing(worker?.state),
           limit: worker?.limit,
           slowPeer: worker?.slowPeer,
+          slowRelay: worker?.notices?.find(
+            ({ reason, path }) => reason === "relay-slow" && path !== undefined && isWithin(path as Path, job.path),
+          )?.detail,
           hasProblems: (worker?.problems.length ?? 0) > 0,
           idleMs: nowMs - (this.#progress.get(job.id)?.get(id)?.changedMs ?? nowMs),
           isBusy: (this.#busy.get(id) ?? -1) >= job.priority,

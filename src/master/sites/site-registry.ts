@@ -41,7 +41,7 @@ const refusalShownMs = 300_000;
 
 type Site = { readonly name: string; readonly paths: readonly Path[] };
 
-/** An operator's settings. They outlast a new invitation, but not a revocation. */
+/** An operator's settings. They last until the site is removed, and have no effect while it is revoked. */
 type RouteSettings = {
   readonly relay?: string | undefined;
   readonly via?: string | undefined;
@@ -248,7 +248,9 @@ export class SiteRegistry {
       const { member } = record;
       const isKept = member !== undefined && remove !== true;
       await this.#records.change(name, () =>
-        isKept ? { name, member: { revokedMs: this.#deps.clock.wallMs(), ...member } } : undefined,
+        isKept
+          ? { name, member: { revokedMs: this.#deps.clock.wallMs(), ...member }, settings: record.settings }
+          : undefined,
       );
       this.#state().refused.delete(name);
       return {};

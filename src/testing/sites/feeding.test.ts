@@ -23,6 +23,7 @@ import { issue, makeAuthority } from "../../io/tls/authority.ts";
 import { MutualTls } from "../../io/tls/mutual-tls.ts";
 import { ticketHeader } from "../../rpc/access-updates.ts";
 import { masterService } from "../../rpc/master-service.ts";
+import { RelaySpeed, relaySpeedLimits } from "../../under-store/cluster/relay-speed.ts";
 import { connectRemote } from "../../under-store/cluster/remote.ts";
 import { openUnderStore } from "../../under-store/open.ts";
 import { Allowances } from "../../worker/egress/allowances.ts";
@@ -324,6 +325,29 @@ test("a load survives a relay that dies in the middle", async () => {
   await until("the site reports it", async () => (await findingAt(leaf, "relay-failed")).includes("shared/cut"));
 });
 
+test("a slow relay is named, and left for home unless a budget forbids that", async (t) => {
+  t.mock.method(RelaySpeed.prototype, "isSlow", () => true);
+  const forgetDecision = (): void => void (storeClock.skippedMs += relaySpeedLimits.decidedMs);
+  t.after(forgetDecision);
+  const budget = { name: "slow", path: parsePath("/m/shared"), from: "aws/*", to: "*", limit: 1, hard: true };
+  const { mock: received } = t.mock.method(Allowances.prototype, "setBudgets");
+  await leaf.client.egress.setBudget({ ...budget, per: "month", unit: "bytes", readers: "refuse" });
+  await until("the worker has it", () => received.calls.some(({ arguments: [all] }) => all.length === 1));
+  const oneBlock = () => safetensorsFile({ a: bf16Weights(random, 1_500_000) });
+  assertWithin((await load("shared/barred", [leaf], oneBlock())).relay, 0.6, 0.75);
+  await leaf.client.egress.removeBudget("slow");
+  await until("the budget is gone", () => received.calls.at(-1)?.arguments[0].length === 0);
+  assert.match(await findingAt(leaf, "relay-slow"), /the relay relay sends .* bars home/);
+
+  forgetDecision();
+  await load("shared/trial", [leaf], oneBlock());
+  const left = await load("shared/left", [leaf]);
+  assertWithin(left.relay, 0, 0.01);
+  await until("the site reports it", async () =>
+    /much faster than the relay/.test(await findingAt(leaf, "relay-slow")),
+  );
+});
+
 test("a delta passes through a relay that was added after its base was loaded", async () => {
   await home.client.sites.set("relay", { relay: "off" });
   await load("shared/early", [relay, leaf]);
@@ -427,4 +451,7 @@ test("a revoked site gets nothing more from the relay, and a revoked relay feeds
   assertWithin((await load("shared/revoked", [leaf])).relay, 0.1, 0.45);
   assert.equal(await statusAt(relay, `site-relay/${second.id}`, second.pass), 401);
   assertWithin((await load("shared/after", [leaf])).relay, 0, 0.01);
+  await join(relay, ["/m/shared"]);
+  const { route } = (await home.client.sites.list()).sites.find(({ name }) => name === "relay") ?? {};
+  assert.equal(route?.relayAddress, relay.link.address, "a relay that returns keeps its settings");
 });

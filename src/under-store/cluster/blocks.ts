@@ -109,15 +109,18 @@ export class HeadpondBlocks {
       receive: async (response, body) =>
         given.receive(response, { ...body, isPassedOn: (await relayed.permitFor(file.id)).isPassedOn }),
     };
-    const retried = <T>(attempt: (request: RelayedRequest) => Promise<T>): Promise<T> =>
-      relayed.run({ id: file.id, signal, doneBytes: () => positionOf(read) }, attempt);
-    const digests = () => retried((request) => this.#digests(address, read, request));
+    const digestsOfMissing = () =>
+      relayed.run({ id: file.id, signal, doneBytes: () => positionOf(read) }, (request) =>
+        this.#digests(address, read, request),
+      );
     const target = { url: `http://${address}/v1/${relayRoute}`, query: this.#query({}), servesRuns: true };
-    const attempt = async (): Promise<void> => {
-      await relays.read(read, relayed, digests);
-      await retried(async (request) => {
-        if (read.missing().count > 0) await requestBlocks(http, read, { ...target, request });
+    const blocks = (each: RemoteRead): Promise<void> =>
+      relayed.run({ id: file.id, signal: each.signal, doneBytes: () => positionOf(read) }, async (request) => {
+        if (read.missing().count > 0) await requestBlocks(http, each, { ...target, request });
       });
+    const attempt = async (): Promise<void> => {
+      await relays.read(read, relayed, { digestsOfMissing, blocks });
+      await blocks(read);
     };
     return gate.run("read", signal, attempt, budget);
   }

@@ -43,7 +43,7 @@ type BlockMatches = {
   readonly miss: Miss | undefined;
 };
 
-type Miss = Exclude<NoticeReason, "no-bbr" | "relay-failed">;
+type Miss = Exclude<NoticeReason, "no-bbr" | `relay-${string}`>;
 
 /** Files whose tensors, and whose matches, are remembered. */
 const filesMax = 64;

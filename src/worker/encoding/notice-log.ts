@@ -12,7 +12,10 @@ const loggedMax = 1024;
 export class NoticeLog {
   readonly #clock: Clock;
   readonly #logger: Logger;
-  readonly #latest = new Map<NoticeReason, { readonly path: string | undefined; readonly atMs: number }>();
+  readonly #latest = new Map<
+    NoticeReason,
+    { readonly path: string | undefined; readonly detail: string | undefined; readonly atMs: number }
+  >();
   readonly #logged: BoundedMap<string, true>;
 
   constructor(clock: Clock, logger: Logger) {
@@ -24,17 +27,17 @@ export class NoticeLog {
     });
   }
 
-  note(reason: NoticeReason, path?: string): void {
-    this.#latest.set(reason, { path, atMs: this.#clock.monotonicMs() });
+  note(reason: NoticeReason, path?: string, detail?: string): void {
+    this.#latest.set(reason, { path, detail, atMs: this.#clock.monotonicMs() });
     if (this.#logged.has(`${reason} ${path}`)) return;
     this.#logged.set(`${reason} ${path}`, true);
     const { message, remedy }: NoticeText = noticeTexts[reason];
-    this.#logger.warn(message, { reason, ...defined({ path, remedy }) });
+    this.#logger.warn(message, { reason, ...defined({ path, detail, remedy }) });
   }
 
   recent(): TransferNotices {
     return [...this.#latest]
       .filter(([, { atMs }]) => this.#clock.monotonicMs() - atMs < shownMs)
-      .map(([reason, { path }]) => ({ reason, ...defined({ path }) }));
+      .map(([reason, { path, detail }]) => ({ reason, ...defined({ path, detail }) }));
   }
 }

@@ -70,6 +70,8 @@ export function makeFetching(
       ...originDependencies(context, origin, onFailure),
       beginEncoded,
       onRelayFailed: ({ file }): void => encoding.notices.note("relay-failed", file.descriptor.path),
+      onRelaySlow: ({ file }, isLeft, detail): void =>
+        encoding.notices.note(isLeft ? "relay-left" : "relay-slow", file.descriptor.path, detail),
     },
     holdersOf: (ids) => links.holders(ids),
     events: fetchEvents(context, origin),

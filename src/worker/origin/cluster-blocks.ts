@@ -7,7 +7,10 @@ import { type BlocksRead, CallerError, type UnderStore } from "../../under-store
 import { type EncodedRead, UnusableBase } from "../encoding/encoded-reads.ts";
 import type { Run } from "../fill/run.ts";
 
-type Transfer = Pick<BlocksRead, "etag" | "onUnused" | "budget" | "admit" | "onWaiting" | "onRelayFailed"> & {
+type Transfer = Pick<
+  BlocksRead,
+  "etag" | "onUnused" | "budget" | "admit" | "onWaiting" | "onRelayFailed" | "onRelaySlow"
+> & {
   readonly signal: AbortSignal;
   readonly stepBytes: number | undefined;
   readonly encoded: EncodedRead | undefined;
@@ -21,11 +24,16 @@ export async function receiveBlocks(run: Run, store: UnderStore, transfer: Trans
   const { stepBytes, encoded, onBytes, onReceived, ...common } = transfer;
   const { signal } = transfer;
   const { key, path, mountId, blockSizeBytes } = run.file.descriptor;
-  const receive: BlocksRead["receive"] = async (response, { isEncoded, relay, isPassedOn, ...body }) => {
+  const receive: BlocksRead["receive"] = async (
+    response,
+    { isEncoded, relay, isPassedOn, onBytes: measure, ...body },
+  ) => {
     let countedTo = run.filledBytes;
     const count = (wireBytes: number): Promise<void> | undefined => {
       const { filledBytes } = run;
-      onBytes(run, wireBytes, isEncoded ? Math.max(0, filledBytes - countedTo) : wireBytes, relay);
+      const plainBytes = isEncoded ? Math.max(0, filledBytes - countedTo) : wireBytes;
+      onBytes(run, wireBytes, plainBytes, relay);
+      measure?.(wireBytes, plainBytes);
       countedTo = filledBytes;
       return onReceived(wireBytes);
     };

@@ -80,6 +80,7 @@ export type OriginDependencies = {
   /** An attempt has failed, and may be repeated. */
   readonly onFailure?: (run: Pick<Fill, "file">, error: HeadpondError) => void;
   readonly onRelayFailed?: (run: Pick<Fill, "file">) => void;
+  readonly onRelaySlow?: (run: Pick<Fill, "file">, isLeft: boolean, detail: string) => void;
   /** Whether any master can be reached. */
   readonly hasMaster: () => boolean;
   /** The mount's name, for messages. */
@@ -273,6 +274,7 @@ async function readOnce(
         admit: (relay) => policy.admit(relay).catch((error: unknown) => Promise.reject(new CallerError(error))),
         onWaiting: () => watch.rearm(),
         onRelayFailed: () => dependencies.onRelayFailed?.(run),
+        onRelaySlow: (isLeft, detail) => dependencies.onRelaySlow?.(run, isLeft, detail),
         ...common,
       }).finally(() => encoded?.release());
       if (run.isComplete) return;
