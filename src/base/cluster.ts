@@ -14,6 +14,7 @@ import {
 } from "./schema.ts";
 import { ArchiveStatus } from "./status/archives.ts";
 import { LoopStatus } from "./status/loops.ts";
+import { MasterHealth } from "./status/master-health.ts";
 import { TransferNotices } from "./transfer-notices.ts";
 
 /** A worker's location and addresses. */
@@ -107,6 +108,8 @@ export const MasterStatus = Type.Object({
   awaited: Type.Optional(Type.Boolean()),
   /** Its release. Absent if unknown. */
   version: Type.Optional(Type.String()),
+  /** The progress of its writes. Absent if unknown. */
+  health: Type.Optional(MasterHealth),
 });
 export type MasterStatus = Static<typeof MasterStatus>;
 

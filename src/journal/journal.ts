@@ -6,6 +6,7 @@
  * leadership therefore never requires a rollback.
  */
 
+import type { MasterHealth } from "../base/status/master-health.ts";
 import type { JournalType, MoveMember, MovePlan, MoveReport } from "./migration.ts";
 
 /** One committed command. */
@@ -47,6 +48,8 @@ export interface StateMachine<Result> {
     /** The file's checksum, if computed while writing, which saves reading the file again. */
     readonly sum?: { readonly bytes: number; readonly xxh64: string } | undefined;
   }>;
+  /** The error with which the state's disk currently refuses writes, if any. */
+  readonly flushError?: unknown;
   /** Resolves when the state's disk has caught up enough to apply more. Undefined: no need to wait. */
   backPressure?(): Promise<void> | undefined;
   /**
@@ -107,6 +110,8 @@ export type JournalMember = {
   readonly awaited?: boolean;
   /** Why this master recently refused a peer with this id. */
   readonly refused?: string | undefined;
+  /** As of its last report. Absent if that is old, or of a release up to 0.9.0. */
+  readonly health?: MasterHealth | undefined;
   /** It has sent a message within the last seconds. */
   readonly reachable: boolean;
 };
@@ -168,10 +173,8 @@ export interface Journal<Result> {
   readonly role: Role;
   /** The leader's RPC address (`host:port`), if known. */
   readonly leaderAddress: string | undefined;
-  /**
-   * Why the local disk currently refuses log writes; reads continue. Absent if it has space or the journal cannot tell.
-   */
-  readonly noSpace?: string | undefined;
+  /** The progress of this master's writes. Call it at least once a second. `undefined` while no journal is open. */
+  health(): MasterHealth | undefined;
   /** `undefined`: this journal has one member. */
   readonly cluster: JournalCluster | undefined;
   /**

@@ -13,11 +13,13 @@ import { assert } from "../base/assert.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { ClusterId } from "../base/ids.ts";
 import { GiB, MiB } from "../base/units.ts";
+import type { MasterHealth } from "../base/status/master-health.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { walDirectory } from "./directory.ts";
+import { HealthMonitor } from "./health/monitor.ts";
 import type { Entry, Journal, JournalStatus, Proposed, Role, SavedCheckpoint, StateMachine } from "./journal.ts";
 import { recordType, type WalRecord } from "./log/record.ts";
 import { defaultWalLimits, Wal, type WalLimits } from "./log/wal.ts";
@@ -76,6 +78,8 @@ export type LocalJournalOptions<Result> = {
   readonly clusterId?: ClusterId;
   readonly machine: StateMachine<Result>;
   readonly limits?: Partial<LocalJournalLimits>;
+  /** The interval of test writes while the journal is idle. Absent: none are made. */
+  readonly probeEveryMs?: number;
   /** The id of this boot of the computer; by default the kernel is asked. */
   readonly bootId?: string;
   /** Called once, when the log or the state can no longer be trusted: the process should end, and not by `close`. */
@@ -108,6 +112,7 @@ export class LocalJournal<Result> implements Journal<Result> {
   readonly #applier: Applier<Result>;
   readonly #roleListeners: ((role: Role) => void)[] = [];
   readonly #counts: JournalCounts;
+  readonly #health: HealthMonitor;
   #parts: Parts | undefined;
   #state: State = "new";
   #role: Role = "standby";
@@ -138,6 +143,13 @@ export class LocalJournal<Result> implements Journal<Result> {
       onApplied: (...done) => this.#onApplied(...done),
       onFatal: (error) => this.#fail(error),
     });
+    this.#health = new HealthMonitor({
+      ...options,
+      progress: () => {
+        const { lastIndex } = this.status();
+        return { receivedIndex: lastIndex + this.#proposals.queued, durableIndex: lastIndex, awaitedIndex: lastIndex };
+      },
+    });
     this.#counts = journalMetrics(options.metrics, {
       queuedBytes: () => this.#proposals.bytes,
       status: () => this.status(),
@@ -158,6 +170,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     try {
       this.#parts = await this.#open();
       this.#state = "open";
+    this.#health.probeDisk(this.#options, "log");
     } catch (error) {
       this.#state = "closed";
       throw error;
@@ -194,6 +207,10 @@ export class LocalJournal<Result> implements Journal<Result> {
     return this.#opened().checkpointer.make();
   }
 
+  health(): MasterHealth {
+    return this.#health.report();
+  }
+
   status(): JournalStatus {
     const { index } = this.#machine.applied;
     const wal = this.#parts?.wal;
@@ -215,6 +232,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     const parts = this.#parts;
     if (this.#state !== "open" || parts === undefined) return;
     this.#state = "closing";
+    await this.#health.close();
     while (this.#running !== undefined) await this.#running;
     await parts.checkpointer.close();
     this.#restTimer?.clear();
@@ -357,7 +375,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     const isTermRecorded = wal.hardState.term === this.#term;
     const flushed = isTermRecorded ? wal.append(records) : this.#recordTerm(wal).then(() => wal.append(records));
     // The loop awaits this after applying the previous batch. Until then a failure must not be an unhandled rejection.
-    flushed.catch(() => {});
+    this.#health.log.track(flushed).catch(() => {});
     return { records, flushed };
   }
 
@@ -376,6 +394,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     this.#logger.error("the journal failed", { error: error.message });
     this.#setRole("standby");
     this.#applier.close().catch(() => {});
+    void this.#health.close();
     this.#proposals.endAll(this.#unavailable(), new HeadpondError("unknown-outcome", error.message, { cause: error }));
     this.#options.onFatal(error);
   }

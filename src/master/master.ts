@@ -7,6 +7,7 @@
 import { type Address, formatAddress } from "../base/address.ts";
 import { isRestoredCluster } from "../base/cluster-lineage.ts";
 import { HeadpondError, toHeadpondError } from "../base/errors.ts";
+import { faultOf } from "../base/status/master-health.ts";
 import type { Clock } from "../io/clock.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Role } from "../journal/journal.ts";
@@ -34,6 +35,7 @@ export class Master {
   readonly #closing = new AbortController();
   #listensSinceMs: number | undefined;
   #state: "new" | "starting" | "open" | "closed" = "new";
+  #hasFault = false;
   #rpcAddress: Address;
   #httpAddress: Address;
   /** Serializes role changes. */
@@ -99,14 +101,8 @@ export class Master {
   }
 
   #trouble(): string | undefined {
-    const { namespace, alarm, journal, network } = this.#options;
-    const { flushError } = namespace;
-    if (flushError !== undefined) return `the state cannot be written: ${toHeadpondError(flushError).message}`;
-    const reason = alarm?.() ?? network.tls?.expired();
-    if (reason !== undefined) return reason;
-    return journal.noSpace === undefined
-      ? undefined
-      : `the log cannot be written, there is no space: ${journal.noSpace}`;
+    const { alarm, journal, network } = this.#options;
+    return alarm?.() ?? faultOf(journal.health(), journal.role === "leader") ?? network.tls?.expired();
   }
 
   /** Starts the journal, and resolves when the master serves. */
@@ -270,6 +266,7 @@ export class Master {
       await this.#clock.sleep(workerTickMs, signal).catch(() => {});
       if (signal.aborted) return;
       registry.tick();
+      this.#logFault();
       this.#parts.activity.tick(this.#isLeading());
       this.#parts.waits.tick(this.#isLeading());
       void this.#parts.access.refresh();
@@ -277,6 +274,14 @@ export class Master {
       // Events trigger most refreshes; this catches a term change without one.
       lists.refresh();
     }
+  }
+
+  #logFault(): void {
+    const { journal } = this.#options;
+    const fault = faultOf(journal.health(), journal.role === "leader");
+    if (fault !== undefined && !this.#hasFault) this.#logger.error("this master is not ready", { reason: fault });
+    if (fault === undefined && this.#hasFault) this.#logger.info("this master's writes make progress again");
+    this.#hasFault = fault !== undefined;
   }
 
   /** A standby tracks cluster time so that it can continue from it when elected. */

@@ -2,6 +2,9 @@
  * Election state: term, vote, election timer, current campaign, and the promise that makes leases safe. A member that
  * heard from a leader, or restarted and so cannot know, grants no vote for one election timeout. The timer counts
  * ticks, so a process pause does not expire it; the promise uses the clock, as the leader's lease does.
+ *
+ * If the leader seems to have crashed, the promise shrinks to what that leader's lease needs, and no further: the
+ * suspicion may be false (docs/internals/raft.md#failover-after-a-crash).
  */
 
 import { assert } from "../base/assert.ts";
@@ -10,7 +13,7 @@ import type { RaftLog } from "./log.ts";
 import { type Membership, membersOf } from "./membership.ts";
 import type { Outbox } from "./outbox.ts";
 import { voteResult } from "./quorum.ts";
-import type { HardState, Message, NodeId, Role } from "./types.ts";
+import { type HardState, leaseShare, type Message, type NodeId, type Role } from "./types.ts";
 
 type Of<Type extends Message["type"]> = Extract<Message, { readonly type: Type }>;
 
@@ -30,6 +33,10 @@ export type ElectionOptions = {
 const jitterShareWithoutConnection = 0.4;
 /** After granting a pre-vote, this member waits this share of an election timeout before it campaigns itself. */
 const yieldShare = 0.25;
+/** Voters that suspect the leader campaign in the order of their ids, this far apart. */
+const staggerMs = 15;
+/** The timeout doubles with each further election that produces no leader, at most this often. */
+const doublingsMax = 3;
 
 export class Election {
   readonly #options: ElectionOptions;
@@ -43,6 +50,16 @@ export class Election {
   #randomTimeoutMs = 0;
   /** The connection to the leader has broken since its last message. */
   #isLeaderLost = false;
+  /** How long the promise lasts after the last contact. Always longer than the lease of the leader that was heard. */
+  #promiseMs: number;
+  /** While the leader is suspected: when this member campaigns, unless it has supported another by then. */
+  #earlyCampaignAtMs: number | undefined;
+  /** Pre-votes that arrived during the promise. Their senders may have noticed a crash sooner than this member. */
+  readonly #deferred = new Map<NodeId, Of<"pre-vote">>();
+  /** The terms in which this member has voted since it last had a leader. */
+  #ballots = 0;
+  /** Added to the timeout while this member waits for the outcome of its vote. */
+  #extensionMs = 0;
   /** The first response of each voter. */
   readonly #votes = new Map<NodeId, boolean>();
   /** Until then it neither votes nor campaigns, because its disk may have lost earlier votes. */
@@ -55,6 +72,7 @@ export class Election {
     this.#term = options.hardState.term;
     this.#vote = options.hardState.vote;
     this.#admitted = options.admitted;
+    this.#promiseMs = options.electionTimeoutMs;
     this.#wait();
   }
 
@@ -77,7 +95,10 @@ export class Election {
   /** Adopts a term, and its leader if that is known. */
   follow(term: number, leader: NodeId | undefined): void {
     assert(term >= this.#term, `term ${term} is over, this is ${this.#term}`);
-    if (term > this.#term) this.#vote = undefined;
+    if (term > this.#term) {
+      this.#vote = undefined;
+      this.#endSuspicion();
+    }
     this.#term = term;
     this.#role = "follower";
     this.#leader = leader;
@@ -88,6 +109,7 @@ export class Election {
     assert(this.#role === "candidate", "only a candidate can win");
     this.#role = "leader";
     this.#leader = this.#options.id;
+    this.#ballots = 0;
   }
 
   /** Records contact from the leader of this term. */
@@ -95,6 +117,43 @@ export class Election {
     this.#silentMs = 0;
     this.#leaderContactMs = nowMs;
     this.#isLeaderLost = false;
+    this.#promiseMs = this.#options.electionTimeoutMs;
+    this.#ballots = 0;
+    this.#extensionMs = 0;
+    this.#endSuspicion();
+  }
+
+  /** The leader seems to have crashed. `leaseMs`: the lease that it announced with its last message. */
+  suspectLeader(leaseMs: number, nowMs: number): void {
+    const { id, membership, electionTimeoutMs } = this.#options;
+    const promiseMs = leaseMs / leaseShare;
+    if (this.#promiseMs < electionTimeoutMs || promiseMs >= electionTimeoutMs) return;
+    this.#promiseMs = promiseMs;
+    const rank = membership.current.voters.filter((voter) => voter !== this.#leader && voter < id).length;
+    this.#earlyCampaignAtMs = Math.max(nowMs, this.#promisedUntilMs) + rank * staggerMs;
+  }
+
+  /** Keeps a pre-vote that the promise forbids to answer now. */
+  defer(message: Of<"pre-vote">): void {
+    const isVoter = membersOf(this.#options.membership.current).includes(message.from);
+    if (this.#role !== "leader" && isVoter) this.#deferred.set(message.from, message);
+  }
+
+  /** When a suspicion next needs `actOnSuspicion`. */
+  get suspicionDueMs(): number | undefined {
+    if (this.#earlyCampaignAtMs === undefined) return undefined;
+    return this.#deferred.size > 0 ? this.#promisedUntilMs : this.#earlyCampaignAtMs;
+  }
+
+  /** Answers the deferred pre-votes once the promise has ended. Returns whether this member should campaign now. */
+  actOnSuspicion(nowMs: number): boolean {
+    if (nowMs < (this.suspicionDueMs ?? Number.POSITIVE_INFINITY)) return false;
+    const deferred = [...this.#deferred.values()];
+    this.#deferred.clear();
+    for (const message of deferred) this.onVoteRequest(message);
+    if (nowMs < (this.#earlyCampaignAtMs ?? Number.POSITIVE_INFINITY)) return false;
+    this.#endSuspicion();
+    return true;
   }
 
   /**
@@ -107,12 +166,19 @@ export class Election {
 
   /** Whether some leader may count on this member not to vote. */
   isPromised(nowMs: number): boolean {
+    return this.#role === "leader" || nowMs < this.#promisedUntilMs;
+  }
+
+  /** A restarted member does not know what lease depends on it, so no suspicion shortens that wait. */
+  get #promisedUntilMs(): number {
     const { restartedAtMs, electionTimeoutMs } = this.#options;
-    return this.#role === "leader" || nowMs - Math.max(this.#leaderContactMs, restartedAtMs) < electionTimeoutMs;
+    return Math.max(this.#leaderContactMs + this.#promiseMs, restartedAtMs + electionTimeoutMs);
   }
 
   elapse(elapsedMs: number): void {
-    this.#silentMs += elapsedMs;
+    // The timer stops while a vote is flushed, and then allows as long again for the other voters' flushes.
+    if (this.#ballots > 0 && this.#options.outbox.isWriting) this.#extensionMs += elapsedMs;
+    else this.#silentMs += elapsedMs;
   }
 
   /** Whether the election timeout has passed, so that this member should campaign. */
@@ -138,6 +204,7 @@ export class Election {
     this.#leader = undefined;
     this.#role = kind === "pre" ? "pre-candidate" : "candidate";
     this.#votes.clear();
+    this.#endSuspicion();
     this.#wait();
     const last = { lastIndex: log.lastIndex, lastTerm: log.lastTerm };
     const others = membersOf({ ...membership.current, learners: [] }).filter((to) => to !== id);
@@ -148,7 +215,7 @@ export class Election {
       return;
     }
     this.#term = term;
-    this.#vote = id;
+    this.#castVote(id);
     // The vote must be durable first, or a crash could repeat the candidacy in the same term with another log.
     for (const to of others) {
       outbox.hold({ type: "vote", from: id, to, term, ...last, transfer: kind === "transfer" });
@@ -170,14 +237,28 @@ export class Election {
     }
     if (!granted) return outbox.send({ type: "vote-reply", ...reply, term: this.#term });
     this.#role = "follower";
-    this.#vote = from;
     this.#wait();
+    this.#castVote(from);
     outbox.hold({ type: "vote-reply", ...reply, term: this.#term });
+  }
+
+  #castVote(candidate: NodeId): void {
+    if (this.#vote === undefined || candidate === this.#options.id) this.#ballots++;
+    this.#vote = candidate;
+    // A voter's disk may be slower than any timeout so far has allowed for.
+    const doublings = Math.min(doublingsMax, Math.max(0, this.#ballots - 1));
+    this.#extensionMs = (2 ** doublings - 1) * this.#options.electionTimeoutMs;
+  }
+
+  #endSuspicion(): void {
+    this.#earlyCampaignAtMs = undefined;
+    if (this.#deferred.size > 0) this.#deferred.clear();
   }
 
   /** Two simultaneous candidates would split the vote, and both lose a whole timeout. */
   #yieldTo(candidate: NodeId): void {
     const { id, electionTimeoutMs } = this.#options;
+    this.#earlyCampaignAtMs = undefined;
     if (this.#role === "pre-candidate" && candidate < id) this.follow(this.#term, undefined);
     this.#silentMs = Math.min(this.#silentMs, this.#timeoutMs() - yieldShare * electionTimeoutMs);
   }
@@ -202,12 +283,13 @@ export class Election {
   #timeoutMs(): number {
     const { electionTimeoutMs } = this.#options;
     const share = this.#isLeaderLost ? jitterShareWithoutConnection : 1;
-    return electionTimeoutMs + share * (this.#randomTimeoutMs - electionTimeoutMs);
+    return electionTimeoutMs + this.#extensionMs + share * (this.#randomTimeoutMs - electionTimeoutMs);
   }
 
   /** Restarts the election timer. */
   #wait(): void {
     this.#silentMs = 0;
+    this.#extensionMs = 0;
     this.#isLeaderLost = false;
     this.#randomTimeoutMs = this.#options.electionTimeoutMs * (1 + this.#options.random.float());
   }

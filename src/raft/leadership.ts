@@ -5,6 +5,7 @@
 
 import { present } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
+import { CommitWatch, type LeaderFault, type Moment } from "./commit-watch.ts";
 import type { RaftLog } from "./log.ts";
 import {
   changed,
@@ -20,6 +21,7 @@ import {
 import type { Outbox } from "./outbox.ts";
 import { Progress } from "./progress.ts";
 import { quorumValue } from "./quorum.ts";
+import type { Contender } from "./succession.ts";
 import {
   type ChangeOutcome,
   type Configuration,
@@ -28,6 +30,7 @@ import {
   type LogStorage,
   type Message,
   type NodeId,
+  type PeerHealth,
   type Proposal,
   type RaftConfig,
   type RaftLimits,
@@ -48,7 +51,12 @@ export type LeadershipOptions = {
   readonly limits: RaftLimits;
   /** Sum of all ticks so far. */
   readonly uptimeMs: number;
+  readonly moment: () => Moment;
+  readonly healthOf: (id: NodeId) => PeerHealth;
 };
+
+/** Reads renew a lease once this share of it has passed. */
+const renewalShare = 1 / 3;
 
 export class Leadership {
   readonly #options: LeadershipOptions;
@@ -56,15 +64,15 @@ export class Leadership {
   #uptimeMs: number;
   #sinceHeartbeatMs = 0;
   #round = 0;
+  #roundAtMs = Number.NEGATIVE_INFINITY;
+  #wantsRenewal = false;
   #hasCommitted = false;
   /** Set with the first TimeoutNow, for the rest of the term: it may arrive late, and voters then break their promise. */
   #leaseEnded = false;
   /** The send time of the newest message that a quorum has answered; undefined if it must be recomputed. */
   #leasedAtMs: number | undefined;
   #transfer: { readonly target: NodeId; readonly sinceMs: number; sent: boolean } | undefined;
-  /** Accepted entries that are not yet both committed and locally durable. */
-  #open: { readonly index: number; readonly bytes: number }[] = [];
-  #openBytes = 0;
+  readonly #watch: CommitWatch;
   #snapshotWanted = false;
   /** Members that lack the same entries get the same array, so that it is encoded once. */
   #slice: { readonly first: number; readonly entries: readonly Entry[] } | undefined;
@@ -72,6 +80,7 @@ export class Leadership {
   constructor(options: LeadershipOptions) {
     this.#options = options;
     this.#uptimeMs = options.uptimeMs;
+    this.#watch = new CommitWatch(options.config.electionTimeoutMs);
     this.#membersChanged();
     // Committing this entry also commits the entries of earlier terms.
     const { log, term } = options;
@@ -102,7 +111,7 @@ export class Leadership {
     if (this.#transfer !== undefined) return { accepted: false, reason: "transferring", leader: id };
     const firstIndex = log.lastIndex + 1;
     const entries = payloads.map((payload, i): Entry => ({ index: firstIndex + i, term, kind: "command", payload }));
-    if (this.#openBytes > 0 && this.#openBytes + totalBytes(entries) > limits.uncommittedBytes) {
+    if (this.#watch.bytes > 0 && this.#watch.bytes + totalBytes(entries) > limits.uncommittedBytes) {
       return { accepted: false, reason: "overloaded", leader: id };
     }
     this.#append(entries);
@@ -156,12 +165,7 @@ export class Leadership {
       log.commitTo(index);
       this.#hasCommitted = true;
     }
-    const closed = Math.min(log.commit, log.stableIndex);
-    let count = 0;
-    for (; (this.#open[count]?.index ?? Number.POSITIVE_INFINITY) <= closed; count++) {
-      this.#openBytes -= this.#open[count]?.bytes ?? 0;
-    }
-    if (count > 0) this.#open.splice(0, count);
+    this.#watch.advanced(log.commit, log.stableIndex, this.#options.moment());
     return isNew;
   }
 
@@ -189,7 +193,15 @@ export class Leadership {
     // Cached, because every read needs it and only responses and memberships change it. This member always counts as
     // current.
     this.#leasedAtMs ??= this.#quorum(Number.POSITIVE_INFINITY, ({ leasedAtMs }) => leasedAtMs);
-    return nowMs < this.#leasedAtMs + this.#options.config.leaseMs;
+    const { leaseMs } = this.#options.config;
+    if (nowMs >= this.#leasedAtMs + leaseMs) return false;
+    this.#wantsRenewal ||= nowMs - Math.max(this.#leasedAtMs, this.#roundAtMs) >= renewalShare * leaseMs;
+    return true;
+  }
+
+  /** A read has used a lease that ends soon. The lease may be shorter than the heartbeat interval. */
+  get wantsRenewal(): boolean {
+    return this.#wantsRenewal;
   }
 
   /** The latest round of heartbeats that a quorum answered. */
@@ -201,6 +213,8 @@ export class Leadership {
   beginRound(nowMs: number): number {
     const { id, term, log, outbox } = this.#options;
     this.#round++;
+    this.#roundAtMs = nowMs;
+    this.#wantsRenewal = false;
     this.#sinceHeartbeatMs = 0;
     for (const [to, peer] of this.#peers) {
       const commit = Math.min(log.commit, peer.match);
@@ -261,13 +275,18 @@ export class Leadership {
     outbox.send({ type: "timeout-now", from: id, to: transfer.target, term });
   }
 
-  /** The voter that an outgoing leader hands over to. */
-  get successor(): NodeId | undefined {
-    const { id, config, membership } = this.#options;
-    const candidates = [...this.#peers]
-      .filter(([peer]) => peer !== id && isVoter(membership.current, peer))
-      .filter(([, { activeAtMs }]) => this.#uptimeMs - activeAtMs < config.electionTimeoutMs);
-    return candidates.sort(([, a], [, b]) => b.match - a.match)[0]?.[0];
+  /** The other voters that have responded within an election timeout. */
+  get contenders(): Contender[] {
+    const { config, membership, healthOf } = this.#options;
+    return [...this.#peers]
+      .filter(([id]) => isVoter(membership.current, id))
+      .filter(([, { activeAtMs }]) => this.#uptimeMs - activeAtMs < config.electionTimeoutMs)
+      .map(([id, { match }]) => ({ id, matchIndex: match, ...healthOf(id) }));
+  }
+
+  /** How this leader holds up the cluster, if it does. */
+  fault(factor: number): LeaderFault | undefined {
+    return this.#watch.fault(this.#uptimeMs, factor);
   }
 
   /** Whether a snapshot was needed but missing since the last call. */
@@ -279,9 +298,7 @@ export class Leadership {
 
   #append(entries: readonly Entry[]): void {
     this.#options.log.append(entries);
-    const bytes = totalBytes(entries);
-    this.#open.push({ index: this.#options.log.lastIndex, bytes });
-    this.#openBytes += bytes;
+    this.#watch.appended(this.#options.log.lastIndex, totalBytes(entries), this.#options.moment());
   }
 
   #appendConfiguration(configuration: Configuration): number {

@@ -89,6 +89,10 @@ export class Outbox {
     return toSelf;
   }
 
+  get isWriting(): boolean {
+    return this.#writes.length > 0;
+  }
+
   /** Whether a write has been in flight for `timeoutMs` or longer. */
   isHung(uptimeMs: number, timeoutMs: number): boolean {
     const oldest = this.#writes[0];

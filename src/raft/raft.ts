@@ -8,6 +8,8 @@
  */
 
 import { assert, unreachable } from "../base/assert.ts";
+import { HoldOff } from "../base/hold-off.ts";
+import type { LeaderFault } from "./commit-watch.ts";
 import { describeMessage, describeStatus } from "./describe.ts";
 import { Election } from "./election.ts";
 import { Following } from "./following.ts";
@@ -16,15 +18,18 @@ import { RaftLog } from "./log.ts";
 import { isJoint, isVoter, Membership, type MembershipChange } from "./membership.ts";
 import { Outbox } from "./outbox.ts";
 import { Reads } from "./reads.ts";
+import { bestSuccessor, mostAdvanced, successorOfStalled } from "./succession.ts";
 import {
   type ChangeOutcome,
   type Configuration,
   checkPosition,
   checkRaftConfig,
+  type Handover,
   type LoggedConfiguration,
   type LogStorage,
   type Message,
   type NodeId,
+  type PeerHealth,
   type Proposal,
   type RaftConfig,
   type RaftLimits,
@@ -48,6 +53,9 @@ export class Raft {
   readonly #outbox: Outbox;
   readonly #following: Following;
   readonly #reads: Reads;
+  readonly #healthOf: (id: NodeId) => PeerHealth;
+  readonly #handovers = new HoldOff();
+  #handover: Handover | undefined;
   /** Exactly while this member leads. */
   #leadership: Leadership | undefined;
   /** The latest time that any call passed in. */
@@ -66,6 +74,7 @@ export class Raft {
     this.#config = options.config;
     this.#limits = options.limits;
     this.#storage = options.storage;
+    this.#healthOf = options.healthOf ?? (() => ({ isHealthy: true, isIdle: false }));
     this.#log = new RaftLog(options.storage, options.appliedIndex);
     this.#membership = new Membership(options.configurations);
     const { id, hardState, random, restartedAtMs, admitted = true } = options;
@@ -188,6 +197,25 @@ export class Raft {
     if (peer === this.#election.leader) this.#election.lostLeader();
   }
 
+  /**
+   * `peer` has no connection left and accepts no new one. This may be false, and safety does not depend on it. It does
+   * depend on `leaseMs`, which must be the lease of the process that sent the peer's last message.
+   */
+  suspect(peer: NodeId, leaseMs: number, nowMs: number): void {
+    this.#observe(nowMs);
+    if (peer === this.leader && this.role === "follower") this.#election.suspectLeader(leaseMs, this.#nowMs);
+  }
+
+  /** When to call `wake`, for work that cannot wait for a tick. */
+  get wakeAtMs(): number | undefined {
+    return this.#election.suspicionDueMs;
+  }
+
+  wake(nowMs: number): void {
+    this.#observe(nowMs);
+    if (this.#election.actOnSuspicion(this.#nowMs)) this.campaign(nowMs);
+  }
+
   /** Campaigns before the election timeout, unless a leader's lease depends on this member. */
   campaign(nowMs: number): void {
     this.#observe(nowMs);
@@ -214,12 +242,15 @@ export class Raft {
         this.#reads.beginRound(leadership.beginRound(this.#nowMs));
         this.#reads.confirm(leadership.confirmedRound, this.term);
       }
+      if (leadership.wantsRenewal) leadership.beginRound(this.#nowMs);
       leadership.replicate(this.#nowMs);
     }
     const append = this.#outbox.takeWork(this.#election.hardState, this.#uptimeMs);
     this.#release();
     const unknown = this.#unknown;
     this.#unknown = undefined;
+    const handover = this.#handover;
+    this.#handover = undefined;
     const { reads, refusedReads } = this.#reads.take();
     // No spread: V8 defines each field after a spread separately, in slow native code.
     return {
@@ -231,8 +262,20 @@ export class Raft {
       roleChange: this.#takeRoleChange(),
       unknown,
       snapshotWanted: leadership?.takeSnapshotWanted() ?? false,
+      handover,
       messages: this.#outbox.takeMessages(),
     };
+  }
+
+  /** Whether `leaseIndex` has left work for `ready`. */
+  get wantsRenewal(): boolean {
+    return this.#leadership?.wantsRenewal === true;
+  }
+
+  /** For a leader: the healthy voter that is best placed to take over. */
+  get successor(): NodeId | undefined {
+    const { voters } = this.#membership.current;
+    return bestSuccessor(this.#leadership?.contenders.filter(({ id }) => voters.includes(id)) ?? []);
   }
 
   get role(): Role {
@@ -254,6 +297,11 @@ export class Raft {
 
   get lastIndex(): number {
     return this.#log.lastIndex;
+  }
+
+  /** The last entry that is durable here. */
+  get stableIndex(): number {
+    return this.#log.stableIndex;
   }
 
   /** Whether an entry of the leader's own term is committed. From then on it knows all committed entries. */
@@ -315,7 +363,10 @@ export class Raft {
     // The leader may be serving reads under a lease that relies on this. It drops the lease before it requests a
     // transfer.
     const isTransfer = type === "vote" && message.transfer;
-    if (asksForVote && !isTransfer && this.#election.isPromised(this.#nowMs)) return false;
+    if (asksForVote && !isTransfer && this.#election.isPromised(this.#nowMs)) {
+      if (type === "pre-vote") this.#election.defer(message);
+      return false;
+    }
     // Pre-vote messages carry a prospective term.
     if (type === "pre-vote" || (type === "pre-vote-reply" && message.granted)) return true;
     if (term > this.term) this.#follow(term, undefined);
@@ -386,18 +437,46 @@ export class Raft {
       config: this.#config,
       limits: this.#limits,
       uptimeMs: this.#uptimeMs,
+      moment: () => ({ nowMs: this.#nowMs, uptimeMs: this.#uptimeMs }),
+      healthOf: this.#healthOf,
     });
   }
 
   #tickLeader(leadership: Leadership, elapsedMs: number, judge: boolean): void {
     const lostQuorum = leadership.tick(elapsedMs, this.#uptimeMs, this.#nowMs, judge);
-    if (judge && this.#isDiskHung()) this.#stepDownAndTransfer(leadership);
-    else if (lostQuorum) this.#follow(this.term, undefined);
+    if (lostQuorum) this.#follow(this.term, undefined);
+    else if (judge) this.#handOverIfWorse(leadership);
   }
 
-  /** Steps down, and asks the most up-to-date member to take over at once. */
-  #stepDownAndTransfer(leadership: Leadership): void {
-    const { successor } = leadership;
+  /** A leader stays, however slow, unless another voter would do clearly better. */
+  #handOverIfWorse(leadership: Leadership): void {
+    const fault = leadership.fault(this.#handovers.factor(this.#uptimeMs));
+    if (fault === undefined) return;
+    const to = this.#successorFor(fault, leadership);
+    if (to === undefined) return;
+    // A transfer fails no proposal, but waits until the successor has them all.
+    if (fault !== "disk-slow") this.#stepDownFor(to);
+    else if (!leadership.transfer(to).accepted) return;
+    if (fault !== "disk-hung") this.#handovers.acted(this.#uptimeMs);
+    this.#handover = { to, fault };
+  }
+
+  #successorFor(fault: LeaderFault, { contenders }: Leadership): NodeId | undefined {
+    switch (fault) {
+      case "disk-slow":
+        return this.successor;
+      // Without a transfer, a voter that lacks entries could lose the election.
+      case "disk-hung":
+        return mostAdvanced(contenders.filter(({ isHealthy }) => isHealthy));
+      case "stalled":
+        return successorOfStalled(contenders, this.#membership.current);
+      default:
+        return unreachable(fault);
+    }
+  }
+
+  /** Steps down, and asks `successor` to take over at once. */
+  #stepDownFor(successor: NodeId | undefined): void {
     this.#follow(this.term, undefined);
     if (successor !== undefined) this.#outbox.send({ type: "timeout-now", ...this.#envelope(successor) });
   }
@@ -413,7 +492,9 @@ export class Raft {
         // The quorum has changed.
         return this.#advance(leadership);
       }
-      if (leadership.isChangeDone && !isVoter(current, this.id)) return this.#stepDownAndTransfer(leadership);
+      if (leadership.isChangeDone && !isVoter(current, this.id)) {
+        return this.#stepDownFor(this.successor ?? mostAdvanced(leadership.contenders));
+      }
     }
     leadership.advanceTransfer();
   }

@@ -7,6 +7,7 @@ import { assert } from "../base/assert.ts";
 import { HeadpondError } from "../base/errors.ts";
 import type { Random } from "../base/random.ts";
 import { KiB, MiB } from "../base/units.ts";
+import type { LeaderFault } from "./commit-watch.ts";
 
 /** A member's permanent id. A member that has lost its disk returns under another id. */
 export type NodeId = string;
@@ -106,7 +107,10 @@ export type RaftConfig = {
   readonly heartbeatMs: number;
   /** Elections start after a random time without a leader, between one and two times this. */
   readonly electionTimeoutMs: number;
-  /** Duration of the leader's read lease. Must be below the election timeout by more than the clock drift. */
+  /**
+   * Duration of the leader's read lease. Must be below the election timeout by more than the clock drift. A failover
+   * after a crash waits for it.
+   */
   readonly leaseMs: number;
   /** A snapshot transfer fails after this long without progress. */
   readonly snapshotTimeoutMs: number;
@@ -116,9 +120,12 @@ export const defaultRaftConfig: RaftConfig = {
   tickMs: 10,
   heartbeatMs: 30,
   electionTimeoutMs: 300,
-  leaseMs: 270,
+  leaseMs: 45,
   snapshotTimeoutMs: 10_000,
 };
+
+/** A lease lasts at most this share of the time for which voters keep their promise. The rest covers clock drift. */
+export const leaseShare = 0.9;
 
 export type RaftLimits = {
   /** Maximum entry bytes per message. A larger entry is sent alone. */
@@ -203,6 +210,17 @@ export type RoleChange = { readonly role: Role; readonly term: number; readonly 
 /** Entries that a deposed leader had accepted. They may or may not be committed. */
 export type UnknownRange = { readonly term: number; readonly firstIndex: number; readonly lastIndex: number };
 
+export type Handover = { readonly to: NodeId; readonly fault: LeaderFault };
+
+/** What the driver knows about another member, from its connections and reports. */
+export type PeerHealth = {
+  /** It is connected, and reports no fault. */
+  readonly isHealthy: boolean;
+  /** It is connected, and reports that its disk works and has all that it received. */
+  readonly isIdle: boolean;
+  readonly flushMs?: number | undefined;
+};
+
 /** The work that the core requests. Each item is returned only once. */
 export type Ready = {
   readonly messages: readonly Message[];
@@ -218,6 +236,8 @@ export type Ready = {
   readonly unknown: UnknownRange | undefined;
   /** A member needs a snapshot and there is none: make one. */
   readonly snapshotWanted: boolean;
+  /** This leader has begun to hand over, because another voter would do better. */
+  readonly handover: Handover | undefined;
 };
 
 /** The durable log as it was at the last acknowledged write. Answers at once, from memory. */
@@ -252,6 +272,8 @@ export type RaftOptions = {
   readonly restartedAtMs: number;
   /** Whether it may vote and campaign at once (the default). Otherwise it waits for `admit`. */
   readonly admitted?: boolean;
+  /** Without it, every member that responds counts as healthy, and none as idle. */
+  readonly healthOf?: (id: NodeId) => PeerHealth;
 };
 
 export type LoggedConfiguration = { readonly index: number; readonly configuration: Configuration };

@@ -2,6 +2,7 @@
 
 import type { Static } from "typebox";
 import { BytesSchema, ClusterIdSchema, Count, oneOf, TimeMs, Type } from "../base/schema.ts";
+import { MasterHealth } from "../base/status/master-health.ts";
 
 const JournalTypeSchema = oneOf("local", "raft", "zookeeper");
 
@@ -19,6 +20,8 @@ export const JournalStatusSchema = Type.Object({
   election: Type.Optional(
     Type.Object({ connected: Type.Boolean(), candidates: Count, problem: Type.Optional(Type.String()) }),
   ),
+  /** Absent up to 0.9.0. */
+  health: Type.Optional(MasterHealth),
 });
 export type JournalStatus = Static<typeof JournalStatusSchema>;
 

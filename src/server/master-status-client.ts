@@ -2,6 +2,7 @@
 
 import { connect, type HeadpondClient } from "../client/connect.ts";
 import type { Network } from "../io/network.ts";
+import type { AskMember } from "../journal/shared/members.ts";
 import type { Runtime } from "./serve.ts";
 
 const askTimeoutMs = 1000;
@@ -19,17 +20,15 @@ export class MasterStatusClient {
     this.#nodeToken = nodeToken;
   }
 
-  /** Returns the applied index and wall clock of the master at `rpc`. Rejects if it does not respond. */
-  async about(
-    rpc: string,
-  ): Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software: string }> {
+  /** Returns the progress and wall clock of the master at `rpc`. Rejects if it does not respond. */
+  async about(rpc: string): ReturnType<AskMember> {
     const client = this.#client(rpc);
     const options = { timeoutMs: askTimeoutMs };
-    const [{ appliedIndex }, { wallMs, version }] = await Promise.all([
+    const [{ appliedIndex, health }, { wallMs, version }] = await Promise.all([
       client.journalStatus(options),
       client.serverInfo(options),
     ]);
-    return { appliedIndex, wallMs, software: version };
+    return { appliedIndex, wallMs, software: version, health };
   }
 
   async close(): Promise<void> {

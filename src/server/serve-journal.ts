@@ -14,6 +14,7 @@ import { Random } from "../base/random.ts";
 import type { Logger } from "../io/logger.ts";
 import type { Metrics } from "../io/metrics.ts";
 import { mastersOnly } from "../io/tls/masters-only.ts";
+import { defaultProbeEveryMs } from "../journal/health/monitor.ts";
 import type { StateMachine } from "../journal/journal.ts";
 import { LocalJournal } from "../journal/local-journal.ts";
 import { type JournalType, type MovedFile, type PreparedFile, readMoved } from "../journal/migration.ts";
@@ -30,14 +31,13 @@ import { JournalMarks, voidByMove } from "../master/state/journal-marks.ts";
 import type { CommandResult } from "../namespace/command.ts";
 import { featureLevelMax } from "../namespace/feature-level.ts";
 import type { Namespace } from "../namespace/namespace.ts";
+import { defaultRaftConfig, leaseShare } from "../raft/types.ts";
 import { journalDirectory } from "./master-directory.ts";
 import { knownHost, type Runtime, reachedHost } from "./serve.ts";
 import { electionPreparation, openConfiguredStore, openSharedJournal } from "./serve-shared-journal.ts";
 import { tlsOf } from "./tls-settings.ts";
 import { version } from "./version.ts";
 
-/** The leader lease as a fraction of the election timeout. */
-const leaseShare = 0.9;
 /** How long a peer's rejection is reported as the reason for having no leader. A lasting one is repeated. */
 const refusalMs = 60_000;
 /** A tick is a third of a heartbeat, but no shorter than the timer resolution. */
@@ -154,7 +154,7 @@ async function openLocalJournal(parts: OpenedParts): Promise<InnerJournal<Comman
   }
   const limits = { checkpointEveryBytes: config["journal.checkpointEvery"] };
   const common = { disk, clock, logger, metrics, directory, clusterId, machine, onFatal };
-  return { journal: new LocalJournal({ ...common, limits }), alarm: () => undefined };
+  return { journal: new LocalJournal({ ...common, limits, probeEveryMs: defaultProbeEveryMs }), alarm: () => undefined };
 }
 
 async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<CommandResult>> {
@@ -194,6 +194,7 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
     succession,
     onRefused: (_id, reason) => (refusal = { reason, atMs: clock.monotonicMs() }),
     limits: raftLimits(config),
+    probeEveryMs: defaultProbeEveryMs,
   });
   const alarm = (): string | undefined => {
     if (journal.diverged !== undefined) return journal.diverged;
@@ -233,7 +234,7 @@ function raftLimits(config: Config): NonNullable<RaftJournalOptions<CommandResul
     raft: {
       electionTimeoutMs,
       heartbeatMs,
-      leaseMs: Math.floor(electionTimeoutMs * leaseShare),
+      leaseMs: Math.min(defaultRaftConfig.leaseMs, Math.floor(electionTimeoutMs * leaseShare)),
       tickMs: Math.max(tickMsMin, Math.floor(heartbeatMs / 3)),
     },
   };

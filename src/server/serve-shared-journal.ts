@@ -16,6 +16,7 @@ import { TlsNetwork } from "../io/tls-network.ts";
 import { readCheckedJson, writeCheckedJson } from "../journal/directory.ts";
 import { prepareElection } from "../journal/election/prepare.ts";
 import { ZooKeeperElection } from "../journal/election/zookeeper-election.ts";
+import { defaultProbeEveryMs } from "../journal/health/monitor.ts";
 import type { StateMachine } from "../journal/journal.ts";
 import type { InnerJournal } from "../journal/move/moving-journal.ts";
 import { readSharedCluster, sharedStoreUsesTls } from "../journal/shared/format.ts";
@@ -166,6 +167,7 @@ export async function openSharedJournal<Result>(parts: SharedJournalParts<Result
     store,
     election,
     isCaughtUp,
+    probeEveryMs: defaultProbeEveryMs,
     askMember: (rpc) => others.about(rpc),
     random,
     limits: { checkpointEveryBytes: config["journal.checkpointEvery"] },

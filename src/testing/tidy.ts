@@ -44,7 +44,7 @@ const layers: Readonly<Record<string, readonly string[]>> = {
   io: ["system", "tracing", "hash", "disk", "crypto", "ring", "tls", "sendfile", "outbound", "http", "otlp", "fuse"],
   rpc: ["master"],
   namespace: ["store", "apply"],
-  journal: ["log", "state", "peers", "raft", "stores", "election", "shared", "move", "tools"],
+  journal: ["log", "state", "health", "peers", "raft", "stores", "election", "shared", "move", "tools"],
   "under-store": ["requests", "object", "local", "web", "google", "s3", "azure", "hub", "oci", "cluster"],
   master: [
     ...["state", "workers", "sync", "egress", "leader", "origin", "models", "auth"],

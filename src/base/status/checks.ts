@@ -5,7 +5,7 @@
  */
 
 import type { QuotaStatus } from "../auth/quotas.ts";
-import type { ClusterStatus } from "../cluster.ts";
+import type { ClusterStatus, MasterStatus } from "../cluster.ts";
 import { type BudgetStatus, formatAmount } from "../egress/budget.ts";
 import { describeUnpricedMount } from "../egress/unpriced.ts";
 import { describeFeatureLevel } from "../feature-level-status.ts";
@@ -13,6 +13,7 @@ import { type NoticeText, noticeTexts } from "../transfer-notices.ts";
 import { formatBytes, formatCount, formatDuration } from "../units.ts";
 import { checkArchive } from "./archives.ts";
 import { checkLoops } from "./loops.ts";
+import { faultOf, slownessOf } from "./master-health.ts";
 import { describeHidden, describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
 import { checkRollouts, type RolloutList } from "./rollouts.ts";
 import { checkSiteMembership, type SiteMembership } from "./site-membership.ts";
@@ -134,6 +135,14 @@ function checkMasters(cluster: ClusterStatus): Finding[] {
     else if (notReady !== undefined)
       findings.push({ code: "master", ...about, message: `does not take part: ${notReady}` });
     findings.push(...problems.map((message) => ({ code: "master", ...about, message })));
+  }
+  const live = masters.filter(({ reachable }) => reachable !== false);
+  for (const master of live) {
+    const message = slownessOf(master, live, journal === "zookeeper");
+    if (message === undefined) continue;
+    const check = masters.length === 1 ? "master" : `master ${master.id}`;
+    const remedy = `Check its ${journal === "zookeeper" ? "path to the shared store" : "disk"}, and what else uses it.`;
+    findings.push({ code: "master-slow", check, state: "warning", message, remedy });
   }
   return findings;
 }
@@ -323,10 +332,13 @@ export function checkUpgrade(status: ClusterStatus): Finding[] {
   return findings;
 }
 
-/** Checks that a majority of voters is alive, and would be after one more failure. */
+/** Checks that a majority of voters makes progress, and would be after one more failure. */
 function checkVoters({ masters }: ClusterStatus): Finding {
   const voters = masters.filter(({ voter }) => voter);
-  const live = voters.filter(({ reachable }) => reachable !== false).length;
+  // A leader that waits for the others still stores its share.
+  const isLive = ({ reachable, role, health }: MasterStatus): boolean =>
+    reachable !== false && faultOf(health && role === "leader" ? { ...health, waitingMs: 0 } : health, false) === undefined;
+  const live = voters.filter(isLive).length;
   const majority = Math.floor(voters.length / 2) + 1;
   const message = `${live} of ${voters.length} live, ${majority} needed`;
   if (live < majority) return { check: "voters", state: "problem", message: `${message}: nothing can be changed` };

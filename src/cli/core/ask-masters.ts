@@ -34,7 +34,9 @@ export async function askMasters(context: Context): Promise<ClusterStatus> {
   const newest = [...leading, ...statuses.values(), first].reduce((a, b) => (b.term > a.term ? b : a));
   const masters = newest.masters.map((known) => {
     const own = statuses.get(known.id)?.masters.find(({ id }) => id === known.id);
-    if (own !== undefined) return { ...known, ...own, role: known.role };
+    // Its own answer is newer than the leader's knowledge of its health.
+    const { notReady: _, ...reported } = known;
+    if (own !== undefined) return { ...(known.health === undefined ? known : reported), ...own, role: known.role };
     const other = foreign.get(known.id);
     if (other === undefined) return { ...known, reachable: false };
     const notReady = `a master of another cluster answers there: ${other.name} (${other.clusterId})`;

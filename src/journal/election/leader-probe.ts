@@ -1,6 +1,9 @@
 /**
  * Liveness probe from the next candidate to the leader's RPC port. A refused connection or missed pings suggest that
  * the leader is down long before its session expires. This only lets the candidate try: the store decides.
+ *
+ * A probe that has never had a response suspects nothing. A firewall between the masters would otherwise make each
+ * depose the one before it, without end.
  */
 
 import { type Address, formatAddress } from "../../base/address.ts";
@@ -41,6 +44,7 @@ export class LeaderProbe {
   #hasResponded = false;
   /** Counted in ticks, so that a pause of this process does not count as silence of the leader. */
   #silentMs = 0;
+  #hasEverResponded = false;
   #isGone = false;
 
   constructor(options: LeaderProbeOptions) {
@@ -102,6 +106,7 @@ export class LeaderProbe {
     connection.onData = () => {
       current.hasReceived = true;
       this.#hasResponded = true;
+      this.#hasEverResponded = true;
       this.#report(false, "");
     };
     connection.onClose = () => {
@@ -126,7 +131,7 @@ export class LeaderProbe {
   }
 
   #report(isGone: boolean, why: string): void {
-    if (this.#isGone === isGone || this.#closing.signal.aborted) return;
+    if (this.#isGone === isGone || !this.#hasEverResponded || this.#closing.signal.aborted) return;
     this.#isGone = isGone;
     const { address, logger, onHint } = this.#options;
     const leader = formatAddress(address);

@@ -99,6 +99,10 @@ export class MoveGate<Result> implements StateMachine<Result> {
     return made;
   }
 
+  get flushError(): unknown {
+    return this.#options.machine.flushError;
+  }
+
   backPressure(): Promise<void> | undefined {
     return this.#options.machine.backPressure?.();
   }

@@ -5,6 +5,7 @@
  */
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { MasterHealth } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -173,8 +174,9 @@ export class MovingJournal<Result> implements Journal<Result>, JournalMoves {
   get leaderAddress(): string | undefined {
     return this.#leaderEpoch?.journal.leaderAddress;
   }
-  get noSpace(): string | undefined {
-    return this.#leaderEpoch?.journal.noSpace;
+
+  health(): MasterHealth | undefined {
+    return this.#leaderEpoch?.journal.health();
   }
 
   get cluster(): JournalCluster | undefined {

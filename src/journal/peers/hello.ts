@@ -76,11 +76,13 @@ export function refusalOfIdentity(self: PeerIdentity, peer: PeerIdentity): strin
 
 function identityOf(value: Readonly<Record<string, unknown>>): PeerIdentity {
   const address = value["address"];
+  const leaseMs = value["leaseMs"];
   return {
     clusterId: textOf(value, "clusterId"),
     id: textOf(value, "id"),
     incarnation: textOf(value, "incarnation"),
     ...(typeof address === "string" ? { address } : {}),
+    ...(typeof leaseMs === "number" && leaseMs > 0 ? { leaseMs } : {}),
   };
 }
 

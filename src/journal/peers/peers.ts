@@ -6,6 +6,7 @@
  */
 
 import type { Address } from "../../base/address.ts";
+import type { MasterHealth } from "../../base/status/master-health.ts";
 import type { Message, NodeId } from "../../raft/types.ts";
 import type { SavedCheckpoint } from "../journal.ts";
 
@@ -20,6 +21,8 @@ export type PeerIdentity = {
    * written.
    */
   readonly address?: string;
+  /** The longest read lease that this process takes as leader. Absent up to 0.9.0: nearly the election timeout. */
+  readonly leaseMs?: number;
 };
 
 /** What a master reports to the others about itself, once a second and when it changes. */
@@ -48,6 +51,8 @@ export type PeerReport = {
   readonly moved?: Readonly<Record<NodeId, string>>;
   /** Its wall-clock time, if it reports one. */
   readonly wallMs?: number;
+  /** Absent up to 0.9.0. */
+  readonly health?: MasterHealth;
 };
 
 export type SnapshotMessage = Extract<Message, { readonly type: "snapshot" }>;
@@ -61,11 +66,13 @@ export interface PeerEvents {
   refuses(peer: PeerIdentity): string | undefined;
   /** `movedTo`: the `host:port` at which it was reached, if that differs from the one in `setMembers`. */
   onConnected(peer: PeerIdentity, movedTo?: string): void;
-  /** All messages of one received chunk, in order. */
-  onMessages(messages: readonly Message[]): void;
+  /** All messages of one received chunk, in order. `sender` is from the handshake of their connection. */
+  onMessages(messages: readonly Message[], sender: PeerIdentity): void;
   onReport(id: NodeId, report: PeerReport): void;
   /** The connection to this peer broke, so sent messages may be lost. */
   onUnreachable(id: NodeId): void;
+  /** No connection with this peer is left, and an attempt to make one has failed. It may still be running. */
+  onGone(id: NodeId): void;
   /** The peer refused us, e.g. because it knows another incarnation of us. */
   onRefused(id: NodeId, reason: string): void;
   onSnapshotProgress(to: NodeId): void;

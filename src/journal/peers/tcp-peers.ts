@@ -11,6 +11,7 @@ import { type Address, formatAddress, parseAddress } from "../../base/address.ts
 import { assert, present } from "../../base/assert.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
+import type { MasterHealth } from "../../base/status/master-health.ts";
 import { MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { Disk } from "../../io/disk/disk.ts";
@@ -279,7 +280,7 @@ export class TcpPeers implements Peers {
   }
 
   #opened(connection: PeerConnection, peer: PeerIdentity, kind: "control" | "log"): void {
-    this.#serve(connection, peer.id);
+    this.#serve(connection, peer);
     if (kind === "control") this.#sendReport(connection);
     const link = this.#links.get(peer.id);
     if (link === undefined || !isOpen(link)) return;
@@ -290,10 +291,18 @@ export class TcpPeers implements Peers {
 
   #ended(id: NodeId, kind: "control" | "log", end: DialEnd): void {
     if (end.refusal === "theirs" && kind === "control") this.#events?.onRefused(id, end.reason);
-    if (!end.wasOpen) return;
+    // Not only after a refusal: a proxy in front of a dead process accepts the connection, and then closes it.
+    if (!end.wasOpen) return this.#reportIfGone(id);
     // The entries connection is useless without the control connection, and would notice a silent peer later.
     if (kind === "control") this.#links.get(id)?.channels.log.connection?.destroy("the control connection broke");
     this.#events?.onUnreachable(id);
+  }
+
+  #reportIfGone(id: NodeId): void {
+    const hasConnection = (["control", "log"] as const).some(
+      (kind) => (this.#links.get(id)?.channels[kind].connection ?? this.#listener?.inbound(id, kind)) !== undefined,
+    );
+    if (!hasConnection) this.#events?.onGone(id);
   }
 
   #acceptPeer(connection: PeerConnection, { peer, channel }: Hello): void {
@@ -301,7 +310,7 @@ export class TcpPeers implements Peers {
       this.#receiver?.accept(connection, peer.id);
       return;
     }
-    this.#serve(connection, peer.id);
+    this.#serve(connection, peer);
     if (channel !== "control") return;
     if (peer.address !== undefined) this.#reportedAddresses.set(peer.id, parseAddress(peer.address));
     const link = this.#links.get(peer.id);
@@ -317,7 +326,8 @@ export class TcpPeers implements Peers {
   }
 
   /** Starts accepting the peer's frames. */
-  #serve(connection: PeerConnection, id: NodeId): void {
+  #serve(connection: PeerConnection, peer: PeerIdentity): void {
+    const { id } = peer;
     const self = present(this.#self, "started").id;
     const events = present(this.#events, "started");
     let received: Message[] = [];
@@ -343,7 +353,7 @@ export class TcpPeers implements Peers {
       if (received.length === 0) return;
       const messages = received;
       received = [];
-      events.onMessages(messages);
+      events.onMessages(messages, peer);
     };
   }
 
@@ -415,6 +425,22 @@ function readReport(head: Uint8Array): PeerReport {
     ...(value["founded"] === undefined ? {} : { founded: textsOf(value["founded"]) }),
     ...(value["moved"] === undefined ? {} : { moved: textsOf(value["moved"]) }),
     ...(value["wallMs"] === undefined ? {} : { wallMs: countOf(value, "wallMs") }),
+    ...(value["health"] === undefined ? {} : { health: healthOf(value["health"]) }),
+  };
+}
+
+function healthOf(value: unknown): MasterHealth {
+  if (typeof value !== "object" || value === null)
+    throw new HeadpondError("corrupt", "invalid peer report: health is invalid");
+  const fields = value as Readonly<Record<string, unknown>>;
+  return {
+    receivedIndex: countOf(fields, "receivedIndex"),
+    durableIndex: countOf(fields, "durableIndex"),
+    flushMs: countOf(fields, "flushMs"),
+    lastFlushMs: countOf(fields, "lastFlushMs"),
+    pendingMs: countOf(fields, "pendingMs"),
+    waitingMs: countOf(fields, "waitingMs"),
+    ...(fields["error"] === undefined ? {} : { error: textOf(fields, "error") }),
   };
 }
 

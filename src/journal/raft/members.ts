@@ -6,11 +6,12 @@
 import { type Address, parseAddress } from "../../base/address.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { faultOf, type MasterHealth } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { isJoint, isVoter, type MembershipChange, membersOf } from "../../raft/membership.ts";
 import type { Raft } from "../../raft/raft.ts";
-import type { Configuration, MemberDescription, NodeId } from "../../raft/types.ts";
+import type { Configuration, MemberDescription, NodeId, PeerHealth } from "../../raft/types.ts";
 import type { JournalCluster, JournalMember, MemberChange } from "../journal.ts";
 import type { PeerIdentity, PeerReport, Peers } from "../peers/peers.ts";
 import type { RaftIdentity } from "./identity.ts";
@@ -30,7 +31,7 @@ export type RaftMembersOptions = {
   readonly limits: RaftMembersLimits;
   readonly addresses: () => { readonly rpc: string; readonly http: string };
   /** This master's report about its state. */
-  readonly state: () => Pick<PeerReport, "appliedIndex" | "digestIndex" | "digest" | "sees" | "full">;
+  readonly state: () => Pick<PeerReport, "appliedIndex" | "digestIndex" | "digest" | "sees" | "full" | "health">;
   /** The core has something to do. */
   readonly wake: () => void;
 };
@@ -112,6 +113,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
         featureLevel: report?.featureLevel,
         software: known(report?.software),
         clockEpochMs: received?.report.wallMs === undefined ? undefined : received.report.wallMs - received.atMs,
+        health: isSelf ? self.health : this.#reportedHealth(id),
         refused: this.#refusalOf(id, nowMs),
         awaited: !isSelf && described?.incarnation === "" && !this.#connected.has(id),
         reachable: isSelf || (this.#connected.has(id) && nowMs - (received?.atMs ?? 0) < limits.silentMs),
@@ -137,6 +139,35 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     if (id === undefined) return undefined;
     if (id === identity.self.id) return known(addresses().rpc);
     return known(this.#reports.get(id)?.report.rpc) ?? core.configuration.configuration.members[id]?.rpc;
+  }
+
+  /** As of the leader's last report; 0 if there is no leader. */
+  get leaderAppliedIndex(): number {
+    const { leader } = this.#options.core;
+    return (leader === undefined ? undefined : this.#reports.get(leader)?.report.appliedIndex) ?? 0;
+  }
+
+  healthOf(id: NodeId): PeerHealth {
+    if (!this.#connected.has(id) || this.#reports.get(id)?.report.full === true) {
+      return { isHealthy: false, isIdle: false };
+    }
+    const health = this.#reportedHealth(id);
+    if (health === undefined) return { isHealthy: true, isIdle: false };
+    const { receivedIndex, durableIndex, flushMs, pendingMs, error } = health;
+    // A shorter wait may be any write that happened to be under way.
+    const isLate = pendingMs >= this.#options.limits.reportEveryMs;
+    return {
+      isHealthy: faultOf(health, false) === undefined,
+      isIdle: error === undefined && !isLate && receivedIndex === durableIndex,
+      flushMs: isLate ? Math.max(flushMs, pendingMs) : flushMs,
+    };
+  }
+
+  #reportedHealth(id: NodeId): MasterHealth | undefined {
+    const { clock, limits } = this.#options;
+    const received = this.#reports.get(id);
+    const isRecent = received !== undefined && clock.monotonicMs() - received.atMs < limits.silentMs;
+    return isRecent ? received.report.health : undefined;
   }
 
   /** Whether too many voters have full disks for anything to commit. */
@@ -262,26 +293,26 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
   /** Tries to transfer leadership before this master stops. */
   async handOver(timeoutMs: number): Promise<void> {
     const { core, clock, wake } = this.#options;
-    const target = this.#successor();
+    const target = core.successor;
     if (target === undefined || !core.transfer(target, clock.monotonicMs()).accepted) return;
     wake();
     await this.until(() => core.role !== "leader", timeoutMs);
   }
 
-  /** Transfers leadership to any eligible voter, unless this master does not lead or is already transferring. */
+  /** Transfers leadership to a healthy voter, unless this master does not lead or is already transferring. */
   giveUpLeading(): void {
     const { core, clock, wake } = this.#options;
-    const target = core.role === "leader" ? this.#successor() : undefined;
+    const target = core.successor;
     if (target !== undefined && core.transfer(target, clock.monotonicMs()).accepted) wake();
   }
 
   async transferLeadership(id: string | undefined, signal?: AbortSignal): Promise<void> {
     const { core, clock, identity, wake, transferTimeoutMs } = this.#options;
     const self = identity.self.id;
-    const target = id ?? this.#successor();
+    const target = id ?? core.successor;
     if (target === undefined) {
       if (core.role !== "leader") throw this.notLeader();
-      throw new HeadpondError("unavailable", `${self} cannot hand over: no other voter is connected`);
+      throw new HeadpondError("unavailable", `${self} cannot hand over: no other voter is connected and healthy`);
     }
     const outcome = core.transfer(target, clock.monotonicMs());
     wake();
@@ -295,17 +326,6 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     throw new HeadpondError("timeout", `${target} did not take over leadership: see that it runs, and ask again`, {
       retryable: false,
     });
-  }
-
-  /** The most advanced voter that is connected and has disk space. */
-  #successor(): NodeId | undefined {
-    const { core } = this.#options;
-    const { voters } = core.configuration.configuration;
-    const isFull = (id: NodeId): boolean => this.#reports.get(id)?.report.full === true;
-    const candidates = core.status.peers.filter(
-      ({ id }) => voters.includes(id) && this.#connected.has(id) && !isFull(id),
-    );
-    return candidates.sort((a, b) => b.matchIndex - a.matchIndex)[0]?.id;
   }
 
   notLeader(): HeadpondError {
@@ -490,7 +510,7 @@ function known(text: string | undefined): string | undefined {
   return text === "" ? undefined : text;
 }
 
-/** All but the applied index and the time, which change all the time. */
+/** All but the indexes and the times, which change all the time. */
 function sameReport(a: PeerReport, b: PeerReport | undefined): boolean {
   return (
     a.rpc === b?.rpc &&
@@ -500,6 +520,7 @@ function sameReport(a: PeerReport, b: PeerReport | undefined): boolean {
     a.sees === b.sees &&
     a.founded === b.founded &&
     a.full === b.full &&
+    (faultOf(a.health, false) === undefined) === (faultOf(b.health, false) === undefined) &&
     a.moved === b.moved
   );
 }

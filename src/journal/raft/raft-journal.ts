@@ -8,12 +8,13 @@
 
 import { assert } from "../../base/assert.ts";
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { MasterHealth } from "../../base/status/master-health.ts";
 import type { Timer } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { membersOf } from "../../raft/membership.ts";
 import { quorumValue } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
-import type { AppendWork, Configuration, NodeId, Ready, RefusalReason } from "../../raft/types.ts";
+import { type AppendWork, type Configuration, leaseShare, type NodeId, type Ready, type RefusalReason } from "../../raft/types.ts";
 import type { Entry, Journal, JournalCluster, JournalStatus, Proposed, Role, SavedCheckpoint } from "../journal.ts";
 import type { PeerEvents } from "../peers/peers.ts";
 import { Barriers } from "../state/barriers.ts";
@@ -44,6 +45,8 @@ export class RaftJournal<Result> implements Journal<Result> {
   readonly #counts: JournalCounts;
   readonly #roleListeners: ((role: Role) => void)[] = [];
   readonly #memberListeners: (() => void)[] = [];
+  /** The lease of the process that sent each peer's last message. */
+  readonly #peerLeasesMs = new Map<NodeId, number | undefined>();
   #parts: RaftParts<Result> | undefined;
   #state: State = "new";
   #role: Role = "standby";
@@ -56,6 +59,7 @@ export class RaftJournal<Result> implements Journal<Result> {
   #followsSinceMs: number | undefined;
   #tickTimer: Timer | undefined;
   #restTimer: Timer | undefined;
+  #coreTimer: { readonly atMs: number; readonly timer: Timer } | undefined;
 
   constructor(options: RaftJournalOptions<Result>) {
     this.#options = options;
@@ -82,9 +86,10 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#roleListeners.push(listener);
   }
 
-  get noSpace(): string | undefined {
-    return this.#parts?.writer.noSpace?.message;
+  health(): MasterHealth | undefined {
+    return this.#parts?.health.report();
   }
+
   get leaderAddress(): string | undefined {
     return this.#parts?.members.rpcOf(this.#parts.core.leader);
   }
@@ -117,7 +122,8 @@ export class RaftJournal<Result> implements Journal<Result> {
         onFatal: (error) => this.#fail(error),
       });
       this.#parts = this.#assemble(place);
-      await this.#options.peers.start(place.identity.self, this.#peerEvents(this.#parts));
+      const self = { ...place.identity.self, leaseMs: this.#raftConfig.leaseMs };
+      await this.#options.peers.start(self, this.#peerEvents(this.#parts));
       this.#state = "open";
     } catch (error) {
       this.#state = "closed";
@@ -127,6 +133,7 @@ export class RaftJournal<Result> implements Journal<Result> {
       throw error;
     }
     if (place.diverged !== undefined) this.#parts.divergence.raise(place.diverged, true);
+    this.#parts.health.probeDisk(this.#options, "log");
     this.#parts.members.turn();
     if (place.identity.hasMetAll) this.#found(this.#parts);
     this.#tickLater();
@@ -145,7 +152,9 @@ export class RaftJournal<Result> implements Journal<Result> {
       return false;
     }
     const { clock, machine } = this.#options;
-    return core.leaseIndex(clock.monotonicMs()) !== undefined && machine.applied.index >= core.commitIndex;
+    const hasLease = core.leaseIndex(clock.monotonicMs()) !== undefined;
+    if (core.wantsRenewal) this.#wake();
+    return hasLease && machine.applied.index >= core.commitIndex;
   }
 
   readBarrier(): Promise<void> {
@@ -200,6 +209,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#state = "closed";
     this.#tickTimer?.clear();
     this.#restTimer?.clear();
+    this.#coreTimer?.timer.clear();
     const closed = new HeadpondError("unavailable", "the journal was closed");
     this.#proposals.endAll(closed, new HeadpondError("unknown-outcome", closed.message));
     this.#barriers.endAll(closed);
@@ -207,6 +217,7 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#feed.close();
     this.#setRole("standby");
     await peers.close();
+    await parts.health.close();
     await applier.close();
     await writer.close();
     await checkpointer.close();
@@ -227,7 +238,9 @@ export class RaftJournal<Result> implements Journal<Result> {
     this.#state = "closed";
     this.#tickTimer?.clear();
     this.#restTimer?.clear();
+    this.#coreTimer?.timer.clear();
     this.#feed.close();
+    void this.#parts?.health.close();
     this.#parts?.members.close();
     this.#parts?.applier.close().catch(() => {});
     this.#parts?.writer.close().catch(() => {});
@@ -271,8 +284,9 @@ export class RaftJournal<Result> implements Journal<Result> {
         return reason;
       },
       onConnected: (peer, movedTo) => members.connected(peer, movedTo),
-      onMessages: (messages) =>
+      onMessages: (messages, sender) =>
         this.#callCore(() => {
+          this.#peerLeasesMs.set(sender.id, sender.leaseMs);
           const nowMs = clock.monotonicMs();
           for (const message of messages) core.step(message, nowMs);
         }),
@@ -285,6 +299,10 @@ export class RaftJournal<Result> implements Journal<Result> {
       onUnreachable: (id) => {
         members.disconnected(id);
         this.#callCore(() => core.unreachable(id));
+      },
+      onGone: (id) => {
+        const leaseMs = this.#peerLeasesMs.get(id);
+        if (leaseMs !== undefined) this.#callCore(() => core.suspect(id, leaseMs, clock.monotonicMs()));
       },
       onRefused: (id, reason) => {
         this.#logger.error("refused by another master", { id, reason });
@@ -372,7 +390,7 @@ export class RaftJournal<Result> implements Journal<Result> {
           parts.core.tick(nowMs);
           parts.members.tick();
           parts.compareStates();
-          if (this.diverged !== undefined || parts.writer.noSpace !== undefined) parts.members.giveUpLeading();
+          if (parts.health.error !== undefined) parts.members.giveUpLeading();
           this.#endStale(parts.core, nowMs);
           this.#turn(parts);
           this.#sender.tick();
@@ -415,12 +433,14 @@ export class RaftJournal<Result> implements Journal<Result> {
     const { core, identity, writer, applier, installer, members, checkpointer } = parts;
     const nowMs = this.#options.clock.monotonicMs();
     if (identity.mayVote(core.configuration.configuration)) core.admit();
+    core.wake(nowMs);
     this.#offer(core, nowMs);
     const context = this.#barriers.takeRequest() ?? this.#barriers.takeRefresh(nowMs, core.leader !== undefined);
     if (context !== undefined) core.readIndex(context, nowMs);
     const ready = core.ready();
     if (ready.roleChange !== undefined) this.#logger.info("role", ready.roleChange);
     if (ready.roleChange?.role === "leader") this.#leadsFromIndex = core.lastIndex;
+    if (ready.handover !== undefined) this.#logger.warn("handing over to a master that does better", ready.handover);
     const { unknown } = ready;
     if (unknown !== undefined) {
       this.#proposals.endAppended(refusals.leadershipLost(), unknown.firstIndex, unknown.lastIndex);
@@ -435,6 +455,19 @@ export class RaftJournal<Result> implements Journal<Result> {
     if (ready.snapshotWanted && this.#state === "open" && checkpointer.canHelp) this.#checkpointLater();
     this.#updateRole(core);
     members.turn();
+    this.#wakeAt(core.wakeAtMs, nowMs);
+  }
+
+  #wakeAt(atMs: number | undefined, nowMs: number): void {
+    if (atMs === this.#coreTimer?.atMs) return;
+    this.#coreTimer?.timer.clear();
+    this.#coreTimer = undefined;
+    if (atMs === undefined) return;
+    const timer = this.#options.clock.timer(Math.max(1, Math.ceil(atMs - nowMs)), () => {
+      this.#coreTimer = undefined;
+      this.#wake();
+    });
+    this.#coreTimer = { atMs, timer };
   }
 
   /** Passes queued proposals to the core in batches, so that a refusal affects only one batch. */
@@ -573,6 +606,6 @@ function removal(
   const answeredAtMs = quorumValue(configuration, (voter) =>
     voter === core.id ? nowMs : (peers.find((peer) => peer.id === voter)?.leasedAtMs ?? Number.NEGATIVE_INFINITY),
   );
-  if (nowMs - answeredAtMs >= config.leaseMs) return undefined;
+  if (nowMs - answeredAtMs >= leaseShare * config.electionTimeoutMs) return undefined;
   return `${id} is no member of this cluster any more, it was removed: stop it, and erase its directory`;
 }

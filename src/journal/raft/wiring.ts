@@ -9,6 +9,7 @@ import type { Logger } from "../../io/logger.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { AppendWork, NodeId, RaftConfig } from "../../raft/types.ts";
+import { HealthMonitor, type JournalProgress } from "../health/monitor.ts";
 import type { Entry, StateMachine } from "../journal.ts";
 import type { Peers } from "../peers/peers.ts";
 import { Applier } from "../state/applier.ts";
@@ -49,6 +50,8 @@ export type RaftJournalOptions<Result> = {
   /** Sent to the other masters. */
   readonly software?: string;
   readonly featureLevel?: number;
+  /** The interval of test writes while the journal is idle. Absent: none are made. */
+  readonly probeEveryMs?: number;
   /** The id of this boot of the computer; by default the kernel is asked. */
   readonly bootId?: string;
   /** Called once, when the log or the state can no longer be trusted: the process should end, and not by `close`. */
@@ -76,6 +79,7 @@ export type RaftParts<Result> = RaftPlace & {
   readonly compareStates: () => void;
   readonly divergence: Divergence;
   readonly members: RaftMembers;
+  readonly health: HealthMonitor;
 };
 
 export type RaftPartsOptions<Result> = {
@@ -120,7 +124,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
   });
   const appliedIndex = machine.applied.index;
   const configurations = configurationsOf(place, appliedIndex);
-  const core = new Raft({
+  const core: Raft = new Raft({
     id,
     config,
     limits: { ...defaultRaftJournalLimits.core, ...limits.core },
@@ -131,6 +135,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     appliedIndex,
     restartedAtMs: clock.monotonicMs() - (options.succession === undefined ? 0 : config.electionTimeoutMs),
     admitted: identity.mayVote(configurations.at(-1)?.configuration),
+    healthOf: (peer) => members.healthOf(peer),
   });
   const divergence = new Divergence({
     trust: place.trust,
@@ -150,7 +155,14 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     onDiverged: (details) => divergence.raise(details),
   });
   const retryMs = limits.noSpaceRetryMs;
-  const writer = new RaftWriter({ wal, clock, retryMs, onFatal, onWritten: all.onWritten, onNoSpace: all.onNoSpace });
+  const health: HealthMonitor = new HealthMonitor({
+    clock,
+    machine,
+    progress: () => progressOf(core, members),
+    error: () => divergence.details ?? describeNoSpace(writer.noSpace),
+  });
+  const { onWritten, onNoSpace } = all;
+  const writer = new RaftWriter({ wal, clock, meter: health.log, retryMs, onFatal, onWritten, onNoSpace });
   const applier = new Applier<Result>({
     machine,
     clock,
@@ -185,7 +197,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     wake,
     onFatal,
   });
-  const members = new RaftMembers({
+  const members: RaftMembers = new RaftMembers({
     core,
     peers,
     identity,
@@ -202,6 +214,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
       ...digests.newest,
       sees: core.lastIndex === 0 && core.term === 0 ? identity.sees : undefined,
       full: writer.noSpace !== undefined,
+      health: health.report(),
     }),
     wake,
   });
@@ -210,5 +223,16 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
     if (!installer.isIdle) return;
     digests.tick({ index: machine.applied.index, digest: () => machine.digest() }, limits.digestRestMs);
   };
-  return { ...place, ...installing, config, installer, digests, compareStates, divergence, members };
+  return { ...place, ...installing, config, installer, digests, compareStates, divergence, members, health };
+}
+
+/** A follower does not wait for uncommitted entries: whether they commit is up to the leader and the others. */
+function progressOf(core: Raft, members: RaftMembers): JournalProgress {
+  const { lastIndex, commitIndex, stableIndex } = core;
+  const awaitedIndex = core.role === "leader" ? lastIndex : Math.max(commitIndex, members.leaderAppliedIndex);
+  return { receivedIndex: lastIndex, durableIndex: stableIndex, awaitedIndex };
+}
+
+function describeNoSpace(error: HeadpondError | undefined): string | undefined {
+  return error && `the log cannot be written, there is no space: ${error.message}`;
 }

@@ -6,6 +6,7 @@
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { AppendWork, Entry, HardState } from "../../raft/types.ts";
+import type { WriteMeter } from "../health/write-meter.ts";
 import { isEntryType, recordType, type WalRecord } from "../log/record.ts";
 import type { HardState as RecordedHardState } from "../log/segment.ts";
 import type { Wal } from "../log/wal.ts";
@@ -13,6 +14,7 @@ import type { Wal } from "../log/wal.ts";
 export type RaftWriterOptions = {
   readonly wal: Wal;
   readonly clock: Clock;
+  readonly meter: WriteMeter;
   /** Retry delay after a full disk. */
   readonly retryMs: number;
   /** These are durable, with all before them. */
@@ -115,10 +117,10 @@ export class RaftWriter {
 
   /** The number of durable records; `undefined`: closed while the disk was full. */
   async #append(records: readonly WalRecord[]): Promise<number | undefined> {
-    const { wal, clock, retryMs, onNoSpace } = this.#options;
+    const { wal, clock, meter, retryMs, onNoSpace } = this.#options;
     for (;;) {
       try {
-        const count = await wal.append(records);
+        const count = await meter.track(wal.append(records));
         this.#noSpace = undefined;
         return count;
       } catch (error) {

@@ -6,6 +6,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
+import type { WriteMeter } from "../health/write-meter.ts";
 import type { Proposals } from "../state/proposals.ts";
 import { claimEpoch, SharedFence } from "./fence.ts";
 import type { SharedFollower } from "./follower.ts";
@@ -27,6 +28,9 @@ export type SharedLeaderEpochOptions = {
   readonly follower: SharedFollower;
   readonly proposals: Proposals<unknown>;
   readonly clock: Clock;
+  readonly meter: WriteMeter;
+  /** Whether no other master would get an answer sooner, after this long a wait. */
+  readonly isSlowForAll: (waitedMs: number) => boolean;
   readonly limits: SharedJournalLimits;
   readonly mark: string;
   /** Describes the claimant, for operators. */
@@ -69,6 +73,7 @@ export class SharedLeaderEpoch {
       proposals,
       fence: this.fence,
       clock,
+      meter: options.meter,
       limits: { ...limits, slotsInFlightMax: Math.min(limits.slotsInFlightMax, objects.store.parallelCalls) },
       epoch,
       mark,
@@ -160,8 +165,10 @@ export class SharedLeaderEpoch {
       if (this.#isOver) return;
       const nowMs = clock.monotonicMs();
       const sinceMs = Math.min(this.#askedAtMs ?? nowMs, this.writer.oldestSentAtMs ?? nowMs);
-      if (nowMs - sinceMs >= limits.storeTimeoutMs) {
-        const seconds = Math.round((nowMs - sinceMs) / 100) / 10;
+      const waitedMs = nowMs - sinceMs;
+      const mayStay = (): boolean => waitedMs < limits.slowStoreTimeoutMs && this.#options.isSlowForAll(waitedMs);
+      if (waitedMs >= limits.storeTimeoutMs && !mayStay()) {
+        const seconds = Math.round(waitedMs / 100) / 10;
         this.end({ why: "unreachable", message: `the store has not answered for ${seconds} s` });
         return;
       }

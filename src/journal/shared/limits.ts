@@ -24,6 +24,8 @@ export type SharedJournalLimits = {
   readonly idleCheckMs: number;
   /** A primary yields after the store has been unreachable for this long. */
   readonly storeTimeoutMs: number;
+  /** The same, if the store is as slow for all other masters. */
+  readonly slowStoreTimeoutMs: number;
   /** Timeout for reads while the store is unreachable. */
   readonly readTimeoutMs: number;
   /** Retry delay after a full store. */
@@ -75,6 +77,7 @@ export const defaultSharedJournalLimits = {
   epochReadsMax: 2,
   idleCheckMs: 500,
   storeTimeoutMs: 5000,
+  slowStoreTimeoutMs: 30_000,
   readTimeoutMs: 1000,
   noSpaceRetryMs: 250,
   readAheadSlots: 32,

@@ -2,9 +2,11 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import { faultOf, type MasterHealth } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Candidate, Election } from "../election/election.ts";
 import type { JournalMember, JournalStatus, MemberChange } from "../journal.ts";
+import { bestStandby } from "./succession.ts";
 
 export type SharedMembersOptions = {
   readonly id: string;
@@ -19,16 +21,17 @@ export type SharedMembersOptions = {
   readonly askMember?: AskMember;
 };
 
-/** Queries a master, by its RPC address, for its applied index and wall-clock time. */
+/** Queries a master, by its RPC address, for its progress and wall-clock time. */
 export type AskMember = (
   rpc: string,
-) => Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software?: string }>;
+) => Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software?: string; readonly health?: MasterHealth | undefined }>;
 
 type Answer = {
   readonly appliedIndex: number;
   readonly clockEpochMs: number;
   readonly atMs: number;
   readonly software: string | undefined;
+  readonly health: MasterHealth | undefined;
 };
 
 /** Minimum interval between status requests to the members, and how long a response is shown. */
@@ -91,6 +94,7 @@ export class SharedMembers {
         digest: self?.digest,
         featureLevel,
         software: answer?.software,
+        health: answer?.health,
         clockEpochMs: answer?.clockEpochMs,
         reachable: id === ownId || (connected && isThere),
       };
@@ -105,6 +109,23 @@ export class SharedMembers {
     return [{ ...self, featureLevel: undefined }, ...known];
   }
 
+  /** The other masters that are in the election. */
+  others(): readonly JournalMember[] {
+    return this.members().filter(({ id, reachable }) => id !== this.#options.id && reachable);
+  }
+
+  /** The master to hand over to. Undefined: the next in the election's queue will do. */
+  get successor(): string | undefined {
+    const others = this.others();
+    return others.some(({ health }) => faultOf(health, false) !== undefined) ? bestStandby(others)?.id : undefined;
+  }
+
+  /** As of the leader's last answer; 0 if there is none. */
+  get leaderAppliedIndex(): number {
+    const { leaderId } = this;
+    return (leaderId === undefined ? undefined : this.#answerOf(leaderId)?.appliedIndex) ?? 0;
+  }
+
   #answerOf(id: string): Answer | undefined {
     const answer = this.#answers.get(id);
     const isRecent = answer !== undefined && this.#options.clock.monotonicMs() - answer.atMs < answerKeptMs;
@@ -117,9 +138,9 @@ export class SharedMembers {
     if (askMember === undefined || rpc === "" || nowMs - (this.#askedAtMs.get(id) ?? -askEveryMs) < askEveryMs) return;
     this.#askedAtMs.set(id, nowMs);
     askMember(rpc).then(
-      ({ appliedIndex, wallMs, software }) => {
+      ({ appliedIndex, wallMs, software, health }) => {
         const atMs = clock.monotonicMs();
-        this.#answers.set(id, { appliedIndex, clockEpochMs: wallMs - atMs, atMs, software });
+        this.#answers.set(id, { appliedIndex, clockEpochMs: wallMs - atMs, atMs, software, health });
       },
       // Then it is not known.
       () => {},

@@ -41,6 +41,11 @@ export function digestName(index: number, who: string): string {
   return `${digestsPrefix}${digits(index)}-${who}`;
 }
 
+/** The object of a master's test writes. `who` is as in `digestName`. */
+export function probeName(who: string): string {
+  return `probes/${who}`;
+}
+
 /** The number that the last part of a name is or begins with. */
 export function numberOf(name: string): number | undefined {
   const match = /(?:^|\/)([0-9]{16})(?:-[0-9a-f]+)?$/.exec(name);

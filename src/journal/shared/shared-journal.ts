@@ -10,6 +10,7 @@
 import { assert } from "../../base/assert.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
+import type { MasterHealth } from "../../base/status/master-health.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Entry, Journal, JournalCluster, JournalStatus, Proposed, Role, SavedCheckpoint } from "../journal.ts";
 import type { Made } from "../state/checkpointer.ts";
@@ -17,6 +18,7 @@ import { CommittedFeed } from "../state/feed.ts";
 import { type JournalCounts, journalMetrics } from "../state/metrics.ts";
 import { Proposals } from "../state/proposals.ts";
 import { closed, leadershipLost, overloadedProposals, overloadedReads, wrongSize } from "../state/refusals.ts";
+import { SharedHealth } from "./health.ts";
 import { type LeaderEpochEnd, SharedLeaderEpoch } from "./leader-epoch.ts";
 import { defaultSharedJournalLimits, type SharedJournalLimits } from "./limits.ts";
 import { SharedMembers } from "./members.ts";
@@ -38,6 +40,7 @@ export class SharedJournal<Result> implements Journal<Result> {
   readonly #counts: JournalCounts;
   readonly #countSlot: () => void;
   readonly #members: SharedMembers;
+  readonly #health: SharedHealth;
   readonly #wakeUp: WakeUp;
   readonly #abort = new AbortController();
   readonly #roleListeners: ((role: Role) => void)[] = [];
@@ -65,6 +68,20 @@ export class SharedJournal<Result> implements Journal<Result> {
       epoch: () => this.#epoch,
       own: () => ({ appliedIndex: options.machine.applied.index, ...this.#parts?.digests.newest }),
     });
+    this.#health = new SharedHealth({
+      ...options,
+      logger: this.#logger,
+      others: () => this.#members.others(),
+      isLeading: () => this.#role === "leader",
+      progress: () => {
+        const { lastIndex, commitIndex } = this.status();
+        const awaitedIndex = Math.max(lastIndex, commitIndex, this.#members.leaderAppliedIndex);
+        return { receivedIndex: Math.max(lastIndex, commitIndex), durableIndex: commitIndex, awaitedIndex };
+      },
+      diverged: () => this.diverged,
+      transfer: (id) => this.#transfer(id, this.#abort.signal),
+    });
+    this.#abort.signal.addEventListener("abort", () => void this.#health.close(), { once: true });
     this.#writeRefusals = new WriteRefusals({ clock: options.clock, limits: this.#limits });
     this.#reads = new SharedReads({
       clock: options.clock,
@@ -150,6 +167,7 @@ export class SharedJournal<Result> implements Journal<Result> {
       throw error;
     }
     this.#parts.positions.begin();
+    if (!this.#abort.signal.aborted) this.#health.start();
     this.#loop = this.#run();
   }
 
@@ -185,6 +203,10 @@ export class SharedJournal<Result> implements Journal<Result> {
     const { checkpointer, divergence } = this.#open();
     if (divergence.details !== undefined) throw new HeadpondError("unavailable", divergence.details);
     return checkpointer.make();
+  }
+
+  health(): MasterHealth {
+    return this.#health.report();
   }
 
   status(): JournalStatus {
@@ -317,6 +339,8 @@ export class SharedJournal<Result> implements Journal<Result> {
         follower,
         proposals: this.#proposals as Proposals<unknown>,
         clock,
+        meter: this.#health.meter,
+        isSlowForAll: (waitedMs) => this.#health.isSlowForAll(waitedMs),
         limits: this.#limits,
         mark: marks.next(),
         about: { id, createdMs: clock.wallMs() },
@@ -395,10 +419,11 @@ export class SharedJournal<Result> implements Journal<Result> {
     if (leaderEpoch === undefined || this.#role !== "leader") throw this.#members.notLeader();
     if (id === this.#options.id) return;
     this.#members.checkSuccessor(id);
+    const to = id ?? this.#members.successor;
     try {
       await leaderEpoch.handOver(signal, () => {
         this.#pause();
-        return this.#options.election.yieldTo(id, signal);
+        return this.#options.election.yieldTo(to, signal);
       });
     } finally {
       // A primary that merely could not write in time continues.

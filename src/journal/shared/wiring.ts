@@ -45,9 +45,11 @@ export type SharedJournalOptions<Result> = {
   /** The state is at or near the end of the log, so this master joins the election while the rest is being opened. */
   readonly isCaughtUp?: boolean;
   readonly random: Random;
-  /** Asks another master by its RPC address how far its state is: for status. */
+  /** Asks another master by its RPC address for its progress. */
   readonly askMember?: AskMember;
   readonly limits?: Partial<SharedJournalLimits>;
+  /** The interval of test writes. Absent: none are made, and a primary never hands over by itself. */
+  readonly probeEveryMs?: number;
   /** The id of this boot of the computer; by default the kernel is asked. */
   readonly bootId?: string;
   /** Called once, when the log or the state can no longer be trusted: the process should end, and not by `close`. */

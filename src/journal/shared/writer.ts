@@ -6,6 +6,7 @@
 import { assert } from "../../base/assert.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
+import type { WriteMeter } from "../health/write-meter.ts";
 import type { Entry } from "../journal.ts";
 import { Gathering, type GatheringLimits } from "../state/gathering.ts";
 import type { Proposals } from "../state/proposals.ts";
@@ -29,6 +30,7 @@ export type SharedWriterOptions = {
   readonly proposals: Proposals<unknown>;
   readonly fence: SharedFence;
   readonly clock: Clock;
+  readonly meter: WriteMeter;
   readonly limits: WriterLimits;
   readonly epoch: number;
   readonly mark: string;
@@ -160,11 +162,11 @@ export class SharedWriter {
   }
 
   async #send(slot: Slot): Promise<void> {
-    const { objects, mark, signal, clock, onDurable, onDeposed, onFatal } = this.#options;
+    const { objects, mark, signal, clock, meter, onDurable, onDeposed, onFatal } = this.#options;
     const name = slotName(slot);
     this.#sending++;
     try {
-      const created = await objects.create(name, slot.object, mark, signal, { waitsForSpace: false });
+      const created = await meter.track(objects.create(name, slot.object, mark, signal, { waitsForSpace: false }));
       if (signal.aborted) return;
       if (!created.own) return onDeposed(`the seal of ${created.found.head.mark}`);
       slot.state = "durable";

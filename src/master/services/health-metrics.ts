@@ -2,6 +2,7 @@
 
 import type { MasterStatus } from "../../base/cluster.ts";
 import { checkStates } from "../../base/status/checks.ts";
+import type { MasterHealth } from "../../base/status/master-health.ts";
 import type { MountHealth } from "../../base/status/store-requests.ts";
 import type { MasterContext } from "../options.ts";
 import type { Terms } from "../state/term.ts";
@@ -41,6 +42,25 @@ export function addHealthMetrics(
     "Committed journal entries that each master has not applied yet, as this master knows it",
     ["member"],
     () => sources.masters().map(({ id, lagEntries }) => ({ labels: { member: id }, value: lagEntries })),
+  );
+  const ofMembers = (name: string, help: string, valueOf: (health: MasterHealth) => number): void =>
+    metrics.gaugeVector(name, `${help}, as this master knows it`, ["member"], () =>
+      sources.masters().flatMap(({ id, health }) => (health ? { labels: { member: id }, value: valueOf(health) } : [])),
+    );
+  ofMembers(
+    "headpond_master_member_unflushed_entries",
+    "Journal entries that each master has received but not made durable",
+    ({ receivedIndex, durableIndex }) => Math.max(0, receivedIndex - durableIndex),
+  );
+  ofMembers(
+    "headpond_master_member_flush_seconds",
+    "The shortest of each master's last five journal writes",
+    ({ flushMs }) => flushMs / 1000,
+  );
+  ofMembers(
+    "headpond_master_member_stalled_seconds",
+    "Time for which each master has had a write pending, or entries to apply, without progress",
+    ({ pendingMs, waitingMs }) => Math.max(pendingMs, waitingMs) / 1000,
   );
   metrics.gauge("headpond_master_states_differ", "1 while masters that have applied the same entries differ", () =>
     Number(checkStates({ masters: sources.masters() }).state !== "ok"),

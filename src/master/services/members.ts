@@ -8,6 +8,7 @@ import type { MasterStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
+import { faultOf } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { JournalCluster, JournalMember } from "../../journal/journal.ts";
@@ -67,6 +68,7 @@ export class MemberService {
       lagEntries,
       ...this.#digestNow(),
       reachable: true,
+      ...defined({ health: leadership.journal.health() }),
       ...troubleOf(trouble(), [clocks.ownProblem, workerStorageProblem(), tls?.problem()]),
     };
     const { cluster } = leadership.journal;
@@ -76,7 +78,7 @@ export class MemberService {
       if (member.id === id) return { ...status, ...own };
       const refused = member.reachable ? undefined : member.refused;
       const awaited = member.awaited === true && refused === undefined ? neverJoined(member) : undefined;
-      return { ...status, ...troubleOf(refused, [clocks.problemOf(member.clockEpochMs), awaited]) };
+      return { ...status, ...troubleOf(refused ?? faultOf(member.health, member.leader), [clocks.problemOf(member.clockEpochMs), awaited]) };
     });
   }
 
@@ -179,11 +181,11 @@ function refuseWithoutMajority(members: readonly JournalMember[], removed: Journ
   if (left.length === 0) {
     throw new HeadpondError("invalid", `${removed.id} is the only voter: add another master before it is removed`);
   }
-  const dead = left.filter(({ reachable, leader }) => !reachable && !leader);
+  const dead = left.filter(({ reachable, leader, health }) => !leader && (!reachable || faultOf(health, false) !== undefined));
   if (left.length - dead.length > left.length / 2) return;
   throw new HeadpondError(
     "invalid",
-    `without ${removed.id} no majority would be reachable: ${dead.map(({ id }) => id).join(", ")} cannot be reached. ` +
+    `without ${removed.id} no majority would be reachable: ${dead.map(({ id }) => id).join(", ")} cannot be reached or cannot write. ` +
       "Bring it back, or remove it first",
   );
 }
@@ -231,6 +233,7 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     reachable,
     awaited,
     software,
+    health,
   } = member;
   return {
     id: id as MasterId,
@@ -245,6 +248,6 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     ...defined({ http }),
     ...(awaited === true ? { awaited } : {}),
     reachable,
-    ...defined({ version: software }),
+    ...defined({ version: software, health }),
   };
 }

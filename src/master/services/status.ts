@@ -85,7 +85,8 @@ export class StatusService {
   }
 
   journalStatus(): Reply<"journalStatus"> {
-    return { ...this.#deps.leadership.journal.status() };
+    const { journal } = this.#deps.leadership;
+    return { ...journal.status(), ...defined({ health: journal.health() }) };
   }
 
   async journalCheckpoint(): Promise<Reply<"journalCheckpoint">> {

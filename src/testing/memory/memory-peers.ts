@@ -179,7 +179,7 @@ export class MemoryPeers implements Peers {
       this.#waiting.set(to, together);
       this.#after(to, () => {
         this.#waiting.delete(to);
-        if (to.isLinked(this)) to.deliver(together);
+        if (to.isLinked(this)) to.deliver(together, present(this.#self, "peers were started"));
       });
     }
   }
@@ -246,14 +246,16 @@ export class MemoryPeers implements Peers {
     if (!this.#links.delete(from)) return;
     this.#waiting.delete(from);
     this.later(from, (events) => {
-      if (!this.isLinked(from)) events.onUnreachable(from.id);
+      if (this.isLinked(from)) return;
+      events.onUnreachable(from.id);
+      if (this.#network.running(from.id) === undefined) events.onGone(from.id);
     });
   }
 
-  deliver(messages: readonly Message[]): void {
+  deliver(messages: readonly Message[], sender: PeerIdentity): void {
     if (this.#closed) return;
     for (const message of messages) this.#network.onDelivery?.(message);
-    this.#events?.onMessages(messages);
+    this.#events?.onMessages(messages, sender);
   }
 
   /** Tells this master something, by the clock. */

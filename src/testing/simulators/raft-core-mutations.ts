@@ -33,6 +33,8 @@ const deafMember: Partial<Profile> = {
     changeMs: Number.POSITIVE_INFINITY,
   },
 };
+/** A live leader that seems to have crashed. */
+const falseRefusals: Partial<Profile> = { ...deafMember, malice: 0, refuseMs: 600, longLeases: 0 };
 /** Membership changes while logs are compacted and members are down. */
 const restlessMembers: Partial<Profile> = {
   ...{ size: 3, loss: 0, delayMs: 3, flushMs: 1, checkpointMs: 60, keepEntries: 0, changeMs: 300, crashMs: 1200 },
@@ -42,8 +44,8 @@ const restlessMembers: Partial<Profile> = {
 /** The wait after a restart would hide most effects of a forgotten vote. */
 const noWaitAfterRestart = edit(
   "election",
-  "Math.max(this.#leaderContactMs, restartedAtMs)",
-  "Math.max(this.#leaderContactMs, 0 * restartedAtMs - 1e9)",
+  "restartedAtMs + electionTimeoutMs)",
+  "0 * (restartedAtMs + electionTimeoutMs) - 1e9)",
 );
 
 export const mutations: readonly Mutation[] = [
@@ -110,6 +112,16 @@ export const mutations: readonly Mutation[] = [
     name: "a voter helps a candidate while its leader counts on it",
     edits: [edit("raft", "if (asksForVote && !isTransfer && ", "if (false && asksForVote && !isTransfer && ")],
     profile: deafMember,
+  },
+  {
+    name: "a voter that suspects its leader votes at once",
+    edits: [edit("election", "const promiseMs = leaseMs / leaseShare;", "const promiseMs = 0 * leaseMs * leaseShare;")],
+    profile: falseRefusals,
+  },
+  {
+    name: "a voter assumes that a suspected leader has the short lease of this release",
+    edits: [edit("raft", "suspectLeader(leaseMs,", "suspectLeader(Math.min(45, leaseMs),")],
+    profile: { ...falseRefusals, longLeases: 1 },
   },
   {
     name: "the lease continues after leadership was offered to another",

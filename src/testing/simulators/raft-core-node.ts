@@ -19,7 +19,8 @@ export type World = {
   readonly events: EventQueue;
   readonly oracle: RaftOracle;
   readonly random: Random;
-  readonly config: RaftConfig;
+  /** The configuration of a process that starts now. */
+  readonly config: () => RaftConfig;
   readonly limits: RaftLimits;
   readonly send: (message: Message, state: number) => void;
   readonly holds: (id: NodeId, index: number, term: number) => boolean;
@@ -40,6 +41,8 @@ export type Counts = {
   crashes: number;
   changes: number;
   transfers: number;
+  suspicions: number;
+  handovers: number;
 };
 
 export class SimulatedNode {
@@ -50,6 +53,10 @@ export class SimulatedNode {
   readonly #clockRate: number;
   #clockOffsetMs: number;
   #raft: Raft | undefined;
+  #config: RaftConfig;
+  #wakeAtMs: number | undefined;
+  /** The lease of the process that sent each member's last message. */
+  readonly #peerLeasesMs = new Map<NodeId, number>();
   /** Counts restarts. Work that began before a restart never completes. */
   #life = 0;
   #paused = false;
@@ -71,6 +78,7 @@ export class SimulatedNode {
     this.#world = world;
     this.#clockRate = 0.98 + world.random.float() * 0.04;
     this.#clockOffsetMs = 0;
+    this.#config = world.config();
     this.start();
   }
 
@@ -91,8 +99,15 @@ export class SimulatedNode {
     return this.#applied;
   }
 
+  get leaseMs(): number {
+    return this.#config.leaseMs;
+  }
+
   start(): void {
-    const { Raft, random, config, limits, oracle } = this.#world;
+    const { Raft, random, limits, oracle } = this.#world;
+    const config = this.#world.config();
+    this.#config = config;
+    this.#wakeAtMs = undefined;
     this.#clockOffsetMs = random.between(-1e6, 1e6);
     const { point, state } = this.disk.checkpoint;
     this.#applied = point.index;
@@ -153,8 +168,20 @@ export class SimulatedNode {
     this.#hungUntilMs = untilMs;
   }
 
-  receive(message: Message, state: number): void {
+  /** Connections to `peer` are refused, whether or not it runs. */
+  suspect(peer: NodeId): void {
     this.#enter(() => {
+      const leaseMs = this.#peerLeasesMs.get(peer);
+      if (leaseMs === undefined) return;
+      this.#world.counts.suspicions++;
+      this.raft.suspect(peer, leaseMs, this.#clock());
+    });
+  }
+
+  receive(message: Message, state: number, leaseMs: number): void {
+    this.#enter(() => {
+      // Unlike a connection, this network delivers messages of an earlier process, which has had an earlier term.
+      if (message.term >= this.raft.term && "sentAtMs" in message) this.#peerLeasesMs.set(message.from, leaseMs);
       if (message.type === "snapshot") this.#snapshotStates.set(message.snapshot.index, state);
       this.raft.step(message, this.#clock());
     });
@@ -208,8 +235,8 @@ export class SimulatedNode {
 
   #tickLater(): void {
     const life = this.#life;
-    const { events, random, config } = this.#world;
-    events.after(config.tickMs + (random.chance(0.2) ? random.between(0, 8) : 0), () => {
+    const { events, random } = this.#world;
+    events.after(this.#config.tickMs + (random.chance(0.2) ? random.between(0, 8) : 0), () => {
       if (life !== this.#life) return;
       this.#tickLater();
       if (!this.#paused) this.#tick();
@@ -218,6 +245,17 @@ export class SimulatedNode {
 
   #tick(): void {
     this.#enter(() => this.raft.tick(this.#clock()));
+  }
+
+  #wakeLater(atMs: number | undefined): void {
+    if (atMs === undefined || atMs === this.#wakeAtMs) return;
+    this.#wakeAtMs = atMs;
+    const life = this.#life;
+    this.#world.events.after(Math.max(0.1, atMs - this.#clock()), () => {
+      if (life !== this.#life) return;
+      this.#wakeAtMs = undefined;
+      this.drive((raft, nowMs) => raft.wake(nowMs));
+    });
   }
 
   /** Runs a function in the process, now or when it resumes. */
@@ -271,6 +309,8 @@ export class SimulatedNode {
         throw new Violation(`${this.id} refuses a read ${context} that nobody asked for`);
       counts.refusedReads++;
     }
+    if (ready.handover !== undefined) counts.handovers++;
+    this.#wakeLater(raft.wakeAtMs);
     this.#flush();
     for (const message of ready.messages) send(message, this.disk.checkpoint.state);
   }

@@ -1,12 +1,12 @@
 /**
  * A whole cluster of consensus cores in one thread: the seed determines the history. The network loses, delays, repeats
  * and reorders messages and is cut in two, one way or between two members only; disks are slow, hang and lose unflushed
- * data; processes pause, crash and start again; clocks differ; members come and go, leadership is handed over, logs are
+ * data; connections to live leaders are refused; leases differ, as between releases; processes pause, crash and start again; clocks differ; members come and go, leadership is handed over, logs are
  * compacted; clients propose and read. An oracle checks everything after every step (raft-core-oracle.ts). Then all
  * faults end, and the cluster must converge with everything decided.
  */
 
-import { AssertionError } from "../../base/assert.ts";
+import { AssertionError, present } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
 import { configurationOf, isJoint, type MembershipChange, membersOf } from "../../raft/membership.ts";
 import { Raft } from "../../raft/raft.ts";
@@ -77,6 +77,10 @@ function drawProfile(random: Random) {
     forgetful: 0,
     payloadBytes: random.pick([4, 20, 200]),
     keepEntries: random.pick([0, 5, 50]),
+    /** A leader is cut off, and the others find their connections to it refused. */
+    refuseMs: every(0.5, 600, 3000),
+    /** The share of processes whose lease is nearly an election timeout long, as up to 0.9.0. */
+    longLeases: random.pick([0, 0.5, 1]),
   };
 }
 
@@ -103,6 +107,8 @@ class Simulation {
     crashes: 0,
     changes: 0,
     transfers: 0,
+    suspicions: 0,
+    handovers: 0,
   };
   #payloads = 0;
   #isHealed = false;
@@ -144,7 +150,11 @@ class Simulation {
       events: this.#events,
       oracle: this.#oracle,
       random: this.#random,
-      config: { ...defaultRaftConfig, snapshotTimeoutMs: 500 },
+      config: () => ({
+        ...defaultRaftConfig,
+        snapshotTimeoutMs: 500,
+        ...(this.#random.chance(this.#profile.longLeases) && { leaseMs: 0.9 * defaultRaftConfig.electionTimeoutMs }),
+      }),
       limits,
       send: (message, state) => this.#send(message, state),
       holds: (id, index, term) => this.#nodes.get(id)?.disk.holds(index, term) ?? false,
@@ -168,6 +178,7 @@ class Simulation {
     this.#often(p.pauseMs, () => this.#pause());
     this.#often(p.hangMs, () => this.#any().hang(this.#events.nowMs + this.#random.between(50, 1500)));
     this.#often(p.changeMs, () => this.#change());
+    this.#often(p.refuseMs, () => this.#refuseLeader());
     this.#often(p.transferMs, () => this.#transfer());
   }
 
@@ -230,10 +241,11 @@ class Simulation {
       this.#events.after(1, () => this.#nodes.get(message.from)?.drive((raft) => raft.unreachable(message.to)));
     }
     if (failed) return;
+    const { leaseMs } = present(this.#nodes.get(message.from), "members send messages");
     for (let i = 0; i < times; i++) {
       let wait = this.#isHealed ? 1 : 0.2 + random.float() * delayMs;
       if (!this.#isHealed && random.chance(straggle)) wait += random.between(0, 1500);
-      this.#events.after(wait, () => this.#nodes.get(message.to)?.receive(message, state));
+      this.#events.after(wait, () => this.#nodes.get(message.to)?.receive(message, state, leaseMs));
     }
   }
 
@@ -248,6 +260,22 @@ class Simulation {
     const endMs = random.between(20, 400);
     for (let wait = 5; wait < endMs; wait += 15) this.#events.after(wait, () => leader.read());
     this.#events.after(endMs + this.#profile.delayMs, () => this.#isolated.delete(leader.id));
+  }
+
+  #refuseLeader(): void {
+    const [leader] = this.#leaders();
+    if (leader === undefined || this.#isolated.has(leader.id)) return;
+    this.#isolated.add(leader.id);
+    this.#suspect(leader);
+    const endMs = this.#random.between(20, 400);
+    for (let wait = 2; wait < endMs; wait += 5) this.#events.after(wait, () => leader.read());
+    this.#events.after(endMs, () => this.#isolated.delete(leader.id));
+  }
+
+  #suspect({ id }: SimulatedNode): void {
+    for (const node of this.#nodes.values()) {
+      if (node.id !== id) this.#events.after(this.#random.float() * 2 * this.#profile.delayMs, () => node.suspect(id));
+    }
   }
 
   /** The journal usually, but not always, reports a transfer's outcome. */
@@ -289,6 +317,7 @@ class Simulation {
 
   #crashOne(node: SimulatedNode): void {
     node.crash();
+    if (this.#random.chance(0.5)) this.#suspect(node);
     this.#events.after(this.#random.between(1, this.#profile.downMs), () => {
       if (node.isUp) return;
       node.start();

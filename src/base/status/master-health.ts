@@ -1,0 +1,66 @@
+/**
+ * A master's report on the progress of its writes, and what follows from it. Readiness, handovers, `doctor` and the
+ * alerts all use `faultOf`, so they cannot disagree. Pure.
+ */
+
+import { Count, type Static, Type } from "../schema.ts";
+import { isClearlySlower } from "../slowness.ts";
+import { formatDuration } from "../units.ts";
+
+export const MasterHealth = Type.Object({
+  /** The last entry that it has, durable or not. */
+  receivedIndex: Count,
+  durableIndex: Count,
+  /** The shortest of its recent writes to the journal's storage. One slow write does not raise it. */
+  flushMs: Count,
+  lastFlushMs: Count,
+  /** The age of its oldest unfinished write; 0 if there is none. */
+  pendingMs: Count,
+  /** For how long it has applied nothing, although it knows of further entries. */
+  waitingMs: Count,
+  /** Why it cannot write its log or its state. */
+  error: Type.Optional(Type.String()),
+});
+export type MasterHealth = Static<typeof MasterHealth>;
+
+export const masterHealthLimits = {
+  /** A master without progress for this long is not ready. */
+  stuckMs: 10_000,
+  /** `doctor` warns of flushes that take this long, on a disk and in a shared store. */
+  slowDiskMs: 250,
+  slowStoreMs: 1000,
+  /** It also warns of a master that is clearly slower than another, by at least this much. */
+  slowerMarginMs: 100,
+} as const;
+
+/** Why a master cannot be counted on to commit changes. */
+export function faultOf(health: MasterHealth | undefined, isLeader: boolean): string | undefined {
+  if (health === undefined) return undefined;
+  const { error, pendingMs, waitingMs } = health;
+  if (error !== undefined) return error;
+  if (pendingMs >= masterHealthLimits.stuckMs) {
+    return `a write to its journal has been pending for ${formatDuration(pendingMs)}: check its disk or the shared store`;
+  }
+  if (waitingMs < masterHealthLimits.stuckMs) return undefined;
+  const waited = formatDuration(waitingMs);
+  return isLeader
+    ? `it leads, but has committed nothing for ${waited} although changes wait: check the other masters' disks, and whether large packets reach them (MTU)`
+    : `it is behind the leader, and has applied nothing for ${waited}: unless it is receiving a checkpoint, check whether large packets reach it (MTU)`;
+}
+
+type Measured = { readonly id: string; readonly health?: MasterHealth };
+
+/** Describes a master whose writes complete, but slowly. `all` includes it. */
+export function slownessOf({ health }: Measured, all: readonly Measured[], isShared: boolean): string | undefined {
+  if (health === undefined) return undefined;
+  const { slowDiskMs, slowStoreMs, slowerMarginMs } = masterHealthLimits;
+  const takes = `each write to its journal takes ${formatDuration(health.flushMs)} or more`;
+  const faster = all.find(
+    ({ health: other }) =>
+      other !== undefined &&
+      faultOf(other, false) === undefined &&
+      isClearlySlower(health.flushMs, other.flushMs, slowerMarginMs),
+  );
+  if (faster !== undefined) return `${takes}, against ${formatDuration(faster.health?.flushMs ?? 0)} on ${faster.id}`;
+  return health.flushMs >= (isShared ? slowStoreMs : slowDiskMs) ? takes : undefined;
+}
