@@ -9,8 +9,9 @@
 
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { type Benchmark, type BenchmarkContext, bySize, emitBeside, median, round } from "./lib/benchmark.ts";
-import { type Fault, HeadpondMasters } from "./lib/headpond-masters.ts";
+import { chartTiming, type Fault, HeadpondMasters, restartedVoterMs } from "./lib/headpond-masters.ts";
 import { failoverInNamespaces, type Round } from "./lib/namespaced-failover.ts";
 import { isAlluxio, withEachPeer } from "./lib/peers.ts";
 import { withDirectory } from "./lib/processes.ts";
@@ -29,6 +30,8 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   const kills = bySize(size, { full: 20, quick: 5, smoke: 1 });
   const others = bySize(size, { full: 10, quick: 1, smoke: 1 });
   const peers = await killPeers(context, directory, bySize(size, { full: 10, quick: 3, smoke: 1 }));
+
+  await killWithChartTiming(context, join(directory, "chart"), kills, peers);
 
   note("headpond-raft: starting");
   const home = join(directory, "headpond");
@@ -58,6 +61,24 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
   }
   emitStale(context, stale, conditions);
   await zookeeperFailover(context, join(directory, "zookeeper-journal"));
+}
+
+async function killWithChartTiming(
+  context: BenchmarkContext,
+  directory: string,
+  count: number,
+  peers: ReadonlyMap<string, number>,
+): Promise<void> {
+  await mkdir(directory);
+  const masters = await HeadpondMasters.start({ directory, raft: chartTiming });
+  try {
+    const kill = () => sleep(restartedVoterMs).then(() => masters.killed());
+    const rounds = await repeated(count, kill, context.note, "killed with the chart's settings");
+    const conditions = `${masters.conditions}; election timeout ${chartTiming.electionTimeout}`;
+    emitRounds(context, "headpond-raft-chart", "kill", rounds, conditions, peers);
+  } finally {
+    await masters.close();
+  }
 }
 
 /** The median of each system that could be had. */

@@ -12,6 +12,7 @@ import { distribute } from "./distribute.ts";
 import { encoding } from "./encoding.ts";
 import { estimate } from "./estimate.ts";
 import { failover } from "./failover.ts";
+import { failoverWaits } from "./failover-waits.ts";
 import { filesRead } from "./files-read.ts";
 import { fleetMasters } from "./fleet-masters.ts";
 import { fleetSim } from "./fleet-sim.ts";
@@ -26,6 +27,7 @@ import { loadUnshaped } from "./load-unshaped.ts";
 import { manyVersions } from "./many-versions.ts";
 import { metaLocal } from "./meta-local.ts";
 import { metaRaft } from "./meta-raft.ts";
+import { metaRelease } from "./meta-release.ts";
 import { metaRestart } from "./meta-restart.ts";
 import { missBesideLoad } from "./miss-beside-load.ts";
 import { podStart } from "./pod-start.ts";
@@ -39,6 +41,7 @@ import { s3Read } from "./s3-read.ts";
 import { permissionsCost } from "./secure.ts";
 import { siteFleet } from "./site-fleet.ts";
 import { siteLink } from "./site-link.ts";
+import { slowMaster } from "./slow-master.ts";
 import { snapshot } from "./snapshot.ts";
 import { start } from "./start.ts";
 import { tlsCost } from "./tls.ts";
@@ -49,8 +52,11 @@ import { writeBack } from "./write-back.ts";
 const benchmarks: readonly Benchmark[] = [
   start,
   failover,
+  failoverWaits,
+  slowMaster,
   metaLocal,
   metaRaft,
+  metaRelease,
   metaRestart,
   readCached,
   readMiss,

@@ -25,6 +25,11 @@ const levelTimeoutMs = 60_000;
 const usefulMs = 500;
 const attemptsMax = 5;
 
+/** The Raft settings of the Helm chart. */
+export const chartTiming = { electionTimeout: "1s", heartbeat: "100ms" };
+/** With those, a restarted master grants no vote for this long, so a kill that follows sooner would measure that. */
+export const restartedVoterMs = 1000;
+
 /** A fault that is injected into a leader, and how to end it. */
 export type Fault = {
   readonly strike: (leader: MasterNode) => unknown;

@@ -110,6 +110,8 @@ export const MasterStatus = Type.Object({
   version: Type.Optional(Type.String()),
   /** The progress of its writes. Absent if unknown. */
   health: Type.Optional(MasterHealth),
+  /** The digest of its copy of `declared.file`, or `invalid`. Absent if it has none, or runs a release up to 0.9.0. */
+  declaredDigest: Type.Optional(Type.String()),
 });
 export type MasterStatus = Static<typeof MasterStatus>;
 

@@ -21,13 +21,25 @@ export type DeclaredState = {
   readonly budgets: readonly EgressBudget[];
 };
 
+/** One master's copy of the file. */
+export type DeclaredCopy = {
+  readonly state: DeclaredState;
+  /** Equal for copies that declare the same. */
+  readonly digest: string;
+  /** When the file was last written or replaced, by this master's clock. */
+  readonly changedMs: number;
+};
+
+/** Reported in place of the digest of a copy that cannot be read. */
+export const invalidCopy = "invalid";
+
 export type DeclaredSource = {
-  /** The last valid content that this master has read in its current term as the leader. */
-  readonly current: DeclaredState | undefined;
-  /** Throws `invalid`, and then leaves `current` as it is. */
-  reload(): void;
-  /** Clears `current`, which other leaders may outdate. */
-  forget(): void;
+  /** The content that this master has accepted in its current term as the leader. Only `Declarations` sets it. */
+  current: DeclaredState | undefined;
+  /** The digest from the last `read`, or `invalidCopy`. */
+  readonly digest: string | undefined;
+  /** Throws `invalid`. */
+  read(): DeclaredCopy;
 };
 
 /** Throws `invalid`, without quoting a secret. An empty document is invalid, because its file may be half written. */

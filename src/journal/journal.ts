@@ -112,6 +112,8 @@ export type JournalMember = {
   readonly refused?: string | undefined;
   /** As of its last report. Absent if that is old, or of a release up to 0.9.0. */
   readonly health?: MasterHealth | undefined;
+  /** The digest of its copy of `declared.file`, which the journal only carries. */
+  readonly declaredDigest?: string | undefined;
   /** It has sent a message within the last seconds. */
   readonly reachable: boolean;
 };

@@ -12,8 +12,8 @@
 import { assert } from "../base/assert.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../base/errors.ts";
 import type { ClusterId } from "../base/ids.ts";
-import { GiB, MiB } from "../base/units.ts";
 import type { MasterHealth } from "../base/status/master-health.ts";
+import { GiB, MiB } from "../base/units.ts";
 import type { Clock, Timer } from "../io/clock.ts";
 import type { Disk } from "../io/disk/disk.ts";
 import type { Logger } from "../io/logger.ts";
@@ -170,7 +170,7 @@ export class LocalJournal<Result> implements Journal<Result> {
     try {
       this.#parts = await this.#open();
       this.#state = "open";
-    this.#health.probeDisk(this.#options, "log");
+      this.#health.probeDisk(this.#options, "log");
     } catch (error) {
       this.#state = "closed";
       throw error;

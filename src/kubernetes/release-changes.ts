@@ -180,7 +180,8 @@ export async function shrinkMasters(
   const [staying, leaving] = [true, false].map((stays) =>
     members.filter((each) => ordinalOf(each) < replicas === stays),
   );
-  const healthy = staying?.filter(({ voter, reachable, notReady }) => voter && reachable !== false && notReady === undefined) ?? [];
+  const healthy =
+    staying?.filter(({ voter, reachable, notReady }) => voter && reachable !== false && notReady === undefined) ?? [];
   const leader = members.find(({ role }) => role === "leader");
   if (leader === undefined) throw refusal("no master leads");
   if (healthy.length < replicas) throw refusal(`only ${healthy.length} of those that stay are voters and reachable`);

@@ -267,6 +267,7 @@ export class Master {
       if (signal.aborted) return;
       registry.tick();
       this.#logFault();
+      if (!this.#isLeading()) this.#parts.declarations.follow();
       this.#parts.activity.tick(this.#isLeading());
       this.#parts.waits.tick(this.#isLeading());
       void this.#parts.access.refresh();

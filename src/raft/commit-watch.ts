@@ -86,7 +86,7 @@ export class CommitWatch {
     }
   }
 
-  /** `factor` lengthens the waits for the faults that the next leader may turn out to have too. */
+  /** `factor` lengthens the wait for a slow disk. */
   fault(uptimeMs: number, factor: number): LeaderFault | undefined {
     const { slowMs, slowFlushes, stalledMs } = commitWatchLimits;
     const oldest = this.#batches[0];
@@ -97,7 +97,7 @@ export class CommitWatch {
     const waiting = this.#batches[this.#committed];
     if (waiting !== undefined) {
       const waitedMs = uptimeMs - Math.max(waiting.appended.uptimeMs, this.#committedAtUptimeMs);
-      if (waitedMs >= factor * Math.max(stalledMs, 3 * this.#electionTimeoutMs)) return "stalled";
+      if (waitedMs >= Math.max(stalledMs, 3 * this.#electionTimeoutMs)) return "stalled";
     }
     const slow = this.#slow;
     const isSlow = slow !== undefined && slow.flushes >= slowFlushes && slow.untilMs - slow.sinceMs >= factor * slowMs;

@@ -56,6 +56,7 @@ export class Raft {
   readonly #healthOf: (id: NodeId) => PeerHealth;
   readonly #handovers = new HoldOff();
   #handover: Handover | undefined;
+  #stalledAtMs: number | undefined;
   /** Exactly while this member leads. */
   #leadership: Leadership | undefined;
   /** The latest time that any call passed in. */
@@ -272,6 +273,11 @@ export class Raft {
     return this.#leadership?.wantsRenewal === true;
   }
 
+  /** Time since this member last stepped down because it could commit nothing. */
+  get stalledAgoMs(): number | undefined {
+    return this.#stalledAtMs === undefined ? undefined : this.#nowMs - this.#stalledAtMs;
+  }
+
   /** For a leader: the healthy voter that is best placed to take over. */
   get successor(): NodeId | undefined {
     const { voters } = this.#membership.current;
@@ -457,7 +463,8 @@ export class Raft {
     // A transfer fails no proposal, but waits until the successor has them all.
     if (fault !== "disk-slow") this.#stepDownFor(to);
     else if (!leadership.transfer(to).accepted) return;
-    if (fault !== "disk-hung") this.#handovers.acted(this.#uptimeMs);
+    if (fault === "disk-slow") this.#handovers.acted(this.#uptimeMs);
+    if (fault === "stalled") this.#stalledAtMs = this.#nowMs;
     this.#handover = { to, fault };
   }
 

@@ -10,7 +10,8 @@ export type Contender = PeerHealth & { readonly id: NodeId; readonly matchIndex:
 
 /** The most advanced healthy voter among those whose disks are not clearly slower than another's. */
 export function bestSuccessor(contenders: readonly Contender[]): NodeId | undefined {
-  const healthy = contenders.filter(({ isHealthy }) => isHealthy);
+  const all = contenders.filter(({ isHealthy }) => isHealthy);
+  const healthy = all.every(({ hasStalled }) => hasStalled) ? all : all.filter(({ hasStalled }) => !hasStalled);
   const fastestMs = Math.min(...healthy.map(({ flushMs }) => flushMs ?? Number.POSITIVE_INFINITY));
   const isSlow = ({ flushMs = 0 }: Contender): boolean =>
     isClearlySlower(flushMs, fastestMs, commitWatchLimits.slowMarginMs);
@@ -20,12 +21,14 @@ export function bestSuccessor(contenders: readonly Contender[]): NodeId | undefi
 /**
  * The successor of a leader that commits nothing. There is one only if a majority without the leader has nothing left
  * to write: then the entries do not reach them, and they can elect one of themselves. If they are still writing, their
- * disks are the cause, and no other leader would do better.
+ * disks are the cause, and no other leader would do better. Nor would one that has just had the same fault.
  */
 export function successorOfStalled(contenders: readonly Contender[], configuration: Configuration): NodeId | undefined {
   const idle = contenders.filter(({ isIdle }) => isIdle);
   const votes = new Map(idle.map(({ id }) => [id, true]));
-  return voteResult(configuration, votes) === "won" ? mostAdvanced(idle) : undefined;
+  return voteResult(configuration, votes) === "won"
+    ? mostAdvanced(idle.filter(({ hasStalled }) => !hasStalled))
+    : undefined;
 }
 
 export function mostAdvanced(contenders: readonly Contender[]): NodeId | undefined {

@@ -219,6 +219,8 @@ export type PeerHealth = {
   /** It is connected, and reports that its disk works and has all that it received. */
   readonly isIdle: boolean;
   readonly flushMs?: number | undefined;
+  /** It has recently stepped down because it could commit nothing. */
+  readonly hasStalled?: boolean;
 };
 
 /** The work that the core requests. Each item is returned only once. */

@@ -22,6 +22,8 @@ export const JournalStatusSchema = Type.Object({
   ),
   /** Absent up to 0.9.0. */
   health: Type.Optional(MasterHealth),
+  /** As in the master's status. */
+  declaredDigest: Type.Optional(Type.String()),
 });
 export type JournalStatus = Static<typeof JournalStatusSchema>;
 

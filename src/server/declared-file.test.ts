@@ -10,11 +10,7 @@ function optionsIn(content: string | Buffer) {
   try {
     const path = join(directory, "declared.yaml");
     writeFileSync(path, content);
-    const file = new DeclaredFile(path);
-    file.reload();
-    file.forget();
-    file.reload();
-    return file.current?.mounts.at(-1)?.options;
+    return new DeclaredFile(path).read().state.mounts.at(-1)?.options;
   } finally {
     rmSync(directory, { recursive: true });
   }

@@ -1,33 +1,47 @@
 /** Reads `declared.file`. */
 
-import { readFileSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import { parseAllDocuments, visit } from "yaml";
-import { type DeclaredSource, type DeclaredState, parseDeclaredState } from "../base/declared-state.ts";
+import {
+  type DeclaredCopy,
+  type DeclaredSource,
+  type DeclaredState,
+  invalidCopy,
+  parseDeclaredState,
+} from "../base/declared-state.ts";
 import { HeadpondError, messageOf } from "../base/errors.ts";
 import { decodeTextFile, withPlainIndentation } from "../base/text-file.ts";
+import { digestHex } from "../io/hash/hash.ts";
+
+/** Enough to tell copies apart. The masters' status shows it. */
+const digestLength = 12;
 
 export class DeclaredFile implements DeclaredSource {
   current: DeclaredState | undefined;
+  digest: string | undefined;
   readonly #path: string;
-  #text: string | undefined;
+  #parsed: { readonly text: string; readonly state: DeclaredState; readonly digest: string } | undefined;
 
   constructor(path: string) {
     this.#path = path;
   }
 
-  reload(): void {
+  read(): DeclaredCopy {
     try {
+      // Unlike the modification time, a copy or a rename cannot preserve it. Read first, so that it is never too new.
+      const changedMs = Math.floor(statSync(this.#path).ctimeMs);
       const text = decodeTextFile(readFileSync(this.#path), "the file");
-      if (text !== this.#text) this.current = parseDeclaredState(parseYaml(text));
-      this.#text = text;
+      if (text !== this.#parsed?.text) {
+        const state = parseDeclaredState(parseYaml(text));
+        this.#parsed = { text, state, digest: digestHex("sha256", JSON.stringify(state)).slice(0, digestLength) };
+      }
+      const { state, digest } = this.#parsed;
+      this.digest = digest;
+      return { state, digest, changedMs };
     } catch (error) {
+      this.digest = invalidCopy;
       throw new HeadpondError("invalid", `${this.#path} (declared.file): ${messageOf(error)}`);
     }
-  }
-
-  forget(): void {
-    this.current = undefined;
-    this.#text = undefined;
   }
 }
 

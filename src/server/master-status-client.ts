@@ -24,11 +24,11 @@ export class MasterStatusClient {
   async about(rpc: string): ReturnType<AskMember> {
     const client = this.#client(rpc);
     const options = { timeoutMs: askTimeoutMs };
-    const [{ appliedIndex, health }, { wallMs, version }] = await Promise.all([
+    const [{ appliedIndex, health, declaredDigest }, { wallMs, version }] = await Promise.all([
       client.journalStatus(options),
       client.serverInfo(options),
     ]);
-    return { appliedIndex, wallMs, software: version, health };
+    return { appliedIndex, wallMs, software: version, health, declaredDigest };
   }
 
   async close(): Promise<void> {

@@ -50,6 +50,7 @@ export type JournalParts = {
   readonly metrics: Metrics;
   readonly clusterId: ClusterId;
   readonly namespace: Namespace;
+  readonly declaredDigest: () => string | undefined;
   /** The master's listen addresses, once they are known. */
   readonly addresses: () => { readonly rpc: string; readonly http: string } | undefined;
 };
@@ -154,7 +155,10 @@ async function openLocalJournal(parts: OpenedParts): Promise<InnerJournal<Comman
   }
   const limits = { checkpointEveryBytes: config["journal.checkpointEvery"] };
   const common = { disk, clock, logger, metrics, directory, clusterId, machine, onFatal };
-  return { journal: new LocalJournal({ ...common, limits, probeEveryMs: defaultProbeEveryMs }), alarm: () => undefined };
+  return {
+    journal: new LocalJournal({ ...common, limits, probeEveryMs: defaultProbeEveryMs }),
+    alarm: () => undefined,
+  };
 }
 
 async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<CommandResult>> {
@@ -191,6 +195,7 @@ async function openRaftJournal(parts: OpenedParts): Promise<InnerJournal<Command
     addresses: () => addresses() ?? { rpc: "", http: "" },
     software: version,
     featureLevel: featureLevelMax,
+    declaredDigest: parts.declaredDigest,
     succession,
     onRefused: (_id, reason) => (refusal = { reason, atMs: clock.monotonicMs() }),
     limits: raftLimits(config),

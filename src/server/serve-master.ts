@@ -120,6 +120,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
     const issuers = trusted.length === 0 ? undefined : new TokenIssuers({ issuers: trusted, httpFor, clock });
     // The journal announces this master's addresses as soon as it listens.
     const made: { master?: Master } = {};
+    const declared = config["declared.file"] === undefined ? undefined : new DeclaredFile(config["declared.file"]);
     const journal = await makeMovingJournal({
       config,
       runtime,
@@ -128,6 +129,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       clusterId,
       namespace,
       addresses: () => made.master?.addresses,
+      declaredDigest: () => declared?.digest,
     });
     closers.push(() => journal.close());
     const master = new Master({
@@ -159,7 +161,7 @@ export async function serveMaster(config: Config, given: Runtime, options: Serve
       },
       configuredAccess: { initialToken, grants: config["access.grants"] },
       quotas: config["access.quotas"],
-      declared: config["declared.file"] === undefined ? undefined : new DeclaredFile(config["declared.file"]),
+      declared,
       issuers,
       signCertificate,
       hub: hubSettingsOf(config),

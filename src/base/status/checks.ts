@@ -12,8 +12,9 @@ import { describeFeatureLevel } from "../feature-level-status.ts";
 import { type NoticeText, noticeTexts } from "../transfer-notices.ts";
 import { formatBytes, formatCount, formatDuration } from "../units.ts";
 import { checkArchive } from "./archives.ts";
+import { checkDeclaredCopies } from "./declared-copies.ts";
 import { checkLoops } from "./loops.ts";
-import { faultOf, slownessOf } from "./master-health.ts";
+import { checkProgress, storesEntries } from "./master-health.ts";
 import { describeHidden, describePod, isBlocked, type KubernetesStatus, podLimits } from "./pods.ts";
 import { checkRollouts, type RolloutList } from "./rollouts.ts";
 import { checkSiteMembership, type SiteMembership } from "./site-membership.ts";
@@ -85,6 +86,7 @@ export function checkCluster(facts: ClusterFacts): Finding[] {
     ...checkMasters(cluster),
     ...unchecked.map(warning("unchecked", "leader")),
     ...checkLoops(cluster.loops ?? []),
+    ...checkDeclaredCopies(cluster.masters),
     ...checkWorkers(cluster),
     ...checkKubernetes(facts),
     ...checkSiteMembership(facts.sites ?? { sites: [] }),
@@ -118,6 +120,7 @@ export function worstFindings(findings: readonly Finding[]): Finding[] {
 
 function checkMasters(cluster: ClusterStatus): Finding[] {
   const { masters, leader, journal } = cluster;
+  const checkOf = (id: string): string => (masters.length === 1 ? "master" : `master ${id}`);
   const findings: Finding[] = [];
   if (leader === undefined) {
     const message = "there is no leader, so nothing can be changed or loaded";
@@ -128,7 +131,7 @@ function checkMasters(cluster: ClusterStatus): Finding[] {
   if (masters.length > 1 && journal !== "zookeeper") findings.push({ code: "voters", ...checkVoters(cluster) });
   if (masters.length > 1) findings.push({ code: "states", ...checkStates(cluster) });
   for (const { id, address, reachable, notReady, problems = [] } of masters) {
-    const about = { check: masters.length === 1 ? "master" : `master ${id}`, state: "problem" } as const;
+    const about = { check: checkOf(id), state: "problem" } as const;
     const remedy = "Start it, or replace it (docs/operations/high-availability.md).";
     if (reachable === false)
       findings.push({ code: "master-down", ...about, message: `${address} does not answer`, remedy });
@@ -137,14 +140,7 @@ function checkMasters(cluster: ClusterStatus): Finding[] {
     findings.push(...problems.map((message) => ({ code: "master", ...about, message })));
   }
   const live = masters.filter(({ reachable }) => reachable !== false);
-  for (const master of live) {
-    const message = slownessOf(master, live, journal === "zookeeper");
-    if (message === undefined) continue;
-    const check = masters.length === 1 ? "master" : `master ${master.id}`;
-    const remedy = `Check its ${journal === "zookeeper" ? "path to the shared store" : "disk"}, and what else uses it.`;
-    findings.push({ code: "master-slow", check, state: "warning", message, remedy });
-  }
-  return findings;
+  return [...findings, ...checkProgress(live, journal === "zookeeper", checkOf)];
 }
 
 function checkWorkers({ workers }: ClusterStatus): Finding[] {
@@ -335,9 +331,8 @@ export function checkUpgrade(status: ClusterStatus): Finding[] {
 /** Checks that a majority of voters makes progress, and would be after one more failure. */
 function checkVoters({ masters }: ClusterStatus): Finding {
   const voters = masters.filter(({ voter }) => voter);
-  // A leader that waits for the others still stores its share.
   const isLive = ({ reachable, role, health }: MasterStatus): boolean =>
-    reachable !== false && faultOf(health && role === "leader" ? { ...health, waitingMs: 0 } : health, false) === undefined;
+    reachable !== false && storesEntries(health, role === "leader");
   const live = voters.filter(isLive).length;
   const majority = Math.floor(voters.length / 2) + 1;
   const message = `${live} of ${voters.length} live, ${majority} needed`;

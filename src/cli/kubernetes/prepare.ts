@@ -100,7 +100,7 @@ async function checkSettings(files: Readonly<Record<string, string>>): Promise<v
   for (const [role, path] of Object.entries(files)) {
     if (role === "declared") {
       const { DeclaredFile } = await import("../../server/declared-file.ts");
-      new DeclaredFile(path).reload();
+      new DeclaredFile(path).read();
       continue;
     }
     if (role !== "master" && role !== "worker")

@@ -13,6 +13,7 @@ import { WriteMeter } from "./write-meter.ts";
 export type JournalProgress = Pick<MasterHealth, "receivedIndex" | "durableIndex"> & {
   /** The last entry that this master should be able to apply without anything new happening. */
   readonly awaitedIndex: number;
+  readonly stalledAgoMs?: number | undefined;
 };
 
 export type HealthMonitorOptions = {
@@ -65,8 +66,9 @@ export class HealthMonitor {
 
   /** Must be called at least once a second, or `waitingMs` grows too slowly. */
   report(): MasterHealth {
-    const { receivedIndex, durableIndex, awaitedIndex } = this.#options.progress();
+    const { receivedIndex, durableIndex, awaitedIndex, stalledAgoMs } = this.#options.progress();
     const { error, log } = this;
+    const isReported = stalledAgoMs !== undefined && stalledAgoMs < 2 * masterHealthLimits.stalledRetryMs;
     return {
       receivedIndex,
       durableIndex,
@@ -75,6 +77,7 @@ export class HealthMonitor {
       pendingMs: Math.round(log.pendingMs),
       waitingMs: Math.round(this.#waitingMs(awaitedIndex)),
       ...(error !== undefined && { error }),
+      ...(isReported && { stalledAgoMs: Math.round(stalledAgoMs) }),
     };
   }
 

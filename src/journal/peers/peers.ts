@@ -53,6 +53,7 @@ export type PeerReport = {
   readonly wallMs?: number;
   /** Absent up to 0.9.0. */
   readonly health?: MasterHealth;
+  readonly declaredDigest?: string | undefined;
 };
 
 export type SnapshotMessage = Extract<Message, { readonly type: "snapshot" }>;

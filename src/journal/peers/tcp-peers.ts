@@ -426,6 +426,7 @@ function readReport(head: Uint8Array): PeerReport {
     ...(value["moved"] === undefined ? {} : { moved: textsOf(value["moved"]) }),
     ...(value["wallMs"] === undefined ? {} : { wallMs: countOf(value, "wallMs") }),
     ...(value["health"] === undefined ? {} : { health: healthOf(value["health"]) }),
+    ...(value["declaredDigest"] === undefined ? {} : { declaredDigest: textOf(value, "declaredDigest") }),
   };
 }
 
@@ -441,6 +442,7 @@ function healthOf(value: unknown): MasterHealth {
     pendingMs: countOf(fields, "pendingMs"),
     waitingMs: countOf(fields, "waitingMs"),
     ...(fields["error"] === undefined ? {} : { error: textOf(fields, "error") }),
+    ...(fields["stalledAgoMs"] === undefined ? {} : { stalledAgoMs: countOf(fields, "stalledAgoMs") }),
   };
 }
 

@@ -6,7 +6,7 @@
 import { type Address, parseAddress } from "../../base/address.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { faultOf, type MasterHealth } from "../../base/status/master-health.ts";
+import { faultOf, type MasterHealth, masterHealthLimits } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import { isJoint, isVoter, type MembershipChange, membersOf } from "../../raft/membership.ts";
@@ -31,7 +31,10 @@ export type RaftMembersOptions = {
   readonly limits: RaftMembersLimits;
   readonly addresses: () => { readonly rpc: string; readonly http: string };
   /** This master's report about its state. */
-  readonly state: () => Pick<PeerReport, "appliedIndex" | "digestIndex" | "digest" | "sees" | "full" | "health">;
+  readonly state: () => Pick<
+    PeerReport,
+    "appliedIndex" | "digestIndex" | "digest" | "sees" | "full" | "health" | "declaredDigest"
+  >;
   /** The core has something to do. */
   readonly wake: () => void;
 };
@@ -114,6 +117,7 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
         software: known(report?.software),
         clockEpochMs: received?.report.wallMs === undefined ? undefined : received.report.wallMs - received.atMs,
         health: isSelf ? self.health : this.#reportedHealth(id),
+        declaredDigest: report?.declaredDigest,
         refused: this.#refusalOf(id, nowMs),
         awaited: !isSelf && described?.incarnation === "" && !this.#connected.has(id),
         reachable: isSelf || (this.#connected.has(id) && nowMs - (received?.atMs ?? 0) < limits.silentMs),
@@ -153,13 +157,14 @@ export class RaftMembers implements Omit<JournalCluster, "freshnessMs"> {
     }
     const health = this.#reportedHealth(id);
     if (health === undefined) return { isHealthy: true, isIdle: false };
-    const { receivedIndex, durableIndex, flushMs, pendingMs, error } = health;
+    const { receivedIndex, durableIndex, flushMs, pendingMs, error, stalledAgoMs } = health;
     // A shorter wait may be any write that happened to be under way.
     const isLate = pendingMs >= this.#options.limits.reportEveryMs;
     return {
       isHealthy: faultOf(health, false) === undefined,
       isIdle: error === undefined && !isLate && receivedIndex === durableIndex,
       flushMs: isLate ? Math.max(flushMs, pendingMs) : flushMs,
+      hasStalled: stalledAgoMs !== undefined && stalledAgoMs < masterHealthLimits.stalledRetryMs,
     };
   }
 
@@ -520,6 +525,7 @@ function sameReport(a: PeerReport, b: PeerReport | undefined): boolean {
     a.sees === b.sees &&
     a.founded === b.founded &&
     a.full === b.full &&
+    a.declaredDigest === b.declaredDigest &&
     (faultOf(a.health, false) === undefined) === (faultOf(b.health, false) === undefined) &&
     a.moved === b.moved
   );

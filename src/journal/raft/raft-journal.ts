@@ -14,7 +14,14 @@ import type { Logger } from "../../io/logger.ts";
 import { membersOf } from "../../raft/membership.ts";
 import { quorumValue } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { type AppendWork, type Configuration, leaseShare, type NodeId, type Ready, type RefusalReason } from "../../raft/types.ts";
+import {
+  type AppendWork,
+  type Configuration,
+  leaseShare,
+  type NodeId,
+  type Ready,
+  type RefusalReason,
+} from "../../raft/types.ts";
 import type { Entry, Journal, JournalCluster, JournalStatus, Proposed, Role, SavedCheckpoint } from "../journal.ts";
 import type { PeerEvents } from "../peers/peers.ts";
 import { Barriers } from "../state/barriers.ts";

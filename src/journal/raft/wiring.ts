@@ -50,6 +50,7 @@ export type RaftJournalOptions<Result> = {
   /** Sent to the other masters. */
   readonly software?: string;
   readonly featureLevel?: number;
+  readonly declaredDigest?: () => string | undefined;
   /** The interval of test writes while the journal is idle. Absent: none are made. */
   readonly probeEveryMs?: number;
   /** The id of this boot of the computer; by default the kernel is asked. */
@@ -215,6 +216,7 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
       sees: core.lastIndex === 0 && core.term === 0 ? identity.sees : undefined,
       full: writer.noSpace !== undefined,
       health: health.report(),
+      declaredDigest: options.declaredDigest?.(),
     }),
     wake,
   });
@@ -228,9 +230,9 @@ export function assembleRaft<Result>(all: RaftPartsOptions<Result>): RaftParts<R
 
 /** A follower does not wait for uncommitted entries: whether they commit is up to the leader and the others. */
 function progressOf(core: Raft, members: RaftMembers): JournalProgress {
-  const { lastIndex, commitIndex, stableIndex } = core;
+  const { lastIndex, commitIndex, stableIndex, stalledAgoMs } = core;
   const awaitedIndex = core.role === "leader" ? lastIndex : Math.max(commitIndex, members.leaderAppliedIndex);
-  return { receivedIndex: lastIndex, durableIndex: stableIndex, awaitedIndex };
+  return { receivedIndex: lastIndex, durableIndex: stableIndex, awaitedIndex, stalledAgoMs };
 }
 
 function describeNoSpace(error: HeadpondError | undefined): string | undefined {

@@ -4,7 +4,7 @@
  */
 
 import { messageOf } from "../../base/errors.ts";
-import type { MasterHealth } from "../../base/status/master-health.ts";
+import { latestMs, type MasterHealth } from "../../base/status/master-health.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
@@ -14,7 +14,7 @@ import type { WriteMeter } from "../health/write-meter.ts";
 import type { JournalMember, StateMachine } from "../journal.ts";
 import type { SharedStore } from "../stores/shared-store.ts";
 import { probeName } from "./names.ts";
-import { areAllAsSlow, isSlowerThan, latestMs, Succession } from "./succession.ts";
+import { areAllAsSlow, isSlowerThan, Succession } from "./succession.ts";
 
 export type SharedHealthOptions = ProbedPlace & {
   readonly id: string;

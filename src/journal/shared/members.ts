@@ -2,7 +2,7 @@
 
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import { faultOf, type MasterHealth } from "../../base/status/master-health.ts";
+import { faultOf } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Candidate, Election } from "../election/election.ts";
 import type { JournalMember, JournalStatus, MemberChange } from "../journal.ts";
@@ -22,17 +22,10 @@ export type SharedMembersOptions = {
 };
 
 /** Queries a master, by its RPC address, for its progress and wall-clock time. */
-export type AskMember = (
-  rpc: string,
-) => Promise<{ readonly appliedIndex: number; readonly wallMs: number; readonly software?: string; readonly health?: MasterHealth | undefined }>;
+export type AskMember = (rpc: string) => Promise<Reported & { readonly wallMs: number }>;
 
-type Answer = {
-  readonly appliedIndex: number;
-  readonly clockEpochMs: number;
-  readonly atMs: number;
-  readonly software: string | undefined;
-  readonly health: MasterHealth | undefined;
-};
+type Reported = Pick<JournalMember, "software" | "health" | "declaredDigest"> & { readonly appliedIndex: number };
+type Answer = Reported & { readonly clockEpochMs: number; readonly atMs: number };
 
 /** Minimum interval between status requests to the members, and how long a response is shown. */
 const askEveryMs = 500;
@@ -95,6 +88,7 @@ export class SharedMembers {
         featureLevel,
         software: answer?.software,
         health: answer?.health,
+        declaredDigest: answer?.declaredDigest,
         clockEpochMs: answer?.clockEpochMs,
         reachable: id === ownId || (connected && isThere),
       };
@@ -138,9 +132,9 @@ export class SharedMembers {
     if (askMember === undefined || rpc === "" || nowMs - (this.#askedAtMs.get(id) ?? -askEveryMs) < askEveryMs) return;
     this.#askedAtMs.set(id, nowMs);
     askMember(rpc).then(
-      ({ appliedIndex, wallMs, software, health }) => {
+      ({ wallMs, ...reported }) => {
         const atMs = clock.monotonicMs();
-        this.#answers.set(id, { appliedIndex, clockEpochMs: wallMs - atMs, atMs, software, health });
+        this.#answers.set(id, { ...reported, clockEpochMs: wallMs - atMs, atMs });
       },
       // Then it is not known.
       () => {},

@@ -5,7 +5,7 @@
 
 import { HoldOff } from "../../base/hold-off.ts";
 import { isClearlySlower } from "../../base/slowness.ts";
-import { faultOf, type MasterHealth } from "../../base/status/master-health.ts";
+import { faultOf, latestMs, type MasterHealth } from "../../base/status/master-health.ts";
 
 export type Standby = { readonly id: string; readonly health?: MasterHealth | undefined };
 export type Handover = { readonly to: string; readonly reason: string };
@@ -58,9 +58,4 @@ export function areAllAsSlow(waitedMs: number, standbys: readonly Standby[]): bo
 
 export function isSlowerThan(durationMs: number, other: MasterHealth): boolean {
   return isClearlySlower(durationMs, latestMs(other), successionLimits.slowMarginMs);
-}
-
-/** The newest evidence of a master's write time. */
-export function latestMs({ lastFlushMs, pendingMs }: MasterHealth): number {
-  return Math.max(lastFlushMs, pendingMs);
 }

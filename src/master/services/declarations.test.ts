@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { type DeclaredState, parseDeclaredState } from "../../base/declared-state.ts";
+import { type DeclaredSource, parseDeclaredState } from "../../base/declared-state.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { parsePath } from "../../base/path.ts";
 import { checkLoops } from "../../base/status/loops.ts";
@@ -18,15 +18,16 @@ const declared = {
 const refusal = { kind: "error", error: new HeadpondError("denied", "wrong key") } as const;
 const applied = ["/m old", "ann read", "chat 40%", "eu 1000"];
 
+function sourceOf(document: () => unknown): DeclaredSource {
+  const read = () => ({ state: parseDeclaredState(document()), digest: JSON.stringify(document()), changedMs: 0 });
+  return { current: undefined, digest: undefined, read };
+}
+
 async function start(context: TestContext) {
   const master = await TestMaster.start({ virtual: true });
   context.after(() => master.close());
   let document: unknown = declared;
-  const source = {
-    current: undefined as DeclaredState | undefined,
-    reload: () => void (source.current = parseDeclaredState(document)),
-    forget: () => void (source.current = undefined),
-  };
+  const source = sourceOf(() => document);
   master.declared = source;
   await master.restart();
   const declare = (next: unknown): Promise<void> => {
@@ -102,7 +103,7 @@ test("a mount that cannot be applied is a problem, and holds up nothing else", a
 
 test("a master that leads again does not bring back the content of its earlier term", async (context) => {
   const { master, source, declare, state } = await start(context);
-  master.declared = { current: parseDeclaredState({}), reload: () => {}, forget: () => {} };
+  master.declared = sourceOf(() => ({}));
   await master.restart();
   await declare("invalid");
   master.declared = source;
@@ -114,7 +115,7 @@ test("a master that leads again does not bring back the content of its earlier t
 test("an invalid file does not let the settings raise a grant that it had lowered", async (context) => {
   const { master, source, declare, state } = await start(context);
   await declare("invalid");
-  source.forget();
+  source.current = undefined;
   master.configuredAccess = { grants: [{ to: "ann", right: "admin", path: parsePath("/m") }] };
   await master.restart();
   await declare("invalid");
@@ -138,7 +139,7 @@ test("a master that does not know the file keeps the names of a missing mount fr
   master.store.inject({ operation: "list", fault: refusal });
   await declare({ mounts: [{ path: "/models", uri: "memory://test" }] });
   await declare("invalid");
-  source.forget();
+  source.current = undefined;
   await master.restart();
   await assert.rejects(master.client.call(methods.stat, { path: "/models/acme/chat" }), /declared mount \/models/);
 });

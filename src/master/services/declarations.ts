@@ -7,6 +7,7 @@ import { type DeclaredSource, hasSameFields } from "../../base/declared-state.ts
 import type { EgressBudget } from "../../base/egress/budget.ts";
 import { HeadpondError, messageOf } from "../../base/errors.ts";
 import { declaredLoopPrefix } from "../../base/status/loops.ts";
+import type { JournalMember } from "../../journal/journal.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers } from "../../rpc/server.ts";
 import type { AccessService } from "../auth/access-service.ts";
@@ -14,6 +15,7 @@ import type { EgressBudgets } from "../egress/budgets.ts";
 import { DeclaredSection } from "../policies/declared-section.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "../policies/stored-documents.ts";
 import type { Term } from "../state/term.ts";
+import { DeclaredCopyFollower } from "./declared-copy.ts";
 import { DeclaredMounts, type DeclaredMountsDependencies } from "./declared-mounts.ts";
 import type { EgressService } from "./egress.ts";
 
@@ -21,6 +23,8 @@ const everyMs = 2000;
 const budgetNamesMax = 10_000;
 
 type Dependencies = DeclaredMountsDependencies & {
+  readonly id: string;
+  readonly members: () => readonly JournalMember[];
   readonly source: DeclaredSource | undefined;
   readonly state: StoredDocumentsParts;
   readonly accessService: Pick<AccessService, "applyConfigured">;
@@ -32,20 +36,33 @@ export class Declarations {
   readonly #deps: Dependencies;
   /** Tells declared budgets from those of commands, also after they have left the file. */
   readonly #budgetNames: StoredDocuments<{ readonly name: string }>;
+  readonly #copy: DeclaredCopyFollower | undefined;
+  #observedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(dependencies: Dependencies) {
+    const { source } = dependencies;
     this.#deps = dependencies;
+    this.#copy = source && new DeclaredCopyFollower({ ...dependencies, source });
     this.#budgetNames = new StoredDocuments(dependencies.state, "declared-budget/", budgetNamesMax);
+  }
+
+  /** Called on every tick of a standby, which reports its copy to the others. */
+  follow(): void {
+    const nowMs = this.#deps.clock.monotonicMs();
+    if (nowMs - this.#observedAtMs < everyMs) return;
+    this.#observedAtMs = nowMs;
+    this.#copy?.observe();
   }
 
   /** Resolves after the first attempt to apply the access settings. */
   async lead(term: Term): Promise<void> {
     const { source, state } = this.#deps;
-    term.signal.addEventListener("abort", () => source?.forget(), { once: true });
+    // Other leaders may outdate it.
+    if (source !== undefined) term.signal.addEventListener("abort", () => (source.current = undefined), { once: true });
     const loop = (name: string, pass: (signal: AbortSignal) => Promise<void>): void =>
       void term.loop(declaredLoopPrefix + name, { everyMs, failingMs: 0 }, pass);
-    const [first] = await Promise.allSettled([this.#applyAccess()]);
-    if (source !== undefined || first.status === "rejected") loop("settings", () => this.#applyAccess());
+    const [first] = await Promise.allSettled([this.#applyAccess(term.signal)]);
+    if (source !== undefined || first.status === "rejected") loop("settings", () => this.#applyAccess(term.signal));
     if (source === undefined) return;
     const mounts = new DeclaredMounts(this.#deps);
     const mountPaths = new DeclaredSection("mount", state, source);
@@ -87,9 +104,9 @@ export class Declarations {
     };
   }
 
-  async #applyAccess(): Promise<void> {
+  async #applyAccess(signal: AbortSignal): Promise<void> {
     try {
-      this.#deps.source?.reload();
+      await this.#copy?.accept(signal);
     } finally {
       await this.#deps.accessService.applyConfigured();
     }

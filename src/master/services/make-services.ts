@@ -201,6 +201,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     clocks,
     addresses: lifecycle.addresses,
     trouble: lifecycle.trouble,
+    declaredDigest: () => context.declared?.digest,
     tls: context.network.tls,
     workerStorageProblem: () => (leadership.leads ? kept.problem : undefined),
   });
@@ -357,6 +358,8 @@ export function makeServices(context: MasterContext, parts: Components) {
     onBudgets: () => orders.pushMounts(),
   });
   const declarations = new Declarations({
+    id,
+    members: () => leadership.journal.cluster?.members() ?? [],
     source: context.declared,
     state: parts.state,
     leadership,

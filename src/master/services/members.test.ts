@@ -46,7 +46,7 @@ function service(
         };
   const leadership = {
     namespace: { applied: { index: 100, term: 3 }, digest: () => "abcd" },
-    journal: { role: "leader", status: () => ({ role: "leader", commitIndex: 100 }), cluster },
+    journal: { role: "leader", status: () => ({ role: "leader", commitIndex: 100 }), health: () => undefined, cluster },
   } as unknown as Leadership;
   const addresses = (): { rpc: string; http: string } => ({ rpc: "own:7070", http: "own:7071" });
   const id = "m1" as MasterId;
@@ -60,6 +60,7 @@ function service(
     clocks,
     addresses,
     trouble: () => undefined,
+    declaredDigest: () => undefined,
     workerStorageProblem: () => undefined,
   };
   return { members: new MemberService(common), changes, transfers };

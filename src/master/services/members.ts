@@ -8,7 +8,7 @@ import type { MasterStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ClusterId, type MasterId, parseMasterId } from "../../base/ids.ts";
-import { faultOf } from "../../base/status/master-health.ts";
+import { faultOf, storesEntries } from "../../base/status/master-health.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { MutualTls } from "../../io/tls/mutual-tls.ts";
 import type { JournalCluster, JournalMember } from "../../journal/journal.ts";
@@ -30,6 +30,7 @@ export type MemberServiceDependencies = {
   readonly clocks: Pick<MachineClocks, "problemOf" | "ownProblem">;
   /** The reason why this master is unhealthy, if any. */
   readonly trouble: () => string | undefined;
+  readonly declaredDigest: () => string | undefined;
   /** The current problem with `workers://` files, if this master manages them. */
   readonly workerStorageProblem: () => string | undefined;
   readonly tls?: Pick<MutualTls, "problem"> | undefined;
@@ -68,7 +69,7 @@ export class MemberService {
       lagEntries,
       ...this.#digestNow(),
       reachable: true,
-      ...defined({ health: leadership.journal.health() }),
+      ...defined({ health: leadership.journal.health(), declaredDigest: this.#deps.declaredDigest() }),
       ...troubleOf(trouble(), [clocks.ownProblem, workerStorageProblem(), tls?.problem()]),
     };
     const { cluster } = leadership.journal;
@@ -78,7 +79,13 @@ export class MemberService {
       if (member.id === id) return { ...status, ...own };
       const refused = member.reachable ? undefined : member.refused;
       const awaited = member.awaited === true && refused === undefined ? neverJoined(member) : undefined;
-      return { ...status, ...troubleOf(refused ?? faultOf(member.health, member.leader), [clocks.problemOf(member.clockEpochMs), awaited]) };
+      return {
+        ...status,
+        ...troubleOf(refused ?? faultOf(member.health, member.leader), [
+          clocks.problemOf(member.clockEpochMs),
+          awaited,
+        ]),
+      };
     });
   }
 
@@ -181,7 +188,7 @@ function refuseWithoutMajority(members: readonly JournalMember[], removed: Journ
   if (left.length === 0) {
     throw new HeadpondError("invalid", `${removed.id} is the only voter: add another master before it is removed`);
   }
-  const dead = left.filter(({ reachable, leader, health }) => !leader && (!reachable || faultOf(health, false) !== undefined));
+  const dead = left.filter(({ reachable, leader, health }) => !leader && (!reachable || !storesEntries(health, false)));
   if (left.length - dead.length > left.length / 2) return;
   throw new HeadpondError(
     "invalid",
@@ -234,6 +241,7 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     awaited,
     software,
     health,
+    declaredDigest,
   } = member;
   return {
     id: id as MasterId,
@@ -248,6 +256,6 @@ function statusOf(member: JournalMember, commitIndex: number): MasterStatus {
     ...defined({ http }),
     ...(awaited === true ? { awaited } : {}),
     reachable,
-    ...defined({ version: software, health }),
+    ...defined({ version: software, health, declaredDigest }),
   };
 }

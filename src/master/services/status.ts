@@ -86,7 +86,10 @@ export class StatusService {
 
   journalStatus(): Reply<"journalStatus"> {
     const { journal } = this.#deps.leadership;
-    return { ...journal.status(), ...defined({ health: journal.health() }) };
+    return {
+      ...journal.status(),
+      ...defined({ health: journal.health(), declaredDigest: this.#deps.master.declared?.digest }),
+    };
   }
 
   async journalCheckpoint(): Promise<Reply<"journalCheckpoint">> {

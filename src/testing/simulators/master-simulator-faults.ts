@@ -10,6 +10,7 @@ import type { SimulatedClient } from "./master-simulator-client.ts";
 import { asOurs, type Machine, type SharedStorage } from "./master-simulator-machine.ts";
 import type { MasterOracle } from "./master-simulator-oracle.ts";
 import type { Profile } from "./master-simulator-profile.ts";
+import { DiskTroubles } from "./sim-disk.ts";
 import type { SimNetwork } from "./sim-network.ts";
 import { StoreTroubles } from "./sim-shared-store.ts";
 import type { SimWorld } from "./sim-world.ts";
@@ -41,6 +42,9 @@ export class MasterFaults {
     powerLosses: 0,
     pauses: 0,
     hangs: 0,
+    slowdowns: 0,
+    narrow: 0,
+    refusals: 0,
     wipes: 0,
     rots: 0,
     cuts: 0,
@@ -90,6 +94,9 @@ export class MasterFaults {
     often(p.powerMs, () => this.#losePower(random.chance(p.powerOfAll) ? [...machines] : [this.#any(0.4)]));
     often(p.pauseMs, () => this.#pause());
     often(p.hangMs, () => this.#hang());
+    often(p.slowMs, () => this.#slowDown());
+    often(p.narrowMs, () => this.#troubleLinks("narrow"));
+    often(p.refuseMs, () => this.#troubleLinks("refusals"));
     often(p.flushFailsMs, () => {
       this.#any(0.4).troubles.failsNextFlush = true;
     });
@@ -155,9 +162,9 @@ export class MasterFaults {
     }
     if (shared !== undefined) shared.elections.downUntilMs = 0;
     Object.assign(network.troubles, { delayMs: 1, stall: 0 });
-    network.troubles.cuts.clear();
+    for (const links of [network.troubles.cuts, network.troubles.narrow, network.troubles.refusals]) links.clear();
     for (const machine of machines) {
-      Object.assign(machine.troubles, { flushMs: 1, hungUntilMs: 0, failsNextFlush: false });
+      Object.assign(machine.troubles, new DiskTroubles());
       machine.disk.capacityBytes = unlimitedBytes;
       machine.life?.process.thaw();
       machine.regainPower();
@@ -248,6 +255,35 @@ export class MasterFaults {
     world.note(`the disk of ${machine.id} hangs for ${durationMs}`);
     machine.troubles.hungUntilMs = world.nowMs + durationMs;
     machine.lastTroubleMs = world.nowMs + durationMs;
+  }
+
+  #slowDown(): void {
+    const { world } = this.#options;
+    const machine = this.#any(0.6);
+    const durationMs = this.#random.between(200, 4000);
+    const slowMs = this.#random.pick([30, 100, 400]);
+    this.counts.slowdowns++;
+    world.note(`the flushes of ${machine.id} take ${slowMs} for ${durationMs}`);
+    machine.troubles.slowMs = slowMs;
+    machine.lastTroubleMs = Math.max(machine.lastTroubleMs, world.nowMs + durationMs + slowMs);
+    world.events.after(durationMs, () => (machine.troubles.slowMs = 0));
+  }
+
+  /** Affects the links of one master to the others, but not those to its clients. */
+  #troubleLinks(kind: "narrow" | "refusals"): void {
+    const { world, network, machines } = this.#options;
+    const { id, host } = this.#any(0.7);
+    const durationMs = this.#random.between(20, this.#random.pick([300, 4000]));
+    this.counts[kind]++;
+    world.note(`${kind} at ${id} for ${durationMs}`);
+    for (const other of machines.filter((machine) => machine.host !== host)) {
+      if (kind === "refusals") network.refuse(host, other.host);
+      else network.troubles.narrow.add(`${host}>${other.host}`);
+    }
+    world.events.after(durationMs, () => {
+      network.troubles[kind].clear();
+      network.wake();
+    });
   }
 
   #fill(): void {

@@ -5,6 +5,7 @@
  */
 
 import { basename } from "node:path";
+import { defined } from "../../base/defined.ts";
 import { errorFromDocument, HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { ClusterId, MasterId } from "../../base/ids.ts";
 import { Random } from "../../base/random.ts";
@@ -20,6 +21,7 @@ import type { RaftJournal } from "../../journal/raft/raft-journal.ts";
 import type { RaftJournalOptions } from "../../journal/raft/wiring.ts";
 import { formatSharedJournal } from "../../journal/shared/format.ts";
 import type { SharedJournalLimits } from "../../journal/shared/limits.ts";
+import type { AskMember } from "../../journal/shared/members.ts";
 import type { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import type { MasterLimits } from "../../master/limits.ts";
 import type { Master } from "../../master/master.ts";
@@ -71,6 +73,10 @@ export type MachineOptions = {
   readonly masterLimits: Partial<MasterLimits>;
   /** The highest feature level that its Raft journal reports. Default 1. */
   readonly featureLevel?: number;
+  /** Absent: the journal makes no test writes. */
+  readonly probeEveryMs?: number;
+  /** Absent: masters of a shared journal know nothing of each other's progress. */
+  readonly askMember?: AskMember;
   /** Absent: no under stores are simulated. */
   readonly openUnderStore?: (uri: string, process: SimProcess) => Promise<UnderStore>;
   /** Interval at which the state is flushed to its store. */
@@ -217,7 +223,10 @@ export class Machine {
     const end = (reason: unknown): void => this.#ended(process, asOurs(reason));
     let life: MasterProcess;
     try {
-      const namespace = new parts.Namespace({ store: this.#state.open(disk), backgroundFlush: false });
+      const namespace = new parts.Namespace({
+        store: this.#state.open(disk, () => this.troubles.isStateFull),
+        backgroundFlush: false,
+      });
       const metrics = new Metrics();
       const common = {
         disk,
@@ -230,6 +239,7 @@ export class Machine {
         bootId: `boot-${this.#boot}`,
         id: this.#id,
         random,
+        ...defined({ probeEveryMs: this.#options.probeEveryMs }),
         onDiverged: (details: unknown) => this.#options.onDiverged(this, String(details)),
         onFatal: end,
       };
@@ -287,6 +297,7 @@ export class Machine {
         store: new SimSharedStore({ store, process, disk, troubles: all, parallelCalls }),
         election: new SimElection(elections, process, candidate),
         limits: shared.limits,
+        ...defined({ askMember: this.#options.askMember }),
       });
     }
     const peers = new parts.TcpPeers({

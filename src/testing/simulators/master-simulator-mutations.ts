@@ -35,6 +35,9 @@ const calm: Partial<Profile> = {
   ...{
     pauseMs: never,
     hangMs: never,
+    slowMs: never,
+    narrowMs: never,
+    refuseMs: never,
     flushFailsMs: never,
     fullMs: never,
     wipeMs: never,

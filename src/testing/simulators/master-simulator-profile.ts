@@ -51,6 +51,10 @@ export function drawProfile(random: Random) {
     checkpointEveryEntries: random.pick([20, 100, 100_000]),
     logKeepBytes: random.pick([0, 2000, 1_000_000]),
     segmentBytes: random.pick([8192, 65_536]),
+    /** Short spells of a slow disk, lost large packets and refused connections to a live master. */
+    slowMs: every(0.3, 3000),
+    narrowMs: every(0.3, 3000),
+    refuseMs: every(0.4, 1000, 3000),
   };
 }
 

@@ -4,14 +4,18 @@
  * Machines lose power, disks hang, fail, fill up and are lost, processes are killed and paused, the network delays,
  * stalls, breaks and is cut in any way, wall clocks jump; members come and go, leadership is handed over, checkpoints
  * are made and sent. An oracle checks invariants after every event (master-simulator-oracle.ts). Then all faults end:
- * the cluster must converge with equal states, and what the clients saw must be linearizable.
+ * the cluster must converge with equal states, and what the clients saw must be linearizable. Before that last
+ * check, a lasting fault may follow (master-simulator-sickness.ts).
  */
 
 import { HeadpondError } from "../../base/errors.ts";
 import { Random } from "../../base/random.ts";
 import type { LogFields } from "../../io/logger.ts";
+import { defaultProbeEveryMs } from "../../journal/health/monitor.ts";
 import { TcpPeers } from "../../journal/peers/tcp-peers.ts";
 import { RaftJournal } from "../../journal/raft/raft-journal.ts";
+import { defaultSharedJournalLimits } from "../../journal/shared/limits.ts";
+import type { AskMember } from "../../journal/shared/members.ts";
 import { SharedJournal } from "../../journal/shared/shared-journal.ts";
 import { Master } from "../../master/master.ts";
 import { Namespace } from "../../namespace/namespace.ts";
@@ -24,6 +28,8 @@ import { MasterFaults } from "./master-simulator-faults.ts";
 import { Machine, type MasterParts, type SharedStorage } from "./master-simulator-machine.ts";
 import { MasterOracle, Violation } from "./master-simulator-oracle.ts";
 import { drawProfile, journalLimits, type Profile } from "./master-simulator-profile.ts";
+import { noProgressMs, ProgressWatch } from "./master-simulator-progress.ts";
+import { endureSickness, type SicknessName } from "./master-simulator-sickness.ts";
 import { drawSharedProfile, sharedLimits } from "./shared-simulator-profile.ts";
 import { SimElections } from "./sim-election.ts";
 import { SimNetwork } from "./sim-network.ts";
@@ -39,6 +45,8 @@ export type MasterSimulationOptions = {
   /** Classes with a planted bug, to test the simulator. */
   readonly parts?: Partial<MasterParts>;
   readonly profile?: Partial<Profile>;
+  /** A lasting fault that follows the others, if the cluster then has three members or more. */
+  readonly sickness?: SicknessName;
   readonly onLine?: (line: string) => void;
   /** Also includes the masters' own logs in the output. */
   readonly verbose?: boolean;
@@ -56,6 +64,7 @@ export type MasterSimulationResult = {
 };
 
 const healMs = 20_000;
+const restartMs = 3000;
 /** Spare masters for membership changes. */
 const spareMachines = 2;
 
@@ -75,9 +84,11 @@ class MasterSimulation {
   readonly #clients: SimulatedClient[] = [];
   readonly #history = new History<PathInput, PathOutput>();
   readonly #faults: MasterFaults;
+  readonly #progress: ProgressWatch;
   readonly #clientCounts: ClientCounts = { returned: 0, unknown: 0, refused: 0, reads: 0, standbyReads: 0 };
   #founders: Readonly<Record<string, string>> = {};
   #values = 0;
+  #sicknesses = 0;
   #clientNames = 0;
 
   constructor(options: MasterSimulationOptions) {
@@ -88,6 +99,7 @@ class MasterSimulation {
     this.#network = new SimNetwork(this.#world);
     this.#shared = options.journal === "shared" ? this.#sharedStorage() : undefined;
     this.#oracle = new MasterOracle(this.#world);
+    this.#progress = new ProgressWatch(this.#world, this.#network, this.#machines);
     this.#faults = new MasterFaults({
       world: this.#world,
       network: this.#network,
@@ -111,7 +123,11 @@ class MasterSimulation {
     const chances = { lostRequest, lostAnswer, lateRequest, existsAfterSuccess, staleListing };
     Object.assign(troubles, { ...chances, delayMs: Math.min(delayMs, 10) });
     const limits = { ...sharedLimits(profile), checkpointEveryEntries, applySliceEntries: 64, slotEntriesMax: 100 };
-    return { store: new MemorySharedStore(), troubles, elections, limits, parallelCalls };
+    const store = new MemorySharedStore();
+    if (this.#options.sickness === undefined) return { store, troubles, elections, limits, parallelCalls };
+    // The masters compare their write times within the real timeout.
+    const { storeTimeoutMs, slotsInFlightMax } = defaultSharedJournalLimits;
+    return { store, troubles, elections, limits: { ...limits, storeTimeoutMs }, parallelCalls: slotsInFlightMax };
   }
 
   async run(): Promise<MasterSimulationResult> {
@@ -125,8 +141,11 @@ class MasterSimulation {
     process.on("unhandledRejection", onDefect);
     try {
       await this.#start();
+      // A shorter history cannot be without progress for long enough.
+      if (ticks > noProgressMs) this.#progress.start();
       await this.#run(ticks);
       await this.#heal();
+      await this.#sicken();
       this.#judge();
     } catch (error) {
       if (!(error instanceof Error)) throw error;
@@ -134,6 +153,7 @@ class MasterSimulation {
       violation = `after ${Math.round(this.#world.nowMs)} ms: ${text}`;
     } finally {
       process.off("unhandledRejection", onDefect);
+      this.#progress.stop();
       for (const machine of this.#machines) machine.kill();
       for (const client of this.#clients) client.process.kill();
     }
@@ -145,7 +165,7 @@ class MasterSimulation {
       violation,
       transcript: this.#world.transcriptHash,
       lines: this.#world.transcriptEnd,
-      counts: { ...counts, events: this.#world.eventCount },
+      counts: { ...counts, sicknesses: this.#sicknesses, events: this.#world.eventCount },
     };
   }
 
@@ -183,6 +203,8 @@ class MasterSimulation {
           // A full-size event ring, which no test watches, would dominate the start-up cost.
           events: { keptMax: 256 },
         },
+        probeEveryMs: defaultProbeEveryMs,
+        askMember: (rpc) => this.#askMember(host, rpc),
         flushStateMs: profile.flushStateMs,
         segmentBytes: profile.segmentBytes,
         clock: () => this.#clock(),
@@ -195,6 +217,15 @@ class MasterSimulation {
       },
       id,
     );
+  }
+
+  async #askMember(from: string, rpc: string): ReturnType<AskMember> {
+    const { host, life } = this.#machines.find((machine) => rpc.startsWith(`${machine.host}:`)) ?? {};
+    if (host === undefined || life?.isOpen !== true || life.process.isPaused || !this.#network.passes(from, host)) {
+      throw new HeadpondError("unavailable", `${rpc} does not answer`);
+    }
+    const { journal, process } = life;
+    return { appliedIndex: journal.status().appliedIndex, health: journal.health(), wallMs: process.clock.wallMs() };
   }
 
   #logged(machine: Machine, level: string, message: string, fields: LogFields | undefined): void {
@@ -242,6 +273,7 @@ class MasterSimulation {
   async #run(untilMs: number, isDone: () => boolean = () => false): Promise<void> {
     await this.#world.run(untilMs, () => {
       this.#oracle.check(this.#machines);
+      this.#progress.check();
       return isDone();
     });
     this.#oracle.check(this.#machines);
@@ -251,6 +283,7 @@ class MasterSimulation {
   async #heal(): Promise<void> {
     this.#world.note("everything heals");
     this.#faults.heal();
+    this.#progress.stop();
     // First no new requests are sent: pending ones must finish by themselves.
     for (const client of this.#clients) client.stop();
     await this.#await("rest", () => this.#isAtRest());
@@ -262,6 +295,27 @@ class MasterSimulation {
     await this.#await("rest of all", () => this.#isAtRest());
     const { index } = this.#leader()?.life?.namespace.applied ?? { index: 0 };
     this.#world.note(`at rest at ${index}`);
+  }
+
+  async #sicken(): Promise<void> {
+    const { sickness } = this.#options;
+    if (sickness === undefined) return;
+    // The masters forget the earlier faults' write times and handovers only with their processes.
+    for (const machine of this.#machines) machine.kill();
+    for (const machine of this.#machines) machine.start();
+    await this.#run(this.#world.nowMs + restartMs);
+    await this.#await("rest after the restart", () => this.#isAtRest());
+    const leader = this.#leader();
+    const members = leader?.journal?.cluster.members() ?? [];
+    const machines = this.#machines.filter((machine) => members.some(({ id }) => id === machine.id));
+    if (leader === undefined || machines.length < 3) return;
+    for (const client of this.#clients) client.go();
+    this.#progress.start();
+    const run = (untilMs: number): Promise<void> => this.#run(untilMs);
+    await run(this.#world.nowMs + 1000);
+    await endureSickness(sickness, { network: this.#network, machines, leader, progress: this.#progress, run });
+    this.#sicknesses++;
+    await this.#heal();
   }
 
   #judge(): void {

@@ -13,6 +13,10 @@ import type { SimProcess } from "./sim-world.ts";
 export class DiskTroubles {
   /** Maximum duration of a flush. */
   flushMs = 1;
+  /** Added to every flush. */
+  slowMs = 0;
+  /** The state's store refuses writes, while the preallocated log still has space. */
+  isStateFull = false;
   /** Nothing that changes the disk ends before this moment of simulated time. */
   hungUntilMs = 0;
   /** The next flush fails, and its data is not made durable. */
@@ -185,7 +189,7 @@ function gateOf(process: SimProcess, troubles: DiskTroubles): Gate {
               (error: Error) => process.enter(() => reject(error)),
             );
         };
-        world.events.after(random.float() * troubles.flushMs, end);
+        world.events.after(troubles.slowMs + random.float() * troubles.flushMs, end);
       }),
   };
 }

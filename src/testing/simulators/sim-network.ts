@@ -17,10 +17,15 @@ export class NetworkTroubles {
   stallMs = 200;
   /** Directions that are interrupted, as `from>to` of hosts. */
   readonly cuts = new Set<string>();
+  /** Directions that lose large packets, as with a wrong MTU. A connection stops at its first one. */
+  readonly narrow = new Set<string>();
+  /** Directions in which connections are refused, although the process listens. */
+  readonly refusals = new Set<string>();
 }
 
 type Place = { readonly process: SimProcess; readonly accept: (connection: Connection) => void };
 
+const packetBytesMax = 1400;
 const windowBytes = 256 * 1024;
 /** Retry interval for an unanswered connection attempt. */
 const connectAgainMs = 100;
@@ -78,6 +83,15 @@ export class SimNetwork {
       count++;
     }
     return count;
+  }
+
+  /** Resets the connections between two hosts, and refuses new ones until `troubles.refusals` is cleared. */
+  refuse(one: string, other: string): void {
+    this.troubles.refusals.add(`${one}>${other}`).add(`${other}>${one}`);
+    for (const pair of [...this.#pairs]) {
+      const hosts = [pair.calling.side.host, pair.called.side.host];
+      if (hosts.includes(one) && hosts.includes(other)) pair.break();
+    }
   }
 
   forget(pair: Pair): void {
@@ -142,7 +156,7 @@ export class SimNetwork {
         }
         const key = `${address.host}:${address.port}`;
         const place = this.#listeners.get(key);
-        if (place === undefined) {
+        if (place === undefined || this.troubles.refusals.has(`${from}>${address.host}`)) {
           process.enter(() => end(() => reject(networkError("ECONNREFUSED", key))));
           return;
         }
@@ -318,8 +332,11 @@ class SimConnection implements Connection {
       this.#isMoving = false;
       if (!this.#network.passes(this.side.host, this.#to)) return;
       // All bytes written in one tick arrive in one piece.
-      const packets = this.#inFlight.splice(0);
+      const isNarrow = this.#network.troubles.narrow.has(`${this.side.host}>${this.#to}`);
+      const lostAt = isNarrow ? this.#inFlight.findIndex(isLarge) : -1;
+      const packets = this.#inFlight.splice(0, lostAt < 0 ? this.#inFlight.length : lostAt);
       for (const packet of packets) this.#peer?.arrive(packet);
+      if (lostAt >= 0) return;
       this.#underWayBytes = 0;
       if (!this.#needsDrain) return;
       this.#needsDrain = false;
@@ -364,6 +381,10 @@ class SimConnection implements Connection {
     this.#onPairClosed();
     queueMicrotask(() => this.side.process.enter(() => this.onClose(error)));
   }
+}
+
+function isLarge(packet: Packet): boolean {
+  return "bytes" in packet && packet.bytes.length > packetBytesMax;
 }
 
 function networkError(code: string, what: string): Error {

@@ -26,6 +26,8 @@ export class StoreTroubles {
   /** Until then nothing gets through. */
   downUntilMs = 0;
   fullUntilMs = 0;
+  /** Every create first waits this long. */
+  slowMs = 0;
 }
 
 export type SimSharedStoreOptions = {
@@ -57,6 +59,8 @@ export class SimSharedStore implements SharedStore {
 
   create(name: string, bytes: Uint8Array, signal?: AbortSignal): Promise<"created" | "exists"> {
     const copy = Buffer.from(bytes);
+    const slowMs = this.#worst("slowMs");
+    if (slowMs > 0) return this.#options.process.clock.sleep(slowMs).then(() => this.#create(name, copy, signal));
     return this.#create(name, copy, signal);
   }
 

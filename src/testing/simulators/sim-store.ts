@@ -22,9 +22,10 @@ export class StateAtRest {
   #syncedCommits = 0;
 
   /** Opens the store for the next process. An earlier process's running commit is lost. */
-  open(disk: Disk): Store {
+  open(disk: Disk, isFull: () => boolean = () => false): Store {
     this.#memory.crash();
     return new SimStore(disk, this.#memory, {
+      isFull,
       onCommit: () => this.#keepOlder(),
       onSync: (commits) => {
         this.#syncedCommits = commits;
@@ -64,7 +65,11 @@ export class StateAtRest {
   }
 }
 
-type StoreEvents = { readonly onCommit: () => void; readonly onSync: (commits: number) => void };
+type StoreEvents = {
+  readonly isFull: () => boolean;
+  readonly onCommit: () => void;
+  readonly onSync: (commits: number) => void;
+};
 
 class SimStore implements Store {
   readonly #disk: Disk;
@@ -86,6 +91,7 @@ class SimStore implements Store {
   }
 
   async commit(batch: Batch): Promise<void> {
+    if (this.#events.isFull()) throw Object.assign(new Error("ENOSPC: no space left on device"), { code: "ENOSPC" });
     await this.#memory.commit(batch);
     this.#events.onCommit();
   }

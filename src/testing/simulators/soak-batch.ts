@@ -4,6 +4,7 @@
  */
 
 import { simulateMasters } from "./master-simulator.ts";
+import { type Journal, sicknessesOf } from "./master-simulator-sickness.ts";
 import { simulate } from "./raft-core-simulator.ts";
 import { simulateRollouts } from "./rollout-simulator.ts";
 import { simulateShared } from "./shared-simulator.ts";
@@ -22,8 +23,8 @@ export type History = {
 type Outcome = Omit<History, "seed">;
 
 const soaks = {
-  "raft-master": (seed) => simulateMasters({ seed, ticks: ticksPerSeed }),
-  "shared-master": (seed) => simulateMasters({ seed, ticks: ticksPerSeed, journal: "shared" }),
+  "raft-master": (seed) => soakMasters(seed, "raft"),
+  "shared-master": (seed) => soakMasters(seed, "shared"),
   "shared-journal": (seed) => simulateShared({ seed, ticks: ticksPerSeed }),
   rollouts: (seed) => simulateRollouts(seed),
   writes: (seed) => simulateWrites({ seed, ticks: ticksPerSeed }),
@@ -35,6 +36,13 @@ const soaks = {
 export type SoakName = keyof typeof soaks;
 
 export const soakNames = Object.keys(soaks) as SoakName[];
+
+/** Every third history ends with a lasting fault. */
+function soakMasters(seed: number, journal: Journal): Promise<Outcome> {
+  const all = sicknessesOf(journal);
+  const sickness = seed % 3 === 0 ? all[(seed / 3) % all.length] : undefined;
+  return simulateMasters({ seed, ticks: ticksPerSeed, journal, ...(sickness && { sickness }) });
+}
 
 export async function runHistory(name: SoakName, seed: number): Promise<History> {
   return { seed, ...(await soaks[name](seed)) };
