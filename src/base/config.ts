@@ -79,7 +79,7 @@ export const settings = {
   ),
   "journal.raft.electionTimeout": duration(
     "300ms",
-    "Election timeout T. A master starts an election after a random time between T and 2T without contact from the leader.",
+    "Election timeout T. A master starts an election after a random time between T and 2T without contact from the leader. A leader whose port is closed is replaced sooner.",
   ),
   "journal.raft.heartbeat": duration(
     "30ms",

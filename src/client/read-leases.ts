@@ -92,7 +92,8 @@ export class LeasedCache<T> {
     const { signal } = this.#closing;
     const isWanted = (): boolean => !signal.aborted && this.#clock.monotonicMs() - this.#wantedMs < idleMs;
     let replaces: string | undefined;
-    while (isWanted()) {
+    // Even a holder that wants no more leases reconnects once: a new leader would otherwise wait until they expire.
+    for (let isAwaited = false; isWanted() || (isAwaited && !signal.aborted); ) {
       const idle = new AbortController();
       const checkIdle = (): void => {
         if (isWanted()) timer = this.#clock.timer(idleMs, checkIdle);
@@ -108,6 +109,7 @@ export class LeasedCache<T> {
       }
       timer.clear();
       const wasOpen = this.#holder !== undefined;
+      isAwaited = wasOpen && !idle.signal.aborted;
       replaces = this.#holder ?? replaces;
       this.#holder = undefined;
       this.#epoch++;

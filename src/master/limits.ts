@@ -21,6 +21,11 @@ export type MasterLimits = {
   readonly settleMs: number;
   /** Maximum wait for the workers that were registered under the previous leader. */
   readonly settleMaxMs: number;
+  /**
+   * The same after a failover, if most of them are attached and the others have not even connected. Running workers
+   * retry every second, so those are probably down.
+   */
+  readonly settleFailoverMs: number;
   /** Worker list changes are batched for this long. */
   readonly listDelayMs: number;
   /** A stopping leader waits this long for a successor. */
@@ -45,6 +50,7 @@ export type MasterLimits = {
 export const masterLimits: MasterLimits = {
   settleMs: 1000,
   settleMaxMs: 10_000,
+  settleFailoverMs: 2000,
   listDelayMs: 50,
   handOverMs: 3000,
   workers: {},

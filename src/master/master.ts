@@ -36,6 +36,8 @@ export class Master {
   #listensSinceMs: number | undefined;
   #state: "new" | "starting" | "open" | "closed" = "new";
   #hasFault = false;
+  /** It has been the standby of a working leader. */
+  #hasFollowed = false;
   #rpcAddress: Address;
   #httpAddress: Address;
   /** Serializes role changes. */
@@ -190,7 +192,10 @@ export class Master {
     workers.lists.refresh();
     // A master that has been a standby for a while already knows the workers, which report to all masters.
     const openMs = this.#listensSinceMs === undefined ? 0 : this.#clock.monotonicMs() - this.#listensSinceMs;
-    orders.lead(term, { minMs: this.#limits.settleMs - openMs, maxMs: this.#limits.settleMaxMs - openMs });
+    const { settleMs, settleMaxMs, settleFailoverMs } = this.#limits;
+    // After an outage of all masters, the workers may be restarting too.
+    const absentMs = this.#hasFollowed ? settleFailoverMs - openMs : undefined;
+    orders.lead(term, { minMs: settleMs - openMs, maxMs: settleMaxMs - openMs, absentMs });
     // First, because it reads the quotas that the other duties enforce.
     const declared = this.#parts.declarations.lead(term);
     for (const duty of duties) duty.lead(term);
@@ -292,6 +297,7 @@ export class Master {
     if (comparesClocks) clocks.compare();
     if (this.#isLeading() || journal.role === "leader") return;
     const isLive = journal.leaderAddress !== undefined && (journal.cluster?.freshnessMs() ?? liveMsMax) < liveMsMax;
+    this.#hasFollowed ||= isLive;
     leaderClock.follow(namespace.nowMs, isLive);
   }
 }

@@ -200,13 +200,13 @@ export class Election {
 
   /** With `pre`, first checks that an election could be won, so that a hopeless one does not raise the term. */
   campaign(kind: "pre" | "real" | "transfer"): void {
-    const { id, log, membership, outbox } = this.#options;
+    const { id, membership, outbox } = this.#options;
     this.#leader = undefined;
     this.#role = kind === "pre" ? "pre-candidate" : "candidate";
     this.#votes.clear();
     this.#endSuspicion();
     this.#wait();
-    const last = { lastIndex: log.lastIndex, lastTerm: log.lastTerm };
+    const last = this.#last;
     const others = membersOf({ ...membership.current, learners: [] }).filter((to) => to !== id);
     const term = this.#term + 1;
     if (kind === "pre") {
@@ -233,13 +233,23 @@ export class Election {
     const reply = { from: id, to: from, granted };
     if (type === "pre-vote") {
       if (granted) this.#yieldTo(from);
-      return outbox.send({ type: "pre-vote-reply", ...reply, term: granted ? term : this.#term });
+      outbox.send({ type: "pre-vote-reply", ...reply, term: granted ? term : this.#term });
+      // The sender cannot win, and evidently has no promise left. It may have ignored this member's request earlier.
+      if (this.#role === "pre-candidate" && this.#admitted && term > this.#term && !granted && !this.#votes.has(from)) {
+        outbox.send({ type: "pre-vote", from: id, to: from, term: this.#term + 1, ...this.#last });
+      }
+      return;
     }
     if (!granted) return outbox.send({ type: "vote-reply", ...reply, term: this.#term });
     this.#role = "follower";
     this.#wait();
     this.#castVote(from);
     outbox.hold({ type: "vote-reply", ...reply, term: this.#term });
+  }
+
+  get #last(): { readonly lastIndex: number; readonly lastTerm: number } {
+    const { lastIndex, lastTerm } = this.#options.log;
+    return { lastIndex, lastTerm };
   }
 
   #castVote(candidate: NodeId): void {

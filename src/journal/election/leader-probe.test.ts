@@ -110,6 +110,17 @@ test("a connection that breaks while the leader still listens raises no suspicio
   stage.probe?.close();
 });
 
+test("a leader that has never been reachable is not suspected, since a firewall may be between the masters", async () => {
+  const stage = new Stage();
+  stage.begin();
+  await stage.pass(2000);
+  stage.answers = false;
+  await stage.listen();
+  await stage.pass(2000);
+  assert.deepEqual(stage.hints, []);
+  stage.probe?.close();
+});
+
 test("a closed probe stops connecting and reports nothing", async () => {
   const stage = new Stage();
   await stage.listen();

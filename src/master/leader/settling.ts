@@ -18,8 +18,14 @@ const arrivalMaxMs = 50_000;
 const settlePollMs = 10;
 const rememberMs = 1000;
 
-/** Waits `minMs` in any case, and for previously known workers up to `maxMs`, or longer while they keep arriving. */
-export type SettleTimes = { readonly minMs: number; readonly maxMs: number };
+export type SettleTimes = {
+  /** The wait in any case. */
+  readonly minMs: number;
+  /** The wait for previously known workers. It is extended while they keep arriving. */
+  readonly maxMs: number;
+  /** After a failover: the wait for a minority of them that has not even connected. */
+  readonly absentMs?: number | undefined;
+};
 
 export type Settling = {
   /** False again once the term has ended. */
@@ -29,7 +35,7 @@ export type Settling = {
 };
 
 type SettlingDependencies = {
-  readonly known: Pick<KnownWorkers, "missing" | "refresh">;
+  readonly known: Pick<KnownWorkers, "missing" | "refresh" | "lacksOnlyAbsent">;
   readonly onSettled: () => void;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -49,7 +55,8 @@ export function settle(term: Term, times: SettleTimes, dependencies: SettlingDep
     missingCount = missing.length;
     if (missingCount > 0) {
       const isArriving = waitedMs() - arrivedMs < arrivalGapMs;
-      if (waitedMs() < times.maxMs + (isArriving ? arrivalMaxMs : 0)) return;
+      const maxMs = times.absentMs !== undefined && known.lacksOnlyAbsent() ? times.absentMs : times.maxMs;
+      if (waitedMs() < (isArriving ? times.maxMs + arrivalMaxMs : Math.min(maxMs, times.maxMs))) return;
       const details = { count: missingCount, missing: missing.slice(0, missingNamedMax) };
       logger.warn("continuing without workers that have not come back yet", details);
     }

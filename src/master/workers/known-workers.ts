@@ -95,6 +95,13 @@ export class KnownWorkers {
     return [...state.written].filter((id) => !isServing(this.#deps.registry.get(id)?.state));
   }
 
+  /** Whether at least half of the recorded workers serve, and none of the others is registering. */
+  lacksOnlyAbsent(): boolean {
+    const missing = this.missing();
+    const isRegistering = missing.some((id) => this.#deps.registry.get(id)?.state === "registering");
+    return !isRegistering && 2 * missing.length <= this.#state().written.size;
+  }
+
   /** Called periodically while this master leads. */
   async refresh(): Promise<void> {
     const state = this.#state();

@@ -34,6 +34,36 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterNotReady }]
   - interval: 1m
     input_series:
+      - { series: 'headpond_master_member_stalled_seconds{member="m2"}', values: "40x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMasterStalled
+        exp_alerts:
+          - exp_labels: { severity: critical, member: m2 }
+            exp_annotations:
+              summary: A master's writes make no progress. headpond doctor names the cause.
+              runbook: docs/operations/troubleshooting.md#a-master-is-slow-or-makes-no-progress
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_member_stalled_seconds{member="m2"}', values: "1x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterStalled }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="master-slow",state="warning"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondMasterSlow
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A master's disk or link is slow or loses packets. headpond doctor names it.
+              runbook: docs/operations/troubleshooting.md#a-master-is-slow-or-makes-no-progress
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_findings{code="master-slow",state="warning"}', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondMasterSlow }]
+  - interval: 1m
+    input_series:
       - { series: "headpond_master_members_unreachable", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h

@@ -17,6 +17,20 @@ groups:
         annotations:
           summary: A master is not ready. The body of its /readyz says why.
           runbook: docs/operations/troubleshooting.md#there-is-no-leader
+      - alert: HeadpondMasterStalled
+        expr: max by (member) (headpond_master_member_stalled_seconds) > 30
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: A master's writes make no progress. headpond doctor names the cause.
+          runbook: docs/operations/troubleshooting.md#a-master-is-slow-or-makes-no-progress
+      - alert: HeadpondMasterSlow
+        expr: max(headpond_master_findings{code=~"master-slow|master-stalled"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A master's disk or link is slow or loses packets. headpond doctor names it.
+          runbook: docs/operations/troubleshooting.md#a-master-is-slow-or-makes-no-progress
       - alert: HeadpondMasterUnreachable
         expr: max(headpond_master_members_unreachable) > 0
         for: 5m
@@ -316,7 +330,7 @@ groups:
           runbook: docs/operations/troubleshooting.md#under-stores
       # Every finding that has no rule of its own, and is more than advice.
       - alert: HeadpondCheckFailing
-        expr: max by (code) (headpond_master_findings{code!~"no-leader|master-down|states|worker-lost|pod-stuck|controller|wait|policy|budget|archive|quota|mount|site|site-silent|home|unstriped-drives"}) > 0
+        expr: max by (code) (headpond_master_findings{code!~"no-leader|master-down|master-slow|master-stalled|states|worker-lost|pod-stuck|controller|wait|policy|budget|archive|quota|mount|site|site-silent|home|unstriped-drives"}) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
