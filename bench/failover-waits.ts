@@ -45,7 +45,7 @@ async function run(context: BenchmarkContext, directory: string): Promise<void> 
       await group.found(3);
       const settings = { masters: group.addresses, files: "ready" };
       const worker = await startWorker(options.directory, "", {}, "w1", process.env, settings);
-      started.defer(async () => void (await worker.process.stop()));
+      started.defer(() => worker.process.stop());
       for (const [name, operation] of Object.entries(await operationsOf(group, options.directory))) {
         if (context.only?.startsWith(name) !== false) await measure(context, kind, group, name, operation);
       }

@@ -2,13 +2,14 @@ import assert from "node:assert/strict";
 import { randomInt } from "node:crypto";
 import { test } from "node:test";
 import { type MasterSimulationResult, simulateMasters } from "./master-simulator.ts";
+import type { Profile } from "./master-simulator-profile.ts";
 
 const ticks = 6000;
 
-async function runSeeds(first: number, count: number): Promise<MasterSimulationResult[]> {
+async function runSeeds(first: number, count: number, profile: Partial<Profile> = {}): Promise<MasterSimulationResult[]> {
   const results: MasterSimulationResult[] = [];
   for (let seed = first; seed < first + count; seed++) {
-    const result = await simulateMasters({ seed, ticks });
+    const result = await simulateMasters({ seed, ticks, profile });
     const end = result.lines.slice(-40).join("\n");
     assert.equal(result.violation, undefined, `seed ${seed}, ${ticks} ms: ${result.violation}\n${end}`);
     results.push(result);
@@ -17,7 +18,10 @@ async function runSeeds(first: number, count: number): Promise<MasterSimulationR
 }
 
 test("40 fixed seeds violate no invariant of the masters", async (t) => {
-  const results = await runSeeds(1, 40);
+  // Few random histories send a checkpoint, so the last ones are made to.
+  const compacted = { size: 3, killMs: 700, downMs: 2000, checkpointEveryEntries: 20, logKeepBytes: 0 };
+  const busy = { segmentBytes: 8192, fillerBytes: 3000, thinkMs: 20 };
+  const results = [...(await runSeeds(1, 37)), ...(await runSeeds(38, 3, { ...compacted, ...busy }))];
   const sum = (what: string): number => results.reduce((total, { counts }) => total + (counts[what] ?? 0), 0);
   const counted = [
     "returned",
