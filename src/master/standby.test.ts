@@ -70,6 +70,8 @@ class StandbyJournal {
     for (const listener of this.#membersChanged) listener();
   }
 
+  health(): undefined {}
+
   readBarrier(): Promise<void> {
     this.barriers++;
     return this.onBarrier();
