@@ -6,7 +6,6 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
 import { silentLogger } from "../../io/logger.ts";
 import type { Connection, Listener } from "../../io/network.ts";
@@ -125,6 +124,21 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       return this.election.view.shouldLead && this.epochs.length > 0;
     }
 
+    /** Resolves when a probe has had an answer from this master, without which it suspects nothing. */
+    async probed(): Promise<void> {
+      let pings = 0;
+      await until(() => this.#connections.size > 0);
+      for (const connection of this.#connections) {
+        const answer = connection.onData;
+        connection.onData = (chunk) => {
+          pings++;
+          answer(chunk);
+        };
+      }
+      // The first answer has been read by the time that a later ping arrives.
+      await until(() => pings >= 3);
+    }
+
     get requests(): number {
       return this.sessions.reduce((sum, session) => sum + session.requestCount, 0);
     }
@@ -220,7 +234,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       const [m1, m2, m3] = masters as [Master, Master, Master];
       await until(() => m1.leads);
       await until(() => m2.election.view.candidates.length === 3);
-      await sleep(300);
+      await m1.probed();
       await m1.die();
       await until(() => m2.leads);
       assert.equal(
@@ -239,6 +253,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
     cluster(["m1", "m2"], async (masters) => {
       const [m1, m2] = masters as [Master, Master];
       await until(() => m1.leads);
+      await m1.probed();
       m1.hang();
       await until(() => m2.leads);
     }));
@@ -248,6 +263,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       const [m1, m2] = masters as [Master, Master];
       await until(() => m1.leads);
       m2.claims = false;
+      await m1.probed();
       await m1.closePort();
       await until(() => m2.election.view.shouldLead);
       await new TcpNetwork()
@@ -376,6 +392,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       async (masters) => {
         const [m1, m2, ...others] = masters as [Master, Master, ...Master[]];
         await until(() => m1.leads && others.at(-1)?.election.view.candidates.length === 20);
+        await m1.probed();
         const before = masters.map(({ requests }) => requests);
         await m1.die();
         await until(() => m2.leads && others.every(({ election }) => election.view.leader?.id === "m2"));
