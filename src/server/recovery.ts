@@ -23,7 +23,7 @@ export function readRecovery(directory: string): RecoveryToken | undefined {
 export function writeRecovery(directory: string, token: RecoveryToken): void {
   const path = join(directory, recoveryName);
   rmSync(`${path}.new`, { force: true });
-  writeFileSync(`${path}.new`, JSON.stringify(token), { mode: 0o600, flag: "wx" });
+  writeFileSync(`${path}.new`, JSON.stringify(token), { mode: 0o600, flag: "wx", flush: true });
   // Under sudo, the master could not read a file that belongs to root.
   const { uid, gid } = statSync(directory);
   if (process.getuid?.() === 0) chownSync(`${path}.new`, uid, gid);

@@ -26,6 +26,7 @@ import { readOutboundSettings, withAuthority } from "../io/outbound/settings.ts"
 import type { MutualTls } from "../io/tls/mutual-tls.ts";
 import { readBootId } from "../journal/directory.ts";
 import type { JournalPlace } from "../journal/move/moving-journal.ts";
+import { removeUntrustedState } from "../journal/state/trust.ts";
 import { verifyJournal } from "../journal/tools/inspect.ts";
 import { type ConfiguredAccess, parseInitialToken } from "../master/auth/configured-access.ts";
 import { Master } from "../master/master.ts";
@@ -276,10 +277,13 @@ async function openOrFormat(
   return clusterId;
 }
 
-async function openNamespace(config: Config, { disk, clock }: Runtime): Promise<Namespace> {
+async function openNamespace(config: Config, { disk, clock, logger }: Runtime): Promise<Namespace> {
   const bootId = await readBootId(disk);
+  const directory = stateDirectory(config["master.dir"]);
+  const journal = journalDirectory(config["master.dir"]);
+  await removeUntrustedState({ disk, directory: journal, stateDirectory: directory, bootId, logger });
   const store = await LmdbStore.open({
-    directory: stateDirectory(config["master.dir"]),
+    directory,
     disk,
     copier: new RateLimitedCopier({ disk, clock }),
     bootId,

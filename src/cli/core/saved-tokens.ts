@@ -75,7 +75,7 @@ function write(file: string, tokens: readonly SavedToken[]): void {
   mkdirSync(dirname(file), { recursive: true, mode: 0o700 });
   const next = `${file}.${process.pid}`;
   rmSync(next, { force: true });
-  writeFileSync(next, `${JSON.stringify({ tokens }, undefined, 2)}\n`, { mode: 0o600, flag: "wx" });
+  writeFileSync(next, `${JSON.stringify({ tokens }, undefined, 2)}\n`, { mode: 0o600, flag: "wx", flush: true });
   chmodSync(next, 0o600);
   renameSync(next, file);
 }

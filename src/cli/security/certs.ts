@@ -45,8 +45,8 @@ export function addCerts({ program, signal }: Commands): void {
       const name = `headpond authority ${randomBytes(4).toString("hex")}`;
       const made = await makeAuthority(name, context.clock.wallMs(), days);
       mkdirSync(directory, { recursive: true, mode: 0o700 });
-      writeFileSync(key, made.key, { mode: 0o600, flag: "wx" });
-      writeFileSync(ca, made.certificate, { flag: "wx" });
+      writeFileSync(key, made.key, { mode: 0o600, flag: "wx", flush: true });
+      writeFileSync(ca, made.certificate, { flag: "wx", flush: true });
       context.output.result({ ca, key, name }, () => {
         context.output.facts([
           [ca, "its certificate, for every machine of the cluster"],

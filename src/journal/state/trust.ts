@@ -7,10 +7,27 @@
 import { messageOf } from "../../base/errors.ts";
 import { type Disk, isFullDisk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
-import { checkedJson, readCheckedJson, writeCheckedJson } from "../directory.ts";
+import { checkedJson, namesIn, readCheckedJson, writeCheckedJson } from "../directory.ts";
 
 const fileName = "state.json";
 const divergedName = "diverged.json";
+
+/**
+ * Removes a state that would be rebuilt, before anything opens it: after a power cut, even its first pages may be
+ * garbage. `directory` is that of the journal, whose recovery then finds the same doubt.
+ */
+export async function removeUntrustedState(
+  options: ConstructorParameters<typeof StateTrust>[0] & { readonly stateDirectory: string },
+): Promise<void> {
+  const { disk, stateDirectory, logger } = options;
+  const names = await namesIn(disk, stateDirectory);
+  const reason = names.length === 0 ? undefined : await new StateTrust(options).doubt();
+  if (reason === undefined) return;
+  logger.warn("the state is rebuilt from checkpoint and log", { reason });
+  // The directory itself may be a mount point.
+  for (const name of names) if (name.startsWith("state")) await disk.removeTree(`${stateDirectory}/${name}`);
+  await disk.syncDirectory(stateDirectory);
+}
 
 export class StateTrust {
   readonly #disk: Disk;

@@ -144,8 +144,12 @@ test("a state that was in use when the machine went down is discarded, a clean o
   const same = await LmdbStore.open({ directory: other, disk, bootId: "boot-2" });
   assert.equal(same.discardedUnclean, false, "the process died, the machine did not");
   await same.close();
-  await fs.copyFile(join(directory, "state.mdb"), join(other, "state.mdb"));
+  const clean = await fs.readFile(join(directory, "state.mdb"));
   const unclean = await LmdbStore.open({ directory, disk, bootId: "boot-3" });
+  assert.ok(clean.equals(await fs.readFile(join(directory, "state.mdb"))), "opening a clean state writes nothing");
+  const batch = new Batch();
+  batch.put(rowsTable, Buffer.of(9), Buffer.of(1));
+  await unclean.commit(batch);
   await fs.copyFile(join(directory, "state.mdb"), join(other, "state.mdb"));
   await unclean.close();
   const third = await LmdbStore.open({ directory: other, disk, bootId: "boot-4" });

@@ -1,7 +1,8 @@
 /**
  * The store on LMDB: one file with three tables, written by LMDB's writer thread. Commits are not synced, because the
- * journal provides durability. A killed process loses nothing, but a machine crash may corrupt the file. The file
- * therefore records the boot id; if it was in use when another boot ended, it is discarded and the journal rebuilds it.
+ * journal provides durability. A killed process loses nothing, but a machine crash may corrupt the file. A master
+ * removes such a file unread (journal/state/trust.ts). The file also records the boot id, in case it was copied or
+ * restored apart from its journal: if it was in use when another boot ended, it is discarded.
  * This is the only module that imports LMDB. Damage is reported as `corrupt`, naming the file.
  */
 
@@ -81,7 +82,9 @@ export class LmdbStore implements Store {
         await store.replace(undefined);
         store.discardedUnclean = true;
       }
-      store.#noteUse();
+      // The journal's mark still says "clean", so an unsynced write now could leave a damaged file that is trusted.
+      if (boot?.clean === true) store.#isDurable = store.#isNotedClean = true;
+      else store.#noteUse();
     } catch (error) {
       await store.#environment.root.close();
       throw storeError(error, path);
