@@ -87,6 +87,12 @@ test("the load's own protected files do not count against its space", () => {
   assert.equal(problemsOf(made).code, undefined, "of 600 that are kept 300 may be of the load: 700 + 300 fit");
 });
 
+test("a model that is cached needs no space, even when the capacity has shrunk below it", () => {
+  const files = [file(1, 3000), file(2, 4000)];
+  assert.equal(problemsOf(planner("all", [worker("w1", { fileBytesMax: 10 })], files, { w1: files })).code, undefined);
+  assert.equal(problemsOf(planner("all", [worker("w1")], files, { w1: files.slice(1) })).code, "no-space");
+});
+
 test("space reserved by running jobs counts, but not twice for the same files", () => {
   const files = [file(1, 600)];
   const promised = new Map([

@@ -324,6 +324,8 @@ export class LoadPlanner {
   /** The reason why the load does not fit, if any. Its cached bytes may be part of `keptBytes`. */
   #spaceProblem(worker: PlannedWorker): string | undefined {
     const { id, capacityBytes, keptBytes = 0, fileBytesMax = Number.POSITIVE_INFINITY } = worker;
+    // The capacity shrinks when other programs fill the disk, but what is cached needs no space.
+    if (this.#cachedOn(worker) >= this.#bytes) return worker.quotaProblem?.();
     if (this.#largest !== undefined && this.#largest.sizeBytes > fileBytesMax) {
       const { path, sizeBytes } = this.#largest;
       return (
