@@ -41,6 +41,11 @@ export type AcquireLeaseOptions = CallOptions & {
    * process, store a key of your own before you acquire it. The same key replaces the earlier lease. Default: random.
    */
   readonly key?: string;
+  /**
+   * The holder of a permanent lease, such as a pod, does not survive a reboot of the worker's machine. The lease is then
+   * granted without waiting for a sync, as a renewed one is. Default: false, except for a volume's lease by `address`.
+   */
+  readonly endsWithBoot?: boolean;
   /** Called once if a renewed lease has ended without `release`: it expired, or an operator released it. */
   readonly onLost?: (error: HeadpondError) => void;
   /**
@@ -91,9 +96,9 @@ export class Leases {
   }
 
   /**
-   * Returns once the lease is durable on the worker. Throws `not-found` if the worker does not export the model in that
+   * Returns once the worker has stored the lease. Throws `not-found` if the worker does not export the model in that
    * directory, e.g. because it was just evicted, and `unsupported` if the worker or the masters predate leases. If the
-   * worker is still verifying the model's files at the timeout, throws `unavailable` with the progress. With access
+   * worker is still verifying or syncing the model's files at the timeout, throws `unavailable` with the progress. With access
    * control on it needs `read` on the model, or `load` for a permanent lease.
    */
   async acquire(options: AcquireLeaseOptions): Promise<Lease> {
@@ -103,13 +108,14 @@ export class Leases {
       throw new HeadpondError("invalid", `a lease cannot last ${durationMs} ms: choose between 1 ms and ${longest}`);
     }
     const holder = options.holder.slice(0, holderLengthMax).toWellFormed();
+    const { endsWithBoot = options.address !== undefined } = options;
     const contact: Contact = { worker, key };
     // With an address no master is asked, so a retry would lack a ticket too.
     const retrying = { ...options, isRetried: options.address === undefined ? isTemporary : isUnreachable };
     const status = await this.#retrying(retrying, async (call) => {
       const { path, address, ticket, owner, team } = await this.#prepare(options, kind, call);
       contact.address = address;
-      const request = { worker, key, path, directory, kind, durationMs: Math.ceil(durationMs), holder };
+      const request = { worker, key, path, directory, kind, durationMs: Math.ceil(durationMs), holder, endsWithBoot };
       const caller = { ...(ticket && { ticket }), ...(owner && { owner }), ...(team && { team }) };
       return this.#parts.dataPort.call(address, acquireLease, { ...request, ...caller }, call);
     });

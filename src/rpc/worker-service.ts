@@ -80,6 +80,8 @@ export const tailHeader = "x-headpond-tail";
 export const tailBytes = 8;
 /** Number of consecutive blocks requested (parameter) and sent (header), each followed by its checksum. */
 export const runParameter = "run";
+/** The xxh64 of the first block, from a cluster that has received other bytes for it. Since after 57fde67c. */
+export const expectedParameter = "expected";
 export const runHeader = "x-headpond-run";
 /** For a peer in another region: the regions waiting for the block, its own first. None may be the source. */
 export const waitingParameter = "waiting";
@@ -145,6 +147,8 @@ export const workerService = service("headpond.worker", 1, {
       /** For whom a cluster node acts. A client's are in its ticket. Since 0.8.0. */
       owner: Type.Optional(Type.String({ maxLength: 1024 })),
       team: Type.Optional(Type.String({ minLength: 1, maxLength: 1024 })),
+      /** The holder of this permanent lease does not survive a reboot, so it needs no sync. Since after 57fde67c. */
+      endsWithBoot: Type.Optional(Type.Boolean()),
     }),
     LeaseStatus,
   ),

@@ -50,11 +50,19 @@ async function loaded({ run }: TestCluster, path = "/models/acme/tiny"): Promise
   return stdout.trim();
 }
 
+/** A name follows its directory once the files are durable. */
+function named(name: string, directory: string): Promise<unknown> {
+  return until(
+    `${name} leads to ${directory}`,
+    () => existsSync(name) && realpathSync(name) === realpathSync(directory),
+  );
+}
+
 test("a READY model is an ordinary directory, and load --path says which", async () => {
   await withFiles(async (cluster, store, root) => {
     const directory = await loaded(cluster);
     assert.deepEqual(digestsBelow(directory), digestsBelow(join(store, "acme/tiny")));
-    assert.equal(realpathSync(join(root, "acme/tiny")), realpathSync(directory));
+    await named(join(root, "acme/tiny"), directory);
     assert.equal(statSync(join(directory, "model.safetensors")).nlink, 2, "the cache's own file, not a copy");
     const modifiedMs = (at: string): number => statSync(join(at, "model.safetensors")).mtimeMs;
     // Whole milliseconds are kept; what a file system makes of them can be a little less.
@@ -63,6 +71,7 @@ test("a READY model is an ordinary directory, and load --path says which", async
     assert.equal(model?.places[0]?.directory, directory);
     assert.ok(directory.endsWith(`/${model?.version}`));
     const hub = join(root, ".hub/models--acme--tiny");
+    await named(join(hub, "snapshots", model?.version ?? ""), directory);
     assert.equal(readFileSync(join(hub, "refs/main"), "utf8"), model?.version);
     assert.deepEqual(digestsBelow(join(hub, "snapshots", model?.version ?? "")), digestsBelow(directory));
     assert.match((await cluster.run("models", "ls", "-v")).stdout, /FILES\n.*\/acme\/tiny\//);
@@ -71,7 +80,7 @@ test("a READY model is an ordinary directory, and load --path says which", async
     const next = await loaded(cluster);
     assert.notEqual(next, directory);
     assert.deepEqual(digestsBelow(next), digestsBelow(join(store, "acme/tiny")));
-    assert.equal(realpathSync(join(root, "acme/tiny")), realpathSync(next));
+    await named(join(root, "acme/tiny"), next);
     assert.deepEqual(digestsBelow(directory), before, "who has begun to read the old commit finds all of it");
   });
 });
@@ -125,7 +134,7 @@ test("a worker that is killed while it links shows a whole model or none, and so
       await cluster.restartWorker(0);
       if (existsSync(name)) assert.deepEqual(digestsBelow(name), right);
       assert.deepEqual(readdirSync(join(root, ".new")), []);
-      assert.equal(await loaded(cluster, "/models/acme/many"), realpathSync(name));
+      await named(name, await loaded(cluster, "/models/acme/many"));
       assert.deepEqual(digestsBelow(name), right);
       assert.equal((await cluster.run("free", "/models/acme/many")).code, 0);
       await until("it is gone", async () => !existsSync(name));
@@ -173,6 +182,8 @@ test("transformers, huggingface_hub and safetensors open a model of the Hub offl
         const { code, stdout, stderr } = await cluster.run("load", "hf://acme/tiny", "--path", ...source);
         assert.equal(code, 0, stderr);
         assert.ok(stdout.endsWith(`/acme/tiny/${commit}\n`), stdout);
+        await named(join(root, "acme/tiny"), stdout.trim());
+        await named(join(root, ".hub/models--acme--tiny/snapshots", commit), stdout.trim());
         const env = {
           ...clientEnvironment("", cluster.directory),
           HF_HUB_CACHE: join(root, ".hub"),

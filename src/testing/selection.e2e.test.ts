@@ -82,6 +82,7 @@ test("each selection of a commit is READY, exported, pinned and evicted on its o
     assert.equal((await run("load", "/models/acme/other")).code, 0);
     assert.deepEqual([existsSync(large), statSync(small).ino], [false, ino]);
     const files = join(cluster.directory, "cache/files");
+    await until("it has its name", async () => existsSync(`${files}/acme/g`));
     const commit = readFileSync(`${files}/.hub/models--acme--g/refs/main`, "utf8");
     for (const name of ["acme/g", `.hub/models--acme--g/snapshots/${commit}`]) {
       assert.equal(realpathSync(join(files, name)), realpathSync(small));

@@ -113,7 +113,13 @@ export type BlocksRead = Pick<ReadOptions, "etag" | "signal" | "onUnused" | "bud
   /** Set if the blocks may be encoded: objects of this store that the caller has. Undefined keeps a position free. */
   readonly bases: readonly ({ readonly key: string; readonly etag: string } | undefined)[] | undefined;
   /** The blocks that the caller still lacks, from the offset `from` in the first one. `count` is 0 at the end. */
-  readonly missing: () => { readonly block: BlockIndex; readonly from: number; readonly count: number };
+  readonly missing: () => {
+    readonly block: BlockIndex;
+    readonly from: number;
+    readonly count: number;
+    /** The right xxh64 of the first block, if this store has sent another. */
+    readonly expected?: Uint8Array | undefined;
+  };
   /** Takes a response that starts at the first missing byte. An error that is not the source's is a `CallerError`. */
   readonly receive: (response: HttpClientResponse, body: BlocksBody) => Promise<void>;
   /** Awaited before each request, with the location of its relay if it has one. Refuses with a `CallerError`. */

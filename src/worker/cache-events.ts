@@ -1,6 +1,7 @@
 /** Passes the cache's events on to the components that act on them. */
 
 import type { BlockCache } from "./cache/block-cache.ts";
+import type { DamageRecords } from "./cache/damage-records.ts";
 import type { Fetcher } from "./fetch/fetcher.ts";
 import type { ModelFiles } from "./files/model-files.ts";
 import type { WorkerHistory } from "./history.ts";
@@ -21,7 +22,8 @@ type Listeners = {
   readonly streams: StreamPrefetcher;
   readonly digests: FileDigests;
   readonly repairs: FileRepairs;
-  readonly damage: DamageLog;
+  readonly damage: DamageRecords;
+  readonly damageLog: DamageLog;
   readonly history: WorkerHistory;
   readonly metrics: WorkerMetrics;
   readonly files: ModelFiles | undefined;
@@ -30,14 +32,16 @@ type Listeners = {
 
 export function listenToCache(
   cache: BlockCache,
-  { links, stores, fetcher, streams, digests, repairs, files, held, damage, metrics, history }: Listeners,
+  { links, stores, fetcher, streams, digests, repairs, files, held, damage, damageLog, metrics, history }: Listeners,
 ): void {
   cache.listen({
     onChange: (file, change) => {
       const isGone = "gone" in change;
       if (isGone) {
-        fetcher.forgetFile(file);
+        damage.note(file.id, { kind: "dropped" });
+        fetcher.noteGone(file);
         streams.forget(file.id);
+        files?.noteGone(file);
         metrics.forgetFile(file.id);
       }
       digests.noteChange(file, isGone || change.removed !== undefined);
@@ -49,7 +53,7 @@ export function listenToCache(
     },
     onDamaged: (file, block) => {
       metrics.damaged("disk");
-      damage.note(file, block);
+      damageLog.note(file, block);
       repairs.noteSuspect(file);
       links.reportNow();
     },
@@ -58,13 +62,13 @@ export function listenToCache(
       repairs.noteSuspect(file);
       links.reportNow();
     },
-    onUnwritten: (file) => {
-      repairs.noteSuspect(file);
-      links.reportNow();
+    onSynced: (file) => {
+      files?.noteFile(file.id);
+      if (file.isComplete) files?.noteChange();
     },
     onLost: (file) => {
       metrics.changedOnDisk("lost");
-      damage.noteLost(file);
+      if (!file.isDiscarded) damageLog.noteLost(file);
       repairs.noteLost(file);
     },
     onEvicted: (file, bytes) => {

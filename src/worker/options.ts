@@ -23,6 +23,7 @@ import type { Diagnostics } from "../rpc/diagnostics-schemas.ts";
 import type { WorkerAdminOptions } from "./admin.ts";
 import type { BlockCache } from "./cache/block-cache.ts";
 import type { CacheDirectoryOptions } from "./cache/cache-directory.ts";
+import type { DamageRecords } from "./cache/damage-records.ts";
 import type { SharedSpace } from "./cache/shared-space.ts";
 import type { KnownPrices } from "./egress/known-prices.ts";
 import type { EgressStore } from "./egress/store.ts";
@@ -135,6 +136,7 @@ export type OpenedWorker = Omit<WorkerOptions, "id" | "limits"> & {
 export type WorkerContext = Omit<OpenedWorker, "metrics" | "links"> & {
   readonly metrics: WorkerMetrics;
   readonly history: WorkerHistory;
+  readonly damage: DamageRecords;
   readonly admission: Admission;
   readonly links: MasterLinks;
   readonly descriptors: Descriptors;

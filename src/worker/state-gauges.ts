@@ -33,9 +33,19 @@ export function addStateGauges(metrics: Metrics, parts: StateGauges): void {
     "Cached bytes that wait for their background sync. After a power cut they would be fetched again.",
     () => [...parts.cache.list()].reduce((sum, file) => sum + file.unsyncedBytes, 0),
   );
+  metrics.gaugeVector(
+    "headpond_worker_drive_stalled_seconds",
+    "How long requests have waited for a cache directory's drive while it completed none.",
+    ["directory"],
+    () =>
+      parts.cache.directories.map(({ path, watchdog }) => ({
+        labels: { directory: path },
+        value: watchdog.idleMs / 1000,
+      })),
+  );
   metrics.totalVector(
     "headpond_worker_background_sync_failures_total",
-    "Failed background syncs. Their blocks are fetched again, and the directory takes only direct writes until a restart.",
+    "Failed background syncs. Their pages are written again, and the directory takes only direct writes until a restart.",
     ["directory"],
     () =>
       parts.cache.directories.map(({ path, backgroundSync }) => ({

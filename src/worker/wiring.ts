@@ -2,6 +2,7 @@
 
 import { HttpServer } from "../io/http/server.ts";
 import { WorkerAdmin } from "./admin.ts";
+import { DamageRecords } from "./cache/damage-records.ts";
 import { listenToCache } from "./cache-events.ts";
 import { makeFetching } from "./fetch/make-fetching.ts";
 import { makePeering } from "./fetch/make-peering.ts";
@@ -33,7 +34,8 @@ export function makeWorker(opened: OpenedWorker) {
   const admission = new Admission({ clock, nodeToken, state: opened.access });
   const masters = makeMasters(opened, admission);
   const { links, prices, descriptors } = masters;
-  const context: WorkerContext = { ...opened, metrics, history, admission, links, prices, descriptors };
+  const damage = new DamageRecords(() => clock.monotonicMs());
+  const context: WorkerContext = { ...opened, metrics, history, damage, admission, links, prices, descriptors };
   const peering = makePeering(context);
   const origin = makeOrigin(context);
   const claims = makeClaims(context, peering);
@@ -59,7 +61,7 @@ export function makeWorker(opened: OpenedWorker) {
   const { loads } = loading;
   const { bottleneck } = waiting;
   const { server } = serving;
-  const damage = new DamageLog();
+  const damageLog = new DamageLog();
   const status = new WorkerStatus({
     id,
     incarnation,
@@ -75,7 +77,7 @@ export function makeWorker(opened: OpenedWorker) {
     fetcher,
     guard,
     repairs,
-    damage,
+    damage: damageLog,
     loads,
     server,
     metrics,
@@ -112,6 +114,7 @@ export function makeWorker(opened: OpenedWorker) {
     files,
     held: serving.heldFiles,
     damage,
+    damageLog,
     metrics,
     history,
   });

@@ -284,15 +284,17 @@ type Opened = {
 function openEgressStore({ disk, directories, logger }: WorkerOptions, cache: BlockCache): Promise<EgressStore> {
   const directory = cache.directories.find(({ state }) => state !== "failed");
   const { path } = directory ?? (directories[0] as { path: string });
-  return EgressStore.open(disk, `${path}/headpond-egress`, logger, (error) => directory?.writeFailed(error));
+  return EgressStore.open(directory?.disk ?? disk, `${path}/headpond-egress`, logger, (error) =>
+    directory?.writeFailed(error),
+  );
 }
 
 async function openCache(options: WorkerOptions, limits: WorkerLimits): Promise<Pick<Opened, "cache" | "files">> {
-  const { links, showsModels, disk, clock, logger, hubRoot = hubRootDefault, verifyReads = "recent" } = options;
+  const { links, showsModels, clock, logger, hubRoot = hubRootDefault, verifyReads = "recent" } = options;
   let files: ModelFiles | undefined;
   const openExports = async (cache: BlockCache): Promise<ModelFiles | undefined> => {
     if (links === undefined) return undefined;
-    const parts = { cache, disk, links, clock, logger };
+    const parts = { cache, links, clock, logger };
     if (showsModels === true) files = await ModelFiles.open({ ...parts, hubRoot, limits: limits.files });
     else await ModelFiles.clear(parts);
     return files;

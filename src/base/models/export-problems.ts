@@ -21,6 +21,12 @@ export function verifyingProblem(path: string, progress: string, behind = ""): E
   return { code: "verifying", path, message: `${path}${verifyingText}${progress}${behind}`, progress };
 }
 
+/** It has the code of a verification, because that makes clients since 0.9.0 wait while the message changes. */
+export function syncingProblem(path: string, directory: string, completedRequests: number): ExportProblem {
+  const message = `${path}: waiting for the drive of ${directory}, which has completed ${completedRequests} requests`;
+  return { code: "verifying", path, message };
+}
+
 export function exportError({ code, path, message }: ExportProblem): HeadpondError {
   return new HeadpondError("unavailable", message, { details: { problem: code, path } });
 }

@@ -26,7 +26,7 @@ import { explainUnfinished, type UploadClient } from "./unfinished-upload.ts";
 
 /** Options of `acquireModel`. `timeoutMs` limits each request and each wait without progress, but not the load. */
 export type AcquireModelOptions = Omit<ResolveModelOptions, "offline"> &
-  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost"> & {
+  Pick<AcquireLeaseOptions, "holder" | "kind" | "durationMs" | "key" | "onLost" | "endsWithBoot"> & {
     /** Default: the `preferredWorker` of `connect`, else the worker at its `place`, else the cluster's only worker. */
     readonly worker?: WorkerId;
     /** The files to acquire, e.g. `{ weights: "auto" }`. Default: those that the name chooses, else all. */
@@ -61,14 +61,14 @@ export async function acquireModel(
   options: AcquireModelOptions,
 ): Promise<AcquiredModel> {
   const { worker: given, selection: selected, follow: _, onNote, ...others } = options;
-  const { holder, kind, durationMs, key = crypto.randomUUID(), onLost, ...resolving } = others;
+  const { holder, kind, durationMs, key = crypto.randomUUID(), onLost, endsWithBoot, ...resolving } = others;
   const { signal, timeoutMs } = options;
   const resolved = typeof model === "string" ? await resolveModel(client, model, resolving) : model;
   loadablePath(resolved);
   const worker = given ?? (await defaultWorker(client, parts, resolving));
   const wanted = { ...resolved, ...selectionOfNames([resolved], selected) };
   const directories = new ModelDirectories({ client, clock: parts.clock, signal, timeoutMs, onNote });
-  const terms = { holder, key, ...defined({ kind, onLost }) };
+  const terms = { holder, key, ...defined({ kind, onLost, endsWithBoot }) };
   for (let attempt = 1; ; attempt++) {
     const exported = await exportModel(
       { client, directories, worker, options, clock: parts.clock },

@@ -161,7 +161,7 @@ export class ModelDirectories {
   /** Throws `not-found` if the model was just evicted. Returns undefined if the worker or the masters predate leases. */
   async lease(
     { worker, path, directory }: ModelDirectory,
-    options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost">,
+    options: Pick<AcquireLeaseOptions, "kind" | "durationMs" | "holder" | "key" | "onLost" | "endsWithBoot">,
   ): Promise<Lease | undefined> {
     const { client, clock, signal, timeoutMs, onNote } = this.#parts;
     const call = timeoutMs === undefined ? this.#call : { ...this.#call, timeoutMs };

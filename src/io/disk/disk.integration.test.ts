@@ -59,7 +59,7 @@ for (const [name, make] of Object.entries(subjects)) {
       const file = await disk.open(`${root}/f`, "create", { punches: true });
       await file.write(Buffer.alloc(3 * 4096, 7), 0);
       // Without koffi, or on another system, nothing changes.
-      const isPossible = file.punch?.(4096, 4096) === true;
+      const isPossible = (await file.punch?.(4096, 4096)) === true;
       const expected = Buffer.alloc(3 * 4096, 7);
       if (isPossible) expected.fill(0, 4096, 2 * 4096);
       const found = Buffer.alloc(4 * 4096);

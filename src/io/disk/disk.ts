@@ -62,7 +62,7 @@ export interface DiskFile {
    * Deallocates whole pages (4096 bytes), which then read as zeros. The hole may become durable at once, so first
    * update durably any index that refers to the data. Returns false if unsupported.
    */
-  punch?(position: number, lengthBytes: number): boolean;
+  punch?(position: number, lengthBytes: number): Promise<boolean>;
   close(): Promise<void>;
 }
 
@@ -81,6 +81,9 @@ export type DiskSpace = {
   /** Identifies the file system; absent if there is only one. */
   readonly device?: number;
 };
+
+/** Requests of a block device, from all programs. */
+export type DriveCounters = { readonly completed: number; readonly inFlight: number };
 
 export type DirectoryEntry = { readonly name: string; readonly kind: "directory" | "link" | "other" };
 
@@ -122,6 +125,8 @@ export interface Disk {
    * Reports can be lost. Absent if unsupported; throws if the system has no watches left.
    */
   watch?(path: string, onName: (name: string) => void): () => void;
+  /** Returns a reader of the counters of the device below `path`, which never blocks. Undefined if it has none. */
+  driveCounters?(path: string): Promise<(() => DriveCounters | undefined) | undefined>;
   /** An exclusive lock that the kernel drops when the process dies; `undefined` if another process holds it. */
   lock(path: string): Promise<DiskLock | undefined>;
 }
@@ -145,6 +150,15 @@ export async function readFully(file: Pick<DiskFile, "read">, buffer: Uint8Array
     done += count;
   }
   return done;
+}
+
+/** Closes the file when `use` has ended. */
+export async function closeAfter<T>(file: DiskFile, use: (file: DiskFile) => Promise<T>): Promise<T> {
+  try {
+    return await use(file);
+  } finally {
+    await file.close();
+  }
 }
 
 /** Reads a whole UTF-8 file that is known to be small. */

@@ -50,7 +50,7 @@ export class ForeignCalls {
 
 const callsOfDisks = new WeakMap<Disk, ForeignCalls>();
 /** Methods of `Disk` and `DiskFile` that do not use the pool. */
-const synchronous = new Set<string | symbol>(["makeReader", "readSync", "writeSync", "statSync", "punch"]);
+const synchronous = new Set<string | symbol>(["makeReader", "readSync", "writeSync", "statSync"]);
 
 /** `disk` for a store in `directory`: its calls, and those of the files that it opens, count against the limits. */
 export function foreignDisk(disk: Disk, directory: string): Disk {

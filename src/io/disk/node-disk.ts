@@ -8,6 +8,7 @@ import { dirname } from "node:path";
 import { errnoOf } from "../../base/errors.ts";
 import { type SystemCalls, systemCalls } from "../system/system-calls.ts";
 import type { DirectoryEntry, Disk, DiskFile, DiskLock, DiskSpace, FileStat, OpenMode, OpenOptions } from "./disk.ts";
+import { driveCountersOf } from "./drive-counters.ts";
 import { takeFileLock } from "./file-lock.ts";
 import { FileReads } from "./file-reads.ts";
 import { toFileStat } from "./file-stat.ts";
@@ -52,6 +53,8 @@ export class NodeDisk implements Disk {
     const flags = openFlags[mode];
     const made = this.#fileMode;
     const calls = options.punches === true || options.readsInline === true ? await systemCalls() : undefined;
+    if (options.readsInline === true && !options.direct)
+      return new NodeFile(path, await openWithoutAccessTime(path, flags, made), calls);
     if (!options.direct || directFlag === 0) return new NodeFile(path, await openDescriptor(path, flags, made), calls);
     try {
       return new NodeFile(path, await openDescriptor(path, flags | directFlag, made));
@@ -155,6 +158,10 @@ export class NodeDisk implements Disk {
     return { freeBytes: bavail * bsize, totalBytes: blocks * bsize, device: dev };
   }
 
+  driveCounters(path: string): ReturnType<typeof driveCountersOf> {
+    return driveCountersOf(path);
+  }
+
   /** Creates `path` if absent; its directory must exist. See `file-lock.ts` for the lock's scope. */
   async lock(path: string): Promise<DiskLock | undefined> {
     return takeFileLock(path, this.#fileMode);
@@ -240,8 +247,12 @@ class NodeFile implements DiskFile {
     return toFileStat(fs.fstatSync(this.#descriptor));
   }
 
-  punch(position: number, lengthBytes: number): boolean {
-    return this.#calls?.punch(this.#descriptor, position, lengthBytes) === 0;
+  async punch(position: number, lengthBytes: number): Promise<boolean> {
+    const calls = this.#calls;
+    if (calls === undefined) return false;
+    const punched = calls.punch(this.#descriptor, position, lengthBytes);
+    this.#pendingCalls++;
+    return punched.finally(() => this.#endCall());
   }
 
   /**
@@ -256,10 +267,14 @@ class NodeFile implements DiskFile {
     else this.#closeWhenIdle = () => fs.close(descriptor, () => {});
   }
 
+  #endCall(): void {
+    if (--this.#pendingCalls === 0) this.#closeWhenIdle?.();
+  }
+
   #call<T>(start: (done: (error: Error | null, result: T) => void) => void): Promise<T> {
     return new Promise((resolve, reject) => {
       start((error, result) => {
-        if (--this.#pendingCalls === 0) this.#closeWhenIdle?.();
+        this.#endCall();
         if (error) reject(error);
         else resolve(result);
       });
@@ -272,6 +287,14 @@ class NodeFile implements DiskFile {
 function openDescriptor(path: string, flags: number, mode: number): Promise<number> {
   return new Promise((resolve, reject) => {
     fs.open(path, flags, mode, (error, descriptor) => (error === null ? resolve(descriptor) : reject(error)));
+  });
+}
+
+/** Even a read from the page cache waits for a hung drive's journal if it updates the access time. Only owners can opt out. */
+function openWithoutAccessTime(path: string, flags: number, mode: number): Promise<number> {
+  return openDescriptor(path, flags | (fs.constants.O_NOATIME ?? 0), mode).catch((error: unknown) => {
+    if (errnoOf(error) !== "EPERM") throw error;
+    return openDescriptor(path, flags, mode);
   });
 }
 

@@ -9,7 +9,7 @@ export type CLibrary = ReturnType<typeof open>;
 
 /** FALLOC_FL_KEEP_SIZE. */
 export const keepSize = 1;
-const punchHole = 2;
+export const punchHole = 2;
 /** RWF_NOWAIT. */
 const readNoWait = 8;
 

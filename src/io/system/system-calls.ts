@@ -8,7 +8,7 @@
 
 import fs from "node:fs";
 import { MiB } from "../../base/units.ts";
-import { type CLibrary, keepSize, lazyBinding } from "./c-library.ts";
+import { type CLibrary, keepSize, lazyBinding, punchHole } from "./c-library.ts";
 
 export type SystemCalls = {
   /** Duplicates a descriptor. */
@@ -28,8 +28,8 @@ export type SystemCalls = {
   setCongestionControl(socket: number, name: string): number;
   /** Undefined unless it is a TCP socket. */
   arrivals(socket: number): Arrivals | undefined;
-  /** Punches a hole of whole pages, which then read as zeros. */
-  punch(file: number, position: number, lengthBytes: number): number;
+  /** Punches a hole of whole pages, which then read as zeros. Runs in the thread pool; false if it fails. */
+  punch(file: number, position: number, lengthBytes: number): Promise<boolean>;
   /**
    * Whether any local process has the file open or mapped through another descriptor, under any name. Undefined if
    * unknown: another user's file, or a network file system.
@@ -166,7 +166,10 @@ function bind(library: CLibrary): SystemCalls {
     duplicate: (descriptor) => fcntl(descriptor, fcntlDuplicateCloseOnExec, 0),
     close: (descriptor) => close(descriptor),
     setCongestionControl: (socket, name) => setsockopt(socket, tcpLevel, tcpCongestion, Buffer.from(name), name.length),
-    punch,
+    // The second call also covers a pool that has no room for the first.
+    punch: async (file, position, lengthBytes) =>
+      (await inPool(allocate, file, keepSize | punchHole, position, lengthBytes)) ||
+      punch(file, position, lengthBytes) === 0,
     readCached,
     isOpenElsewhere: (file) => {
       // A write lease is granted only if no other descriptor has the file open.

@@ -1,7 +1,7 @@
 /** Every way to read a file, as a user's program would. Each returns the bytes or `absent`, and rejects on a failure. */
 
 import { execFile } from "node:child_process";
-import { readFile } from "node:fs/promises";
+import { readFile, stat } from "node:fs/promises";
 import http from "node:http";
 import { join, relative } from "node:path";
 import { buffer } from "node:stream/consumers";
@@ -166,6 +166,8 @@ async function readLeased({ worker, file, signal, onLease }: ReadRequest): Promi
   for (let poll = 0; directory === undefined; poll++) {
     if (poll === exportPollsMax) throw new Error("the model was loaded, but is not exported");
     await sleep(poll * 20);
+    // Without a waiting start, the directory would appear only after the sync.
+    if (poll === 1) await client.leases.awaitExport({ worker: worker.id as WorkerId, path, tag: "" }, { signal });
     const [model] = await client.models({ path, signal });
     directory = model?.places.find((place) => place.worker === worker.id)?.directory;
   }
@@ -174,7 +176,7 @@ async function readLeased({ worker, file, signal, onLease }: ReadRequest): Promi
   const wanted = { worker: worker.id as WorkerId, path, directory, holder: "checker", signal };
   const lease = await client.leases.acquire({ ...wanted, kind: "timed", durationMs: leaseMs });
   try {
-    return await readExported(directory, file, leasedMs);
+    return await readExported(worker, directory, file, leasedMs);
   } finally {
     await lease.release({ signal }).catch(() => {});
   }
@@ -185,13 +187,28 @@ async function readLoadedPath(request: ReadRequest): Promise<Buffer | "absent"> 
   const leasedMs = performance.now();
   const words = ["load", file.model ?? "", "--path", "--to", `worker=${worker.id}`, "--lease", `${leaseMs}ms`];
   const directory = (await output([process.execPath, headpondBin, ...words], request)).toString().trim();
-  return readExported(directory, file, leasedMs);
+  return readExported(worker, directory, file, leasedMs);
 }
 
-/** A missing file counts as an answer only while the lease, taken after `leasedMs`, is certain to last. */
-function readExported(directory: string, file: CheckedFile, leasedMs: number): Promise<Buffer | "absent"> {
-  return readFile(join(directory, relative(file.model ?? "", file.path))).catch((error: unknown) => {
-    if ((error as { code?: unknown }).code !== "ENOENT" || performance.now() > leasedMs + leaseMs) throw error;
-    return "absent";
+/**
+ * A missing or truncated file counts as an answer only while the lease, taken after `leasedMs`, is certain to last, and
+ * only if the worker does not report its holder. Otherwise the read has failed, as that of an engine would.
+ */
+async function readExported(
+  worker: StageWorker,
+  directory: string,
+  file: CheckedFile,
+  leasedMs: number,
+): Promise<Buffer | "absent"> {
+  const path = join(directory, relative(file.model ?? "", file.path));
+  const read = await readFile(path).catch((error: unknown) => {
+    if ((error as { code?: unknown }).code !== "ENOENT") throw error;
+    return "absent" as const;
   });
+  if (read !== "absent" && read.length >= file.bytesMin && (await stat(path)).size === read.length) return read;
+  const status = await (await fetch(`${worker.role().ready.endpoints["http"]}/v1/status`)).text();
+  if (status.includes(`${file.model}: `) && status.includes("has lost its files"))
+    throw new Error(`${path} was discarded`);
+  if (performance.now() > leasedMs + leaseMs) throw new Error(`the lease on ${path} may have ended`);
+  return read;
 }

@@ -207,7 +207,7 @@ class FaultyFile implements DiskFile {
     return this.#gate.run("truncate", () => this.#file.truncate(sizeBytes));
   }
 
-  punch(position: number, lengthBytes: number): boolean {
+  async punch(position: number, lengthBytes: number): Promise<boolean> {
     return this.#file.punch?.(position, lengthBytes) ?? false;
   }
 

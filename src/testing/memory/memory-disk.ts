@@ -212,7 +212,7 @@ class MemoryFile implements DiskFile {
     this.#node.truncate(sizeBytes, this.#disk.wallMs());
   }
 
-  punch(position: number, lengthBytes: number): boolean {
+  async punch(position: number, lengthBytes: number): Promise<boolean> {
     this.#checkWritable("fallocate");
     this.#node.punch(position, lengthBytes);
     return true;

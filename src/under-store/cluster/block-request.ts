@@ -12,6 +12,7 @@ import {
   checksumHeader,
   encodingHeader,
   encodingsParameter,
+  expectedParameter,
   runHeader,
   runParameter,
   tailHeader,
@@ -43,8 +44,9 @@ const bulkBytesMin = 256 * KiB;
 export async function requestBlocks(http: HttpClient, read: RemoteRead, target: BlockTarget): Promise<void> {
   const { file, bases, signal, budget } = read;
   const { relay, digests, servesRuns } = target;
-  const { block, from, count } = read.missing();
+  const { block, from, count, expected } = read.missing();
   const query = new URLSearchParams({ ...target.query, [tailParameter]: "1" });
+  if (expected !== undefined) query.set(expectedParameter, Buffer.from(expected).toString("hex"));
   if (from > 0) query.set("from", String(from));
   if (servesRuns && count > 1) query.set(runParameter, String(count));
   if (servesRuns && budget?.priority !== undefined) query.set("urgency", String(budget.priority()));

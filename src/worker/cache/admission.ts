@@ -31,6 +31,8 @@ export type SpaceRequest = {
   /** Absent: the whole file. */
   readonly blocks?: ReadonlySet<BlockIndex> | undefined;
   readonly evicts: Evicts;
+  /** The directory that was chosen for the file's model. */
+  readonly home?: CacheDirectory | undefined;
 };
 
 export class Admission {
@@ -47,7 +49,11 @@ export class Admission {
   async reserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile> {
     const { known, space, lock } = this.#deps;
     const cached = known(descriptor);
-    if (cached !== undefined && space.bytesLacking(cached, request.blocks) === 0) {
+    if (
+      cached !== undefined &&
+      space.bytesLacking(cached, request.blocks) === 0 &&
+      !space.isStray(cached, request.home)
+    ) {
       space.extend(cached, request);
       return cached;
     }
@@ -60,14 +66,20 @@ export class Admission {
   async #reserve(descriptor: FileDescriptor, request: SpaceRequest): Promise<CachedFile> {
     const { known, promote, space, add, evict } = this.#deps;
     const cached = known(descriptor) ?? (await promote(descriptor));
-    if (cached !== undefined) {
+    if (cached !== undefined && !space.isStray(cached, request.home)) {
       if (await this.#grow(cached, request)) return cached;
       if (!cached.isGone && !(request.evicts === "models" && space.canMove(cached))) {
         throw space.noSpace(descriptor.path, space.bytesLacking(cached, request.blocks), [cached.directory]);
       }
     }
     const { sizeBytes, path } = descriptor;
-    const directory = await space.makeSpace(path, bytesOf(descriptor, request.blocks), request.evicts, sizeBytes);
+    const directory = await space.makeSpace(
+      path,
+      bytesOf(descriptor, request.blocks),
+      request.evicts,
+      sizeBytes,
+      request.home,
+    );
     if (cached !== undefined && known(descriptor) === cached) {
       // A file cannot span directories, so it starts again in the one that has the space.
       if (!space.canMove(cached)) throw space.noSpace(path, sizeBytes, [cached.directory]);

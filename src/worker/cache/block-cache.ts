@@ -109,6 +109,8 @@ export class BlockCache {
     );
     for (const directory of this.#directories) {
       directory.onFailed = () => this.#onDirectoryFailed(directory);
+      directory.hasAlternative = () =>
+        this.#directories.some((other) => other.state !== "failed" && !other.watchdog.isStalled);
       directory.onFull = () => this.#scheduleSpaceCheck(0);
     }
     this.#space = new CacheSpace({
@@ -262,10 +264,15 @@ export class BlockCache {
   /**
    * Returns the version with its full size reserved, evicting others if that is necessary and sufficient. Throws
    * `no-space`, or `version-mismatch` if the id is cached with different content. A caller that uses the file must call
-   * `acquire` or `protect` in the same event-loop tick.
+   * `acquire` or `protect` in the same event-loop tick. `home` is the directory that its model should be in.
    */
-  open(descriptor: FileDescriptor): Promise<CachedFile> {
-    return this.#admissions.reserve(descriptor, { evicts: "models" });
+  open(descriptor: FileDescriptor, home?: CacheDirectory): Promise<CachedFile> {
+    return this.#admissions.reserve(descriptor, { evicts: "models", home });
+  }
+
+  /** For files that are about to be opened together: the directory of each one's model, if one can hold all of it. */
+  homesOf(descriptors: readonly FileDescriptor[]): ReadonlyMap<FileVersionId, CacheDirectory> {
+    return this.#space.homesOf(descriptors, (id) => this.get(id));
   }
 
   /**
@@ -333,7 +340,7 @@ export class BlockCache {
         this.#logger.warn("the next start will verify all files again", { directory: directory.path, error });
       });
     }
-    await Promise.all([...this.#files.values()].map((file) => file.close()));
+    await Promise.all([...this.#files.values()].map((file) => file.directory.untilFailed(file.close())));
     await Promise.all(this.#directories.map((directory) => directory.close()));
     this.#space.close();
   }
@@ -387,7 +394,7 @@ export class BlockCache {
     this.#spaceCheckTimer?.clear();
     if (this.#isClosed) return;
     this.#spaceCheckTimer = this.#clock.timer(delayMs, () => {
-      const checked = Promise.all(this.#directories.map((directory) => directory.refreshCapacity())).then(() =>
+      const checked = Promise.all(this.#directories.map((each) => each.untilFailed(each.refreshCapacity()))).then(() =>
         this.#admission.run(() => this.#space.shrinkToFit()),
       );
       // A failing disk takes its directory out of service, so the error needs no other handling.
@@ -403,7 +410,7 @@ export class BlockCache {
         logger: this.#logger,
         limits: this.limits,
         pageCache: this.pageCache,
-        onUnwritten: (changed) => this.#events.onUnwritten(changed),
+        onSynced: (synced) => this.#events.onSynced(synced),
         onChange: (changed, change) => {
           if (this.#files.get(changed.id) !== changed) return;
           if (change.added !== undefined) this.#hold(changed, changed.blockLength(change.added));
@@ -431,7 +438,8 @@ export class BlockCache {
         hasNoUnderStore: (asked) => this.#events.hasNoUnderStore(asked),
         onUnusable: (lost, error) => {
           const { id, dataPath } = lost;
-          this.#logger.warn("a cached file has vanished or is inaccessible: dropped", { id, file: dataPath, error });
+          const what = lost.isDiscarded ? "cannot be made whole" : "has vanished or is inaccessible";
+          this.#logger.warn(`a cached file ${what}: dropped`, { id, file: dataPath, error });
           this.#events.onLost(lost);
           this.#remove([lost]).catch(() => {});
         },
@@ -490,7 +498,7 @@ export class BlockCache {
 
   async #erase({ file, reservation }: Forgotten): Promise<void> {
     try {
-      await file.remove();
+      await file.directory.untilFailed(file.remove());
     } catch (error) {
       file.directory.fail(error);
     }
@@ -499,7 +507,12 @@ export class BlockCache {
 
   /** Takes the files of a failed directory out of service and reports them as gone. */
   #onDirectoryFailed(directory: CacheDirectory): void {
-    this.#forget([...this.#files.values()].filter((file) => file.directory === directory));
+    const files = [...this.#files.values()].filter((file) => file.directory === directory);
+    this.#exports?.noteFailed(directory);
+    // Nothing will sync or repair them any more.
+    for (const file of files)
+      if (file.wasExported && (file.hasUnsyncedBlocks || !file.isFull)) file.discard(directory.failure());
+    this.#forget(files);
   }
 
   #recover(directory: CacheDirectory): Promise<void> {
@@ -507,6 +520,7 @@ export class BlockCache {
       clock: this.#clock,
       logger: this.#logger,
       cached: this.#files,
+      drop: (file) => this.#drop(file),
       add: (...recovered) => {
         this.#owner.unclaimed.add(directory);
         return this.#add(directory, ...recovered);

@@ -15,7 +15,7 @@ export class BlockStates {
   wasComplete: boolean;
   /** There is reason to doubt the data file, and not every block has been verified since. */
   isSuspect = false;
-  /** The file had matched its digest when it lost a block, so the checksums of missing blocks are known. */
+  /** The file had matched its digest or been exported when it lost a block, so only the same bytes may replace that. */
   knowsChecksums = false;
   readonly #drops = new Map<BlockIndex, number>();
 

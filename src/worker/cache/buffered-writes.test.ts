@@ -18,6 +18,7 @@ import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { backgroundSyncLimits } from "./background-sync.ts";
 import { BlockCache } from "./block-cache.ts";
 import type { CachedFile } from "./cached-file.ts";
+import { syncRetries } from "./durable-marks.ts";
 
 const blockBytes = 32 * 1024;
 const fileBytes = 4 * blockBytes;
@@ -136,22 +137,46 @@ test("through kills and power cuts, every recovered block is right, and no kill 
   }
 });
 
-test("a failed background sync drops its blocks, and the directory fails only if their repair does too", async () => {
-  const { cache, clock, disk, load } = await start(new MemoryDisk());
-  const unwritten: CachedFile[] = [];
-  cache.listen({ onUnwritten: (file) => void unwritten.push(file) });
-  const files = [await load(1), await load(2)];
-  const failure = { operation: "datasync", path: ".data", effect: { kind: "error", code: "EIO" } } as const;
-  disk.inject({ ...failure, times: 2 });
+const failingSync = { operation: "datasync", path: ".data", effect: { kind: "error", code: "EIO" } } as const;
+
+test("after a failed background sync, a file stays complete and its pages are written again", async () => {
+  const storage = new MemoryDisk();
+  const { clock, disk, load } = await start(storage);
+  const file = await load(1);
+  let writes = 0;
+  const open = disk.open.bind(disk);
+  disk.open = async (path, ...rest) => {
+    const opened = await open(path, ...rest);
+    const write = opened.write.bind(opened);
+    if (path.endsWith(".data")) opened.write = (...given) => write(...given).then(() => void writes++);
+    return opened;
+  };
+  await file.closeHandles();
+  disk.inject({ ...failingSync, times: 1 });
   await clock.advance(quietMs);
-  assert.deepEqual(unwritten, files);
-  assert.ok(files.every((file) => !file.isComplete && file.isSuspect && file.heldBytes === 0));
-  const repaired = await load(1);
-  assert.deepEqual([repaired.isComplete, repaired.hasUnsyncedBlocks], [true, false]);
-  disk.inject(failure);
-  await assert.rejects(load(2), { code: "unavailable" });
-  assert.equal(repaired.directory.state, "failed");
+  assert.deepEqual([file.isFullyVerified(), file.hasUnsyncedBlocks, writes], [true, true, file.blockCount]);
+  await clock.advance(quietMs);
+  assert.equal(file.hasUnsyncedBlocks, false);
+  assert.match(file.directory.problem ?? "", /a background write has failed/);
+  storage.crash({ random: new Random(1) });
+  const recovered = (await start(storage, { bootId: "second" })).get(1) ?? assert.fail();
+  for (const block of blocksOf(recovered)) await recovered.readBlock(block, buffer);
 });
+
+for (const cause of ["its syncs keep failing", "its pages are gone", "its directory fails"] as const) {
+  test(`a reader of an unsynced file gets no zeros but its end when ${cause}`, async () => {
+    const storage = new MemoryDisk();
+    const { clock, disk, load, get } = await start(storage);
+    const file = await load(1);
+    file.wasExported = true;
+    const reader = await storage.open(file.dataPath, "write");
+    disk.inject(failingSync);
+    if (cause === "its pages are gone") await reader.write(new Uint8Array(4096), blockBytes);
+    if (cause === "its directory fails") file.directory.fail(new Error("a test"));
+    await clock.advance(cause === "its syncs keep failing" ? syncRetries.forMs + 2 * quietMs : quietMs);
+    assert.deepEqual([get(1), await reader.read(buffer, 0)], [undefined, 0]);
+  });
+}
 
 test("verification survives clean restarts for 24 hours, but no change of the file and no crash", async (t) => {
   const path = await mkdtemp(`${tmpdir()}/headpond-verified-`);

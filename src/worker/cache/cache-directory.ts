@@ -1,6 +1,6 @@
 /**
- * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error) its files are out
- * of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below the capacity) fills
+ * One cache directory, with its capacity, lock, identity and state. In state `failed` (a disk error or a hang) its files,
+ * exports and leases are out of service and it takes no new ones, but the worker keeps running. In state `full` (ENOSPC below the capacity) fills
  * stop until there is space again, and reads continue. The capacity follows the free space (shared-space.ts).
  *
  * Layout: `headpond-cache.json` (identity), `lock`, `versions/<fileVersionId>.data` and `.index`,
@@ -12,9 +12,11 @@ import type { FileVersionId } from "../../base/ids.ts";
 import { formatBytes, GiB, KiB, MiB } from "../../base/units.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { type Disk, type DiskLock, isFullDisk, replaceFile } from "../../io/disk/disk.ts";
+import { watchedDisk } from "../../io/disk/watched-disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { Boot } from "../../io/system/boot.ts";
 import { BackgroundSync } from "./background-sync.ts";
+import { DriveWatchdog } from "./drive-watchdog.ts";
 import { Packs } from "./packs.ts";
 import { SharedSpace, type Tenant } from "./shared-space.ts";
 
@@ -59,7 +61,11 @@ export type CacheDirectoryDependencies = {
 export class CacheDirectory implements Tenant {
   readonly path: string;
   readonly givenBytes: number | undefined;
+  /** Its calls count for the watchdog, and fail once the drive is given up as hung. */
   readonly disk: Disk;
+  /** For last changes to a failed drive, which nothing waits for. */
+  readonly unwatchedDisk: Disk;
+  readonly watchdog: DriveWatchdog;
   /** Its small files. */
   readonly packs: Packs;
   readonly backgroundSync: BackgroundSync;
@@ -68,6 +74,9 @@ export class CacheDirectory implements Tenant {
   onFailed: (directory: CacheDirectory) => void = () => {};
   /** Called when a write found the file system full. */
   onFull: () => void = () => {};
+  /** Whether another directory can take its models. If not, a hung drive stays in service, because it may recover. */
+  hasAlternative: () => boolean = () => false;
+  readonly #failureWaiters = new Set<() => void>();
   readonly #sharedSpace: SharedSpace;
   readonly #buffersWrites: boolean;
   readonly #clock: Clock;
@@ -110,12 +119,14 @@ export class CacheDirectory implements Tenant {
     this.path = options.path;
     this.givenBytes = options.capacityBytes;
     this.#capacityBytes = options.capacityBytes ?? 0;
-    this.disk = disk;
+    this.watchdog = new DriveWatchdog(clock, { onHung: (idleMs) => this.#onHung(idleMs), probe: () => this.#probe() });
+    this.disk = watchedDisk(disk, this.watchdog.watch);
+    this.unwatchedDisk = disk;
     this.boot = boot;
     this.#buffersWrites = buffersWrites && boot !== undefined;
     this.backgroundSync = new BackgroundSync(clock);
     this.packs = new Packs({
-      disk,
+      disk: this.disk,
       path: `${this.path}/packs`,
       clusterId: () => this.#nextClusterId ?? this.#identity.clusterId,
       packBytesMax: () => Math.min(GiB, Math.max(metadataAllowanceBytes, this.#capacityBytes * packShare)),
@@ -146,9 +157,12 @@ export class CacheDirectory implements Tenant {
 
   get problem(): string | undefined {
     if (this.#failure !== undefined) return `${this.path}: ${this.#failure}; its files are out of service`;
+    if (this.watchdog.isStalled) return `${this.path}: ${noProgress(this.watchdog.idleMs)}: check the drive`;
     if (this.state === "full") return `${this.path}: no space, fills stopped`;
     if (this.#capacityBytes > 0 && !this.#isShort) {
       const aside = `${this.setAsidePath} has files that restored or new masters did not know: copy back what is wanted, and delete it`;
+      const unwritten = `${this.path}: a background write has failed since the start: check the drive, and restart the worker`;
+      if (this.backgroundSync.failures > 0) return unwritten;
       return this.#hasSetAside ? aside : undefined;
     }
     const capacity = this.givenBytes === undefined ? "the cache" : `a capacity of ${formatBytes(this.givenBytes)}`;
@@ -254,6 +268,7 @@ export class CacheDirectory implements Tenant {
   async open(): Promise<void> {
     try {
       await this.disk.makeDirectory(this.versionsPath);
+      this.watchdog.useCounters(await this.unwatchedDisk.driveCounters?.(this.path));
       // A durable file is of no use if the entry of its directory is lost.
       await this.disk.syncDirectory(this.path);
       const parent = this.path.slice(0, this.path.lastIndexOf("/"));
@@ -332,7 +347,7 @@ export class CacheDirectory implements Tenant {
     await this.backgroundSync.close();
     this.#setFull(false);
     this.#sharedSpace.leave(this);
-    await this.packs.close();
+    await this.packs.close().finally(() => this.watchdog.stop());
     const lock = this.#lock;
     this.#lock = undefined;
     await lock?.release();
@@ -414,6 +429,31 @@ export class CacheDirectory implements Tenant {
     this.#sharedSpace.leave(this);
     this.#logger.error("the cache directory failed: its files are out of service", { error: String(error) });
     this.onFailed(this);
+    for (const wake of this.#failureWaiters) wake();
+  }
+
+  /** Resolves with undefined as soon as the directory has failed: work on a hung drive may never end. */
+  untilFailed<T>(work: Promise<T>): Promise<T | undefined> {
+    const { promise, resolve, reject } = Promise.withResolvers<T | undefined>();
+    const wake = (): void => resolve(undefined);
+    if (this.state === "failed") wake();
+    else this.#failureWaiters.add(wake);
+    work.finally(() => this.#failureWaiters.delete(wake)).then(resolve, reject);
+    return promise;
+  }
+
+  #probe(): void {
+    const path = `${this.path}/probe`;
+    replaceFile(this.disk, path, Uint8Array.of(0))
+      .then(() => this.disk.unlink(path))
+      .catch((error: unknown) => this.writeFailed(error));
+  }
+
+  #onHung(idleMs: number): void {
+    if (this.state !== "failed" && !this.hasAlternative()) return;
+    const why = noProgress(idleMs);
+    this.fail(new HeadpondError("timeout", why));
+    this.watchdog.abandon(Object.assign(new Error(`${this.path}: ${why}`), { code: "EIO" }));
   }
 
   /** The error for users of a failed directory. */
@@ -470,6 +510,10 @@ export class CacheDirectory implements Tenant {
       );
     }
   }
+}
+
+function noProgress(idleMs: number): string {
+  return `its drive has completed no request for ${Math.round(idleMs / 1000)} s`;
 }
 
 function identityBytes(identity: CacheIdentity): Uint8Array {

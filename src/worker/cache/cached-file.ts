@@ -24,6 +24,7 @@ import { checksumOf, type IndexState } from "./block-index.ts";
 import { BlockStates } from "./block-states.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
 import { CheckedReads, type Checksummer } from "./checked-reads.ts";
+import { DiscardedData } from "./discarded-data.ts";
 import type { FileDependencies } from "./file-dependencies.ts";
 import { FileHandles } from "./file-handles.ts";
 import { FileRecords } from "./file-records.ts";
@@ -47,6 +48,8 @@ export class CachedFile {
   lastAccessMs: number;
   /** Its last reader needs the space for the rest of its model, so it may be evicted without that model. */
   isSpare = false;
+  /** The data file has been linked into `files/`, so programs may read it without asking. Never reset. */
+  wasExported = false;
   readonly #deps: CachedFileDependencies;
   readonly #state: IndexState;
   readonly #records: FileRecords<CachedFile>;
@@ -60,6 +63,7 @@ export class CachedFile {
   #openCount = 0;
   #protectCount = 0;
   #removed = false;
+  #discarded: DiscardedData | undefined;
 
   constructor(
     dependencies: CachedFileDependencies,
@@ -247,11 +251,6 @@ export class CachedFile {
     return this.#blocks.knowsChecksums ? Uint8Array.from(checksumOf(this.#state, block)) : undefined;
   }
 
-  /** From now on, only the file's digest checks the blocks that are fetched again. */
-  forgetChecksums(): void {
-    this.#blocks.knowsChecksums = false;
-  }
-
   blockLength(block: BlockIndex): number {
     return blockRange(block, this.descriptor.sizeBytes, this.descriptor.blockSizeBytes).length;
   }
@@ -352,6 +351,21 @@ export class CachedFile {
     if (this.isGone) return;
     this.#removed = true;
     this.#deps.onUnusable(this, error);
+  }
+
+  /** See `discard`. */
+  get isDiscarded(): boolean {
+    return this.#discarded !== undefined;
+  }
+
+  /** The file cannot be made whole. It leaves the cache, and programs that have it open get errors, not wrong bytes. */
+  discard(error: unknown): void {
+    if (this.#removed || this.isDiscarded) return;
+    // Its other blocks may be the only copy.
+    if (this.#deps.hasNoUnderStore(this) && this.heldBytes > 0) return;
+    if (this.hasDataFile) this.#discarded = new DiscardedData(this.directory, this.dataPath, this.#deps.logger);
+    if (!this.isUsed) this.#discarded?.finish();
+    this.noteLost(error);
   }
 
   /** Verifies consecutive present blocks on another thread: see `CheckedReads.checkBlocks`. */
@@ -479,8 +493,9 @@ export class CachedFile {
   }
 
   /** Deletes the version, index first: recovery ignores a data file without an index. */
-  remove(): Promise<void> {
+  async remove(): Promise<void> {
     this.#removed = true;
+    if (this.#discarded !== undefined) await this.#discarded.truncated;
     return this.#records.remove();
   }
 
@@ -507,6 +522,7 @@ export class CachedFile {
 
   #noteIdle(): void {
     if (this.isUsed) return;
+    this.#discarded?.finish();
     this.#fileHandles?.closeRetired();
     this.#pack.freeLeft()?.catch((error: unknown) => this.directory.fail(error));
     if (this.#openCount > 0) return;

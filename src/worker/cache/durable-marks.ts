@@ -3,7 +3,8 @@
  * record for all blocks that were written before the sync.
  *
  * The marks of a file with buffered writes are deferred to background-sync.ts, and nothing waits for them. Until then,
- * unsynced-index.ts records its blocks.
+ * unsynced-index.ts records its blocks. If such a sync fails, the page cache has the only good copy, and engines may have
+ * it mapped: its pages are written again at once, and the sync is repeated.
  */
 
 import { HeadpondError } from "../../base/errors.ts";
@@ -37,8 +38,12 @@ type DurableMarksDependencies = {
   readonly changeIndex: (prepare: () => Promise<readonly IndexRecord[]>) => Promise<void>;
   /** All blocks of the file are present, and would survive the end of this process. */
   readonly onAllRecorded: () => Promise<void>;
-  /** A deferred sync has failed, so the disk may not have these blocks. */
-  readonly onUnwritten: (blocks: readonly BlockIndex[], error: unknown) => void;
+  /** Deferred blocks have all become durable. */
+  readonly onSynced: () => void;
+  /** After a failed sync: makes the pages of these blocks dirty again. False if the file has been given up instead. */
+  readonly rewrite: (blocks: readonly BlockIndex[], error: unknown) => Promise<boolean>;
+  /** Syncs keep failing, so the file must be given up. */
+  readonly onUnwritable: (error: unknown) => void;
 };
 
 /** A failed mark is tried again after this many times `markDelayMs`. */
@@ -48,6 +53,9 @@ const syncStep = { ms: 50, bytesMin: 256 * KiB, bytesMax: 32 * MiB };
 /** Blocks that may arrive during those steps, and still be left to the final `fdatasync`. */
 const lateBlocksMax = 2;
 
+/** A file is given up when its syncs have failed this often, and for this long. */
+export const syncRetries = { failuresMin: 3, forMs: 20_000 } as const;
+
 export class DurableMarks {
   readonly #deps: DurableMarksDependencies;
   #unmarked: BlockIndex[] = [];
@@ -56,6 +64,10 @@ export class DurableMarks {
   #unrecordedCount = 0;
   #timer: Timer | undefined;
   #isDeferred = false;
+  /** Since the last successful sync. */
+  #failures: { count: number; readonly sinceMs: number } | undefined;
+  /** The error of a sync whose pages have not been written again. No sync proves anything until then. */
+  #unwritten: { readonly error: unknown } | undefined;
   #unsyncedIndex: UnsyncedIndex | undefined;
 
   constructor(dependencies: DurableMarksDependencies) {
@@ -148,6 +160,7 @@ export class DurableMarks {
     }
     await this.updateUnsyncedIndex();
     if (state.durable.isFull) await onAllRecorded();
+    if (this.#isDeferred && this.deferredCount === 0 && !isGone()) this.#deps.onSynced();
   }
 
   /** The deferred mark. Never rejects. */
@@ -162,10 +175,11 @@ export class DurableMarks {
         batch = this.#unmarked.filter((block) => !written.has(block));
       } while (batch.length > lateBlocksMax);
     } catch (error) {
-      if (!(error instanceof HeadpondError)) return this.#syncFailed([...written], error);
+      if (!(error instanceof HeadpondError)) this.#unwritten = { error };
     }
     if (isGone() || this.deferredCount === 0) return;
-    await background.run(() => this.mark()).catch(() => isGone() || this.noteActivity());
+    await background.run(() => this.mark()).catch(() => {});
+    if (!isGone()) this.noteActivity();
   }
 
   async #writeOut(batch: readonly BlockIndex[]): Promise<void> {
@@ -192,12 +206,16 @@ export class DurableMarks {
     const { state, blocks: states, withData } = this.#deps;
     if (batch.length === 0) return [];
     try {
-      await withData((data) => data.datasync());
+      if (this.#unwritten === undefined) await withData((data) => data.datasync());
     } catch (error) {
       if (!this.#isDeferred || error instanceof HeadpondError) throw error;
-      this.#syncFailed(batch, error);
+      this.#unwritten = { error };
+    }
+    if (this.#unwritten !== undefined) {
+      await this.#writeAgain(batch, this.#unwritten.error);
       return [];
     }
+    this.#failures = undefined;
     const blocks = batch.filter((block) => states.present.has(block));
     for (const block of blocks) state.durable.add(block);
     const checksums = new Uint8Array(blocks.length * 8);
@@ -208,9 +226,15 @@ export class DurableMarks {
   }
 
   /** The kernel reports a failed write once, and then treats its pages as clean: another sync would prove nothing. */
-  #syncFailed(batch: readonly BlockIndex[], error: unknown): void {
-    this.#isDeferred = false;
-    this.#deps.directory.backgroundSync.failures++;
-    this.#deps.onUnwritten([...batch, ...this.#unmarked.splice(0)], error);
+  async #writeAgain(batch: readonly BlockIndex[], error: unknown): Promise<void> {
+    const { clock, directory, rewrite, onUnwritable } = this.#deps;
+    directory.backgroundSync.failures++;
+    this.#unwritten = undefined;
+    this.#unmarked = [...batch, ...this.#unmarked];
+    const failures = (this.#failures ??= { count: 0, sinceMs: clock.monotonicMs() });
+    const isLasting =
+      ++failures.count >= syncRetries.failuresMin && clock.monotonicMs() - failures.sinceMs >= syncRetries.forMs;
+    if (isLasting) onUnwritable(error);
+    else if (await rewrite([...this.#unmarked], error)) this.noteActivity();
   }
 }

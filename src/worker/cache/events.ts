@@ -13,9 +13,9 @@ export type CacheEvents = {
   readonly onDamaged: (file: CachedFile, block: BlockIndex) => void;
   /** Another process wrote to the data file, so any block may be damaged. */
   readonly onTouched: (file: CachedFile) => void;
-  /** A background write has failed, and its blocks were dropped from the complete file. */
-  readonly onUnwritten: (file: CachedFile) => void;
-  /** The data file or pack has vanished or is inaccessible. Called before the version is reported as gone. */
+  /** A background sync has made all of its blocks durable. */
+  readonly onSynced: (file: CachedFile) => void;
+  /** The data file or pack has vanished, is inaccessible or was discarded. Called before the version is reported as gone. */
   readonly onLost: (file: CachedFile) => void;
   readonly onEvicted: (file: CachedFile, bytes: number) => void;
   /** A staged write of this version was discarded. */
@@ -35,7 +35,7 @@ export const noListener: CacheEvents = {
   onChange: () => {},
   onDamaged: () => {},
   onTouched: () => {},
-  onUnwritten: () => {},
+  onSynced: () => {},
   onLost: () => {},
   onEvicted: () => {},
   onDiscarded: () => {},

@@ -27,8 +27,8 @@ export type FileDependencies<File> = {
   readonly onDamaged: (file: File, block: BlockIndex) => void;
   /** Another process wrote to the data file. */
   readonly onTouched: (file: File) => void;
-  /** A background write has failed, and its blocks were dropped from the complete file. */
-  readonly onUnwritten?: (file: File) => void;
+  /** A background sync has made all of its blocks durable. */
+  readonly onSynced?: (file: File) => void;
   /** Whether the file has no under store to fetch it from. */
   readonly hasNoUnderStore: (file: File) => boolean;
   /** The data file has vanished, or can be neither read nor written, so the version must be removed. */

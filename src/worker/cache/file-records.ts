@@ -33,8 +33,10 @@ type Owner = {
   readonly isGone: boolean;
   readonly isPacked: boolean;
   readonly isUsed: boolean;
+  readonly wasExported: boolean;
   closeHandles(): Promise<void>;
-  distrust(): void;
+  readBlock(block: BlockIndex, buffer: Uint8Array): Promise<Uint8Array>;
+  discard(error: unknown): void;
   noteLost(error: unknown): void;
   goneError(): HeadpondError;
 };
@@ -111,7 +113,7 @@ export class FileRecords<File extends Owner> {
   }
 
   async completeWhole(): Promise<void> {
-    if (this.#blocks.isComplete || !this.#state.durable.isFull) return;
+    if (this.#blocks.isComplete || !this.#state.durable.isFull || !this.#blocks.present.isFull) return;
     await this.#change(async () => [{ kind: "complete" }]);
     if (this.#file.hasDataFile) await this.#handles().stamp();
     this.#noteComplete({});
@@ -119,7 +121,9 @@ export class FileRecords<File extends Owner> {
 
   drop(block: BlockIndex): void {
     if (!this.#blocks.drop(block)) return;
-    this.#blocks.knowsChecksums ||= this.#state.digestVerified && this.#state.descriptor.digest !== undefined;
+    const { wasExported } = this.#file;
+    const hasMatched = this.#state.digestVerified && this.#state.descriptor.digest !== undefined;
+    this.#blocks.knowsChecksums ||= hasMatched || wasExported;
     this.#state.digestVerified = false;
     this.#deps.onChange(this.#file, { removed: block });
     if (this.#file.isPacked) {
@@ -127,6 +131,8 @@ export class FileRecords<File extends Owner> {
       this.moveTo(undefined).catch((error: unknown) => this.#file.directory.fail(error));
       return;
     }
+    // The index keeps the checksum for a repair after a restart, which verifies every block before it trusts it.
+    if (wasExported && !this.#deps.hasNoUnderStore(this.#file)) return;
     this.#record(async () => {
       // The block was fetched again, and an earlier queued mark has included it.
       if (this.#blocks.present.has(block) && !this.#marks.isPending(block)) return [];
@@ -238,14 +244,36 @@ export class FileRecords<File extends Owner> {
     this.#deps.onChange(this.#file, { ...change, complete: true });
   }
 
-  #noteUnwritten(blocks: readonly BlockIndex[], error: unknown): void {
-    const message = "a background write has failed: its blocks will be fetched again; check the disk";
-    this.#deps.logger.error(message, { path: this.#file.descriptor.path, file: this.#file.dataPath, error });
+  /** Through the page cache, because a direct write would evict the only good copy. Never rejects. */
+  async #rewrite(blocks: readonly BlockIndex[], cause: unknown): Promise<boolean> {
+    const file = this.#file;
+    const { path, blockSizeBytes } = file.descriptor;
+    this.#deps.logger.error("a background write has failed: check the disk", {
+      path,
+      file: file.dataPath,
+      error: cause,
+    });
     // The failure may also concern blocks that running fills have written and not yet reported.
-    if (!this.#blocks.wasComplete) return this.#file.noteLost(error);
-    for (const block of blocks) this.drop(block);
-    this.#file.distrust();
-    this.#deps.onUnwritten?.(this.#file);
+    if (!this.#blocks.wasComplete) file.noteLost(cause);
+    const buffer = Buffer.allocUnsafeSlow(blockSizeBytes);
+    try {
+      for (const block of blocks) {
+        if (file.isGone || !this.#blocks.present.has(block)) continue;
+        const bytes = await file.readBlock(block, buffer);
+        await this.#handles().write(({ buffered }) => buffered.write(bytes, block * blockSizeBytes));
+      }
+      if (!file.isGone) await this.#handles().stamp();
+    } catch (error) {
+      // Either pages are gone and read as zeros, or the file system takes no writes.
+      if (error instanceof HeadpondError) file.discard(error);
+      else this.#giveUp(error);
+    }
+    return !file.isGone;
+  }
+
+  #giveUp(error: unknown): void {
+    this.#file.discard(error);
+    this.#file.directory.writeFailed(error);
   }
 
   async #complete(): Promise<void> {
@@ -297,7 +325,9 @@ export class FileRecords<File extends Owner> {
       withData: (use) => this.#handles().use(({ buffered }) => use(buffered)),
       changeIndex: (prepare) => this.#change(prepare),
       onAllRecorded: () => this.#complete(),
-      onUnwritten: (blocks, error) => this.#noteUnwritten(blocks, error),
+      onSynced: () => this.#deps.onSynced?.(this.#file),
+      rewrite: (blocks, error) => this.#rewrite(blocks, error),
+      onUnwritable: (error) => this.#giveUp(error),
     });
     return this.#durableMarks;
   }

@@ -255,7 +255,7 @@ class Pack {
   async create(): Promise<boolean> {
     const { disk, path } = this.#deps;
     const file = await this.#file("create");
-    if (file.punch?.(0, packPageBytes) !== true) {
+    if ((await file.punch?.(0, packPageBytes)) !== true) {
       await this.remove();
       return false;
     }
@@ -426,7 +426,9 @@ class Pack {
         const ranges = merged(this.#freed.splice(0));
         const file = await this.#file("write");
         await file.datasync();
-        await this.#own(file, async () => ranges.forEach(({ from, to }) => file.punch?.(from, to - from)));
+        await this.#own(file, async () => {
+          for (const { from, to } of ranges) await file.punch?.(from, to - from);
+        });
       }
       if (!this.isEmpty || this.#isWritten) return;
       await this.remove();

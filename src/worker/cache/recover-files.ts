@@ -3,6 +3,7 @@
 import { isMissingFile } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
+import { unlinkIfThere } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { IndexState } from "./block-index.ts";
 import type { CacheDirectory } from "./cache-directory.ts";
@@ -18,6 +19,7 @@ type Cache = {
   readonly logger: Logger;
   readonly cached: ReadonlyMap<FileVersionId, CachedFile>;
   readonly add: (state: IndexState, indexEnd?: IndexFilePosition, place?: PackPlace) => CachedFile;
+  readonly drop: (file: CachedFile) => Promise<void>;
 };
 
 /** Directories of the current cluster first: one that was offline during a restore has files of the former one. */
@@ -28,7 +30,10 @@ export function latestFirst(directories: readonly CacheDirectory[]): readonly Ca
 }
 
 /** Takes the directory out of service if it cannot be read. */
-export async function recoverFiles(directory: CacheDirectory, { clock, logger, cached, add }: Cache): Promise<void> {
+export async function recoverFiles(
+  directory: CacheDirectory,
+  { clock, logger, cached, add, drop }: Cache,
+): Promise<void> {
   try {
     const { files, findings } = await recoverDirectory(directory);
     for (const finding of findings)
@@ -40,15 +45,12 @@ export async function recoverFiles(directory: CacheDirectory, { clock, logger, c
         await dropSuperseded(directory, { state, ...(place === undefined ? {} : { place }) }, logger);
         continue;
       }
-      if (known !== undefined) {
+      if (known !== undefined && place !== undefined) {
         // An older release without pack support has cached it a second time.
-        if (place !== undefined) await place.free();
-        else
-          logger.warn("a version is in two cache directories: ignoring the second", {
-            id: state.descriptor.id,
-          });
+        await place.free();
         continue;
       }
+      if (known !== undefined && !(await replaces({ directory, state }, known, { drop, logger }))) continue;
       const file = add(state, indexEnd, place);
       if (isUnsynced === true) file.restoreUnsynced();
       bytes += file.heldBytes;
@@ -65,4 +67,35 @@ export async function recoverFiles(directory: CacheDirectory, { clock, logger, c
   } catch (error) {
     directory.fail(error);
   }
+}
+
+/**
+ * Settles a version that is in two directories, as after a drive has returned to service, and returns whether the one that
+ * was just found stays. The later complete copy does, because programs may have it open.
+ */
+async function replaces(
+  { directory, state }: { readonly directory: CacheDirectory; readonly state: IndexState },
+  known: CachedFile,
+  { drop, logger }: Pick<Cache, "drop" | "logger">,
+): Promise<boolean> {
+  const { id } = known;
+  const isComparable = directory.identity.clusterId === known.directory.identity.clusterId && !known.isPacked;
+  if (!isComparable || !(known.isFull || state.durable.isFull)) {
+    logger.warn("a version is in two cache directories: ignoring the second", { id });
+    return false;
+  }
+  const changedMs = async (at: CacheDirectory): Promise<number> =>
+    (await at.disk.stat(at.dataPath(id)).catch(() => undefined))?.changedMs ?? 0;
+  const isLater = (await changedMs(directory)) > (await changedMs(known.directory));
+  const stays = state.durable.isFull && (!known.isFull || isLater);
+  logger.info("a version is in two cache directories: keeping one", {
+    id,
+    directory: (stays ? directory : known.directory).path,
+  });
+  if (stays) await drop(known);
+  else {
+    const paths = [directory.unsyncedIndexPath(id), directory.indexPath(id), directory.dataPath(id)];
+    for (const path of paths) await unlinkIfThere(directory.disk, path);
+  }
+  return stays;
 }

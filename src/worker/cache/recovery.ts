@@ -156,7 +156,9 @@ async function recoverFile(
       );
       damaged = true;
       // Without write permission, the version turns out unusable when a block is missing.
-      await cut(disk, directory.dataPath(id), state.descriptor.sizeBytes).catch(() => {});
+      // An emptied file stays empty: through its other links, its new length would read as zeros.
+      if (sizeBytes === 0) await unlinkIfThere(disk, directory.dataPath(id));
+      else await cut(disk, directory.dataPath(id), state.descriptor.sizeBytes).catch(() => {});
     }
   }
   if (state.durable.count === 0 && state.durable.length > 0 && !state.pinned) return drop("no block of it is trusted");
@@ -185,7 +187,7 @@ async function freeUntrusted(disk: Disk, path: string, { descriptor, durable }: 
     for (let first = 0; first < durable.length; first++) {
       let end = first;
       while (end < durable.length && !durable.has(end as BlockIndex)) end++;
-      if (end > first) file.punch?.(first * blockSizeBytes, (end - first) * blockSizeBytes);
+      if (end > first) await file.punch?.(first * blockSizeBytes, (end - first) * blockSizeBytes);
       first = end;
     }
   } finally {

@@ -6,6 +6,7 @@
 
 import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { FileDescriptor } from "../../base/file.ts";
 import type { BlockIndex, FileVersionId } from "../../base/ids.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import { type Path, parentPath } from "../../base/path.ts";
@@ -44,6 +45,8 @@ export interface CacheExports {
   isHeld(id: FileVersionId): boolean;
   /** Whether a lease covers the version. It is then also held. */
   isLeased(id: FileVersionId): boolean;
+  /** The directory has gone out of service, and its files are about to leave the cache. */
+  noteFailed(directory: CacheDirectory): void;
   /**
    * Removes all links to files that are about to be evicted (urgent) or freed on request (not urgent).
    * Returns the versions that are in use; their links stay.
@@ -188,6 +191,49 @@ export class CacheSpace {
     return !this.#isInUse(file) && this.#healthy().some((directory) => directory !== file.directory);
   }
 
+  /** Whether the file is an unused fragment, such as a header, outside the directory of its model. */
+  isStray(file: CachedFile, home: CacheDirectory | undefined): boolean {
+    return home !== undefined && file.directory !== home && !file.isFull && this.canMove(file);
+  }
+
+  /**
+   * Chooses one directory for each model among these files, by the model's size, because a volume can mount only one.
+   * It prefers the directory that has most of the model, then one with free space, then one that can evict enough.
+   */
+  homesOf(
+    descriptors: readonly FileDescriptor[],
+    cached: (id: FileVersionId) => CachedFile | undefined,
+  ): ReadonlyMap<FileVersionId, CacheDirectory> {
+    const homes = new Map<FileVersionId, CacheDirectory>();
+    const healthy = this.#healthy();
+    if (healthy.length < 2 || this.#deps.exports() === undefined) return homes;
+    const promised = new Map<CacheDirectory, number>();
+    for (const [folder, model] of Map.groupBy(descriptors, ({ path }) => this.#folderOf(path))) {
+      const files = model.flatMap(({ id }) => cached(id) ?? []);
+      const sizeBytes = model.reduce((sum, each) => sum + wholePages(each.sizeBytes), 0);
+      // The model's own files do not count as evictable.
+      for (const file of files) file.protect();
+      const candidates = healthy.flatMap((directory) => {
+        const own = files.filter((file) => file.directory === directory);
+        const bytes = own.reduce((sum, file) => sum - (this.#reservations.get(file)?.bytes ?? 0), sizeBytes);
+        const totalBytes = bytes + (promised.get(directory) ?? 0);
+        // Small files are copied into an export, wherever they are.
+        const heldBytes = own.reduce((sum, file) => sum + (file.hasDataFile && file.isFull ? file.heldBytes : 0), 0);
+        const spareBytes = directory.freeBytes - totalBytes;
+        const isUsual = spareBytes >= 0 && this.#homes.get(folder) === directory;
+        return this.#canHold(directory, totalBytes) ? [{ directory, totalBytes, heldBytes, spareBytes, isUsual }] : [];
+      });
+      for (const file of files) file.unprotect();
+      const [best] = candidates.sort(
+        (a, b) => b.heldBytes - a.heldBytes || Number(b.isUsual) - Number(a.isUsual) || b.spareBytes - a.spareBytes,
+      );
+      if (best === undefined) continue;
+      promised.set(best.directory, best.totalBytes);
+      for (const { id } of model) homes.set(id, best.directory);
+    }
+    return homes;
+  }
+
   /**
    * Returns a directory with `needed` bytes free, evicting if necessary. It prefers one that is large enough for
    * `wholeBytes`, the size that the file may grow to. Throws `no-space`.
@@ -197,7 +243,10 @@ export class CacheSpace {
     needed: number,
     evicts: Evicts = "models",
     wholeBytes = needed,
+    chosen?: CacheDirectory,
   ): Promise<CacheDirectory> {
+    if (chosen !== undefined && this.#healthy().includes(chosen) && (await this.evictFor(chosen, () => needed, evicts)))
+      return chosen;
     const large = this.#healthy().filter(({ capacityBytes }) => capacityBytes >= wholeBytes);
     const healthy = large.length > 0 ? large : this.#healthy();
     const folder = this.#folderOf(path);
@@ -273,7 +322,7 @@ export class CacheSpace {
   /** Evicts until nothing is short. False if not enough is evictable. */
   async #evict(directory: CacheDirectory, shortage: () => number, evicts: Evicts): Promise<boolean> {
     for (;;) {
-      const needed = this.#victims(directory, shortage(), evicts);
+      const needed = directory.state === "failed" ? undefined : this.#victims(directory, shortage(), evicts);
       if (needed === undefined) return false;
       if (needed.length === 0) return true;
       const victims = this.#batchOf(needed, directory, shortage()) ?? needed;
@@ -313,7 +362,9 @@ export class CacheSpace {
   }
 
   #healthy(): readonly CacheDirectory[] {
-    return this.#deps.directories.filter((each) => each.state === "healthy" && this.#deps.takesNewFiles(each));
+    const healthy = this.#deps.directories.filter((each) => each.state === "healthy" && this.#deps.takesNewFiles(each));
+    const responsive = healthy.filter(({ watchdog }) => !watchdog.isStalled);
+    return responsive.length > 0 ? responsive : healthy;
   }
 
   #releaseSurplus(): void {

@@ -20,12 +20,25 @@ export type FetchLoop<B extends RunBlock> = {
   readonly signal: AbortSignal;
 };
 
-/** Resolves when the run is stored. Rejects with the plan's error, which applies to all blocks that are still missing. */
-export async function fetchRun<B extends RunBlock>(run: PendingRun<B>, loop: FetchLoop<B>): Promise<void> {
+/** `check` fires the signal at once if the run is no longer wanted. */
+export type Cancellation = { readonly signal: AbortSignal; readonly check: () => void };
+
+/**
+ * Resolves when the run is stored. Rejects with the plan's error or the reason of `cancelled`, which applies to all blocks
+ * that are still missing.
+ */
+export async function fetchRun<B extends RunBlock>(
+  run: PendingRun<B>,
+  loop: FetchLoop<B>,
+  cancelled?: Cancellation,
+): Promise<void> {
   let plan = loop.plan(run);
   let next = await plan.next();
   while (next.done !== true) {
-    const source = next.value;
+    // A further source would start transfers on workers that know nothing of the cancellation.
+    cancelled?.check();
+    if (cancelled?.signal.aborted === true) return abandon(plan, cancelled.signal);
+    const source = cancelled === undefined ? next.value : endedBy(next.value, cancelled.signal);
     const blocks = run.missing;
     const reader: SourceReader<B, Source> = loop.readers[source.kind];
     const reading = reader.read(blocks, source, (_block, stored) => run.arrived(stored));
@@ -36,6 +49,8 @@ export async function fetchRun<B extends RunBlock>(run: PendingRun<B>, loop: Fet
       next = await (writeFailure === undefined ? plan.next(undefined) : plan.throw(writeFailure));
     } else if (loop.signal.aborted) {
       next = await plan.throw(loop.signal.reason);
+    } else if (cancelled?.signal.aborted) {
+      return abandon(plan, cancelled.signal);
     } else if (blocks.length === 1 || (failure !== undefined && source.failsRun?.(failure) === true)) {
       next = await plan.next(present(failure, "the reason why a block did not arrive"));
     } else {
@@ -46,4 +61,14 @@ export async function fetchRun<B extends RunBlock>(run: PendingRun<B>, loop: Fet
       next = await plan.next();
     }
   }
+}
+
+function endedBy(source: Source, signal: AbortSignal): Source {
+  return { ...source, signal: source.signal === undefined ? signal : AbortSignal.any([source.signal, signal]) };
+}
+
+/** Ends the plan without a failure, for which it would blame its source. */
+async function abandon(plan: Plan, signal: AbortSignal): Promise<never> {
+  await plan.return();
+  throw signal.reason;
 }

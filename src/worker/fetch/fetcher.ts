@@ -3,13 +3,11 @@
  * of each run, and fetch-loop.ts tries them. No block is used before its checksum matches.
  */
 
-import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
 import type { BlockIndex, FileVersionId, WorkerId } from "../../base/ids.ts";
 import { isWithin, type Path } from "../../base/path.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import type { Ring } from "../../io/ring/ring.ts";
-import { BlockDiffers } from "../cache/block-differs.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { ClaimSession } from "../claims/session.ts";
 import type { Allowances } from "../egress/allowances.ts";
@@ -22,6 +20,7 @@ import { BlockChains } from "../peers/block-chains.ts";
 import type { Holders } from "../peers/holders.ts";
 import { SourceThroughput } from "../peers/source-throughput.ts";
 import { type Priority, readerPriority } from "../slots.ts";
+import { Cancellations } from "./cancellations.ts";
 import type { CrossRegionSources } from "./cross-region-sources.ts";
 import { type FetchLoop, fetchRun } from "./fetch-loop.ts";
 import { GroupFetch, type GroupFetchDependencies } from "./group-fetch.ts";
@@ -45,8 +44,6 @@ export type FetcherLimits = FillLimits & {
   readonly loadBeginsMs: number;
   /** How long content that its store did not have counts as gone; the store may recover it. */
   readonly staleMs: number;
-  /** How long nothing is fetched for a file after its store has twice sent a wrong block for a repair. */
-  readonly wrongCopyMs: number;
 };
 
 export const fetcherLimits: FetcherLimits = {
@@ -70,13 +67,10 @@ export const fetcherLimits: FetcherLimits = {
   claimWaitMs: 30_000,
   loadBeginsMs: 2000,
   staleMs: 10_000,
-  wrongCopyMs: 60_000,
 };
 
 /** How often a reader retries a block that left memory before it could be copied. */
 const pieceAttemptsMax = 16;
-/** Versions for which peers are distrusted. The oldest is forgotten. */
-const originOnlyFilesMax = 10_000;
 
 /** The longest run that peers serve (docs/formats/blocks.md). */
 const runBlocksLimit = 64;
@@ -105,6 +99,8 @@ export type FetchOptions = {
   readonly waiting?: readonly string[];
   /** A peer has asked this worker as the block's owner. */
   readonly isForPeer?: boolean;
+  /** Fires when the caller no longer waits, so that a cancelled load may end the fill. `load`: the caller is the load. */
+  readonly waiter?: AbortSignal | "load";
 };
 
 export class Fetcher {
@@ -112,7 +108,7 @@ export class Fetcher {
   readonly #deps: FetcherDependencies;
   readonly #fills = new Map<string, Fill>();
   /** Resolve when their fills have ended and released everything. */
-  readonly #ends = new Map<Fill, PromiseWithResolvers<void>>();
+  readonly #ends = new Map<Fill, { readonly resources: FillResources; readonly ended: PromiseWithResolvers<void> }>();
   /** Blocks that have left their run and wait for the block before them. `isOwn`: this worker has its claim. */
   readonly #deferred = new Map<Fill, { readonly resources: FillResources; readonly isOwn: boolean }>();
   readonly #closing = new AbortController();
@@ -121,17 +117,19 @@ export class Fetcher {
   readonly #loop: FetchLoop<FillResources>;
   readonly #local: LocalCopies;
   readonly #groups: GroupFetch;
-  /** By version, because a pass-through file is forgotten between its readers. */
-  readonly #originOnly = new BoundedMap<FileVersionId, true>({ entriesMax: originOnlyFilesMax });
+  readonly #cancellations: Cancellations;
   /** Until when a content counts as missing from its store. */
   readonly #staleUntilMs = new WeakMap<CachedFile, number>();
-  readonly #wrongCopies = new WeakMap<CachedFile, { readonly error: BlockDiffers; readonly untilMs: number }>();
 
   constructor(dependencies: FetcherDependencies) {
     const { signal } = this.#closing;
     const { hasMaster, nameOf, limits } = dependencies.origin;
     const origin = new OriginReader(dependencies);
-    const isOriginOnly = (file: CachedFile): boolean => this.#originOnly.has(file.id);
+    const isOriginOnly = (file: CachedFile): boolean => {
+      const { kind } = dependencies.origin.damage.nextSource(file.id);
+      return (kind === "origin" || kind === "none") && !dependencies.hasNoUnderStore(file);
+    };
+    this.#cancellations = new Cancellations(dependencies.clock, (fill) => this.#unregister(fill));
     this.#deps = dependencies;
     this.#capacity = new FillCapacity(dependencies, signal);
     this.chains = new BlockChains(() => dependencies.clock.monotonicMs());
@@ -177,7 +175,7 @@ export class Fetcher {
 
   /** Whether the disks hold back transfers: blocks queue for them, or more blocks await a write than are arriving. */
   get waitsForDisk(): boolean {
-    if (this.#capacity.diskWrites.waiterCount > 0) return true;
+    if (this.#capacity.hasQueuedWrites) return true;
     const transfers = new Set<Ring>();
     let unwritten = 0;
     for (const { file, phase, ring, filledBytes, length, awaitsResources } of this.#fills.values()) {
@@ -236,7 +234,7 @@ export class Fetcher {
     return fills.filter((fill) => fill.readsOrigin && fill.ring !== undefined).map(({ block }) => block);
   }
 
-  /** The running or a new fill of a block that is missing or unverified. It runs to its end even without waiters. */
+  /** The running or a new fill of a block that is missing or unverified. It runs to its end, unless `cancel` ends it. */
   start(file: CachedFile, block: BlockIndex, options: FetchOptions): Fill {
     return this.startRun(file, [block], options)[0] as Fill;
   }
@@ -250,8 +248,9 @@ export class Fetcher {
       const joins = running?.file === file && (running.phase !== "stored" || running.isReadable);
       const fill = joins ? running : new Fill({ file, block, priority: options.priority });
       fill.waits.add(options.waiting ?? [], this.#deps.members.domain);
+      fill.addWaiter(options.waiter);
       if (joins) this.raisePriority(fill, options.priority);
-      else if (this.#register(fill, options)) begun.push(new FillResources(fill, this.#capacity));
+      else begun.push(...this.#register(fill, options));
       return fill;
     });
     for (const run of this.#runsOf(begun)) void this.#fetch(run);
@@ -336,14 +335,30 @@ export class Fetcher {
     });
   }
 
-  /** Fetches this file only from its under store from now on, because bytes from peers have failed its digest. */
-  distrustPeers(file: CachedFile): void {
-    this.#originOnly.set(file.id, true);
+  /** A load of the file was cancelled: ends its transfers, except those that a reader waits for. */
+  cancel(file: CachedFile): void {
+    this.#cancellations.cancel(
+      file,
+      [...this.#fills.values()].filter((fill) => fill.file === file),
+    );
   }
 
-  /** Trusts peers for this file again, after it was repaired or removed. */
-  forgetFile(file: CachedFile): void {
-    this.#originOnly.delete(file.id);
+  /** A load wants the file, so an earlier cancellation no longer applies. */
+  resume(file: CachedFile): void {
+    this.#cancellations.resume(file, this.#fills.values());
+  }
+
+  /** The file has left the cache. Fills on a hung drive would never end, so they fail and give back their slots. */
+  noteGone(file: CachedFile): void {
+    if (file.directory.state !== "failed" || !file.directory.watchdog.isStalled) return;
+    for (const [fill, { resources }] of [...this.#ends]) {
+      if (fill.file !== file) continue;
+      // The kernel may still be using the buffer.
+      resources.giveSlots();
+      fill.fail(file.goneError());
+      this.#unregister(fill);
+      this.#end(fill);
+    }
   }
 
   /** No other worker of the region shares blocks with this one, so consecutive blocks can be fetched together. */
@@ -354,23 +369,25 @@ export class Fetcher {
   /** Ends all fills; nothing new starts. */
   async close(): Promise<void> {
     this.#closing.abort(new HeadpondError("unavailable", "the worker is stopping"));
-    await Promise.all(Array.from(this.#ends.values(), ({ promise }) => promise));
+    this.#cancellations.close();
+    await Promise.all(Array.from(this.#ends.values(), ({ ended }) => ended.promise));
   }
 
-  /** False if the new fill has failed at once. Otherwise `#finish` must follow. */
-  #register(fill: Fill, { isForPeer = false }: FetchOptions): boolean {
+  /** Empty if the new fill has failed at once. Otherwise `#finish` must follow. */
+  #register(fill: Fill, { isForPeer = false }: FetchOptions): FillResources[] {
     const { file, block } = fill;
     fill.isForPeer = isForPeer;
     const refusal = (this.#closing.signal.reason as HeadpondError | undefined) ?? this.#recentFailure(fill);
     if (refusal !== undefined) {
       fill.fail(refusal);
-      return false;
+      return [];
     }
     if (file.isStale && !file.has(block)) file.setStale(false);
     this.#fills.set(warmKey(file, block), fill);
-    this.#ends.set(fill, Promise.withResolvers());
+    const resources = new FillResources(fill, this.#capacity);
+    this.#ends.set(fill, { resources, ended: Promise.withResolvers() });
     file.protect();
-    return true;
+    return [resources];
   }
 
   /** Why another transfer of a missing block would only be wasted. */
@@ -378,9 +395,7 @@ export class Fetcher {
     const { file, block } = fill;
     if (file.has(block)) return undefined;
     const nowMs = this.#deps.clock.monotonicMs();
-    if (file.isStale && nowMs < (this.#staleUntilMs.get(file) ?? 0)) return changedContent(fill);
-    const wrong = this.#wrongCopies.get(file);
-    return wrong !== undefined && nowMs < wrong.untilMs ? wrong.error : undefined;
+    return file.isStale && nowMs < (this.#staleUntilMs.get(file) ?? 0) ? changedContent(fill) : undefined;
   }
 
   #runsOf(blocks: readonly FillResources[]): FillResources[][] {
@@ -409,13 +424,16 @@ export class Fetcher {
       onDeferred: (deferred, previous) => void this.#defer(deferred, previous.fill, run.stalledPeer),
     });
     run.stalledPeer = stalledPeer;
+    const cancelled = this.#cancellations.watch(run);
     try {
       await this.#groups.inFlight(run.current.fill.file);
       const isLocal = blocks.length === 1 && this.#local.has(run.current.fill);
       if (isLocal && (await this.#local.read(run.current))) this.#finish(run.current, undefined);
-      else await fetchRun(run, this.#loop);
+      else await fetchRun(run, this.#loop, cancelled);
     } catch (error) {
       for (const resources of run.missing) this.#finish(resources, toHeadpondError(error));
+    } finally {
+      this.#cancellations.forget(run);
     }
   }
 
@@ -437,17 +455,23 @@ export class Fetcher {
 
   #finish(resources: FillResources, failure: HeadpondError | undefined): void {
     const { fill } = resources;
-    const { file, block } = fill;
+    const { file } = fill;
     resources.giveUp();
     if (isHeadpondError(failure, "version-mismatch") && file.isStale) this.#noteStale(file);
-    if (failure instanceof BlockDiffers) {
-      const { clock, limits } = this.#deps;
-      this.#wrongCopies.set(file, { error: failure, untilMs: clock.monotonicMs() + limits.wrongCopyMs });
-    }
     if (failure !== undefined) fill.fail(failure);
     file.unprotect();
-    if (this.#fills.get(warmKey(file, block)) === fill) this.#fills.delete(warmKey(file, block));
-    this.#ends.get(fill)?.resolve();
+    this.#unregister(fill);
+    this.#end(fill);
+  }
+
+  /** Later requests start a new fill. */
+  #unregister(fill: Fill): void {
+    const key = warmKey(fill.file, fill.block);
+    if (this.#fills.get(key) === fill) this.#fills.delete(key);
+  }
+
+  #end(fill: Fill): void {
+    this.#ends.get(fill)?.ended.resolve();
     this.#ends.delete(fill);
   }
 

@@ -30,8 +30,8 @@ export class LocalCopies {
   /** False if it was damaged, and is no longer present. */
   async #fromDisk(resources: FillResources): Promise<boolean> {
     const { file, block } = resources.fill;
-    const { diskReads, threads } = resources.capacity;
-    await resources.takeSlot(diskReads);
+    const { threads } = resources.capacity;
+    await resources.takeSlot(resources.capacity.driveOf(file).reads);
     const buffer = await resources.takeBuffer();
     try {
       await file.readBlock(block, buffer, (bytes) => hashOnThread(threads, bytes));

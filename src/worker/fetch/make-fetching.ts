@@ -94,12 +94,13 @@ function makeBuffers({ cache, clock, limits, threads }: WorkerContext): FillBuff
 }
 
 function originDependencies(
-  { clock, limits, links, metrics, history }: WorkerContext,
+  { clock, limits, links, metrics, history, damage }: WorkerContext,
   { stores, origins, egress }: OriginParts,
   onFailure: Users["onFailure"],
 ): Omit<FetcherDependencies["origin"], "beginEncoded"> {
   return {
     clock,
+    damage,
     limits: limits.origin,
     underStore: (mountId) => stores.get(mountId),
     places: async (id) => {

@@ -6,12 +6,11 @@ import type { ModelCatalogue, ReadyModel } from "../../base/models/catalogue.ts"
 import { linkOfRef } from "../../base/models/hub-layout.ts";
 import { localName, repositoryName } from "../../base/models/model-roots.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
-import type { Mutex } from "../../base/mutex.ts";
 import { isWithin, type Path, relativePath } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
-import type { Tree } from "./export-checks.ts";
+import { makeDurable, type Tree } from "./export-checks.ts";
 import type { ExportedTrees } from "./exported-trees.ts";
 import { keyOf, type TreeName, type TreeRecord } from "./model-tree.ts";
 
@@ -40,13 +39,10 @@ export class CatalogueFollower {
   followedMs = Number.NEGATIVE_INFINITY;
   readonly #deps: CatalogueFollowerDependencies;
   readonly #exports: ExportedTrees;
-  readonly #work: Mutex;
 
-  /** `work` serializes the changes of `exports`. */
-  constructor(dependencies: CatalogueFollowerDependencies, exports: ExportedTrees, work: Mutex) {
+  constructor(dependencies: CatalogueFollowerDependencies, exports: ExportedTrees) {
     this.#deps = dependencies;
     this.#exports = exports;
-    this.#work = work;
     for (const { record } of exports.all.values()) this.request(record.root);
   }
 
@@ -98,7 +94,7 @@ export class CatalogueFollower {
         // A literal `%2F` or `@` would be read back as another ref.
         if (tree === undefined || /%2F|@/.test(ref)) continue;
         if (ref !== "main") tagged.set(linkOfRef(name, ref), tree);
-        else if (this.#exports.names.get(name) !== tree) await this.#work.run(() => this.#exports.point(tree));
+        else await this.#point(tree, name);
       }
     }
     for (const name of this.#refs.keys()) if (!fromHub.has(name)) this.#refs.delete(name);
@@ -120,7 +116,7 @@ export class CatalogueFollower {
     if (tree === undefined) return undefined;
     const isSnapshot = known.commit !== undefined;
     const hasLink = !isSnapshot && known.isLocal !== true;
-    if (hasLink && this.#exports.names.get(name) !== tree) await this.#work.run(() => this.#exports.point(tree));
+    if (hasLink) await this.#point(tree, name);
     return { name, isSnapshot, tree, trees };
   }
 
@@ -141,9 +137,14 @@ export class CatalogueFollower {
     const [first] = trees;
     // A whole tree that is still here, e.g. for a lease, keeps the link.
     if (first?.record.subset !== undefined && !this.#exports.all.has(keyOf({ name, commit }))) {
-      await this.#work.run(async () => {
-        if (!this.#exports.all.has(keyOf(first.record)) || first.state !== "offered") return;
-        await first.trees.linkSnapshot(first.record).catch((error: unknown) => this.#exports.fail(root, error));
+      const { drive, record } = first;
+      await drive.queue.runBriefly(async () => {
+        if (!this.#exports.all.has(keyOf(record)) || first.state !== "offered") return;
+        try {
+          if (await makeDurable(first)) await drive.trees.linkSnapshot(record);
+        } catch (error) {
+          this.#exports.fail(drive, root, error);
+        }
       });
     }
     return trees;
@@ -203,35 +204,42 @@ export class CatalogueFollower {
       else if (hasLink) led.set(name, tree);
       else kept.push(tree);
     }
-    await this.#work.run(async () => {
-      for (const name of [...this.#exports.aliases]) if (!led.has(name)) await this.#exports.removeLink(name);
-      for (const [name, tree] of led) {
-        this.#exports.aliases.add(name);
-        await this.#exports.point(tree, name);
-      }
-    });
+    for (const name of [...this.#exports.aliases]) {
+      if (led.has(name)) continue;
+      const queue = this.#exports.names.get(name)?.drive.queue;
+      if (queue === undefined) this.#exports.aliases.delete(name);
+      else await queue.runBriefly(() => this.#exports.removeLink(name));
+    }
+    for (const [name, tree] of led) {
+      this.#exports.aliases.add(name);
+      await this.#point(tree, name);
+    }
     return [...led.values(), ...kept];
   }
 
+  async #point(tree: Tree, name: string): Promise<void> {
+    if (this.#exports.names.get(name) !== tree)
+      await tree.drive.queue.runBriefly(() => this.#exports.point(tree, name));
+  }
+
   /** For the CSI driver and the mirrors of engines, which resolve names by themselves while no master leads. */
-  #noteRejected(versions: readonly ModelVersion[]): Promise<void> {
+  async #noteRejected(versions: readonly ModelVersion[]): Promise<void> {
     const text = versions
       .map(({ path, commit }) => (commit === undefined ? `${path}\n` : `${path} ${commit}\n`))
       .join("");
-    return this.#work.run(async () => {
-      for (const trees of this.#exports.roots.values()) {
-        await trees
-          .listRejected(text)
-          .catch((error: unknown) => this.#deps.logger.warn("could not list the rejected versions", { error }));
-      }
-    });
+    for (const { trees, queue } of [...this.#exports.drives.values()]) {
+      if (trees.listsRejected(text)) continue;
+      await queue
+        .runBriefly(() => trees.listRejected(text))
+        .catch((error: unknown) => this.#deps.logger.warn("could not list the rejected versions", { error }));
+    }
   }
 
   /** Undefined if there is no such tree, or its files were dropped from the cache and fetched again. */
   async #known(name: TreeName): Promise<Tree | undefined> {
     const tree = this.#exports.all.get(keyOf(name));
     if (tree === undefined || this.#exports.isIntact(tree)) return tree;
-    return (await this.#work.run(() => this.#exports.remove(tree))) ? undefined : tree;
+    return (await tree.drive.queue.runBriefly(() => this.#exports.remove(tree))) === true ? undefined : tree;
   }
 
   /** Undefined if the model is incomplete or cannot be exported; the latter is reported as a problem. */
@@ -246,6 +254,10 @@ export class CatalogueFollower {
       return undefined;
     });
     if (files === undefined || files.length === 0) return undefined;
-    return this.#work.run(() => this.#exports.make({ format: 1, ...model, files }));
+    const record = { format: 1, ...model, files } as const;
+    const drive = this.#exports.driveFor(record);
+    return drive?.queue.runBriefly(
+      async () => this.#exports.all.get(keyOf(record)) ?? this.#exports.make(record, drive),
+    );
   }
 }

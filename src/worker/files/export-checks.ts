@@ -2,7 +2,7 @@
  * Decides which exported trees are offered, that is, reported to the masters, named in `files/` and leased. A tree is
  * offered while the read guard lets all of its files be exposed and its directory matches them. Otherwise it is
  * withdrawn, verified, relinked in place and offered again. A withdrawn tree keeps its directory, and also its names if
- * a program has its files open.
+ * a program has its files open. Names lead only to durable trees, because programs follow them at boot, before the worker.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -10,11 +10,12 @@ import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { type ExportProblem, exportError, verifyingProblem } from "../../base/models/export-problems.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
-import type { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { DriveQueue } from "./drive-queue.ts";
 import { keyOf, type ModelTrees, type TreeRecord } from "./model-tree.ts";
 import {
   type ExportGuard,
@@ -44,9 +45,12 @@ export const exportCheckLimits: ExportCheckLimits = {
 /** Lease requests whose start is remembered while they wait for a verification. */
 const waitingLeasesMax = 1000;
 
+/** The exports of one cache directory. All changes to `trees` go through `queue`. */
+export type Drive = { readonly directory: CacheDirectory; readonly trees: ModelTrees; readonly queue: DriveQueue };
+
 export type Tree = {
   readonly record: TreeRecord;
-  readonly trees: ModelTrees;
+  readonly drive: Drive;
   /** The cluster in which the record's version ids are valid. */
   readonly clusterId: string | undefined;
   /** The cached files that it links to. */
@@ -57,6 +61,10 @@ export type Tree = {
   readonly names: Set<string>;
   /** `recovered`: from a previous run, and not yet verified. */
   state: "recovered" | "offered" | "withdrawn";
+  /** All of its files would survive a power cut. */
+  isDurable: boolean;
+  /** It is being removed, and must not get a lease. */
+  isRemoving: boolean;
   use: ShownModel["inUse"];
   /** When it was first seen to be replaced. */
   replacedMs: number | undefined;
@@ -71,8 +79,6 @@ export type ExportCheckDependencies = {
   readonly limits: ExportCheckLimits;
   /** By `keyOf`. */
   readonly trees: ReadonlyMap<string, Tree>;
-  /** Serializes all changes to `files/`. */
-  readonly work: Mutex;
   /** Links the tree's directory to the files that are cached now. False if that failed. */
   readonly relink: (tree: Tree) => Promise<boolean>;
   readonly onOffersChanged: (tree: Tree) => void;
@@ -122,23 +128,34 @@ export class ExportChecks {
   checkSoon(tree: Tree): void {
     if (this.#isClosed || this.#queued.has(tree)) return;
     this.#queued.add(tree);
-    void this.#deps.work.run(() => {
+    void tree.drive.queue.run(() => {
       this.#queued.delete(tree);
       return this.#check(tree);
     });
   }
 
+  /** Brings the tree's state up to date for a lease. An intact tree does not wait for the changes of other trees. */
+  async refresh(tree: Tree): Promise<void> {
+    const isIntact = async (): Promise<boolean> => {
+      await inspect(tree);
+      const files = this.#cachedFiles(tree);
+      return files?.every((file) => this.#deps.guard.mayExpose(file)) === true && isLinked(tree, files);
+    };
+    const { directory, queue } = tree.drive;
+    const isCurrent = tree.state === "offered" && (await directory.untilFailed(isIntact().catch(() => false)));
+    if (isCurrent !== true || tree.isRemoving) await queue.run(() => this.#check(tree));
+  }
+
   /**
-   * Checks the tree for the lease with this key, under the `work` lock. Returns the error for a tree that is not
-   * available yet, or `lost` if only a load can bring it back. With `verifyReads: always`, every lease verifies it again.
+   * Call after `refresh`, for the lease with this key. Returns the error for a tree that is not available yet, or `lost`
+   * if only a load can bring it back. With `verifyReads: always`, every lease verifies it again.
    */
-  async refusal(tree: Tree, leaseKey: string): Promise<HeadpondError | "lost" | undefined> {
+  refusal(tree: Tree, leaseKey: string): HeadpondError | "lost" | undefined {
     const { cache, clock, guard } = this.#deps;
     const { record } = tree;
     const isStrict = cache.limits.verifyReads === "always";
     const sinceMs = isStrict ? (this.#requestedMs.get(leaseKey) ?? clock.monotonicMs()) : undefined;
     if (sinceMs !== undefined) this.#requestedMs.set(leaseKey, sinceMs);
-    await this.#check(tree);
     const files = this.#cachedFiles(tree);
     if (files === undefined || files.some((file) => file.isStale && !file.isComplete)) return "lost";
     const isVerified = files.every((file) => guard.mayExpose(file, sinceMs));
@@ -167,7 +184,7 @@ export class ExportChecks {
 
   /** Continues where the last round stopped. Never rejects. */
   async #round(): Promise<number> {
-    const { trees, work, limits } = this.#deps;
+    const { trees, limits } = this.#deps;
     let left = limits.comparedFilesMax;
     this.#turn ??= trees.values();
     while (left > 0 && !this.#isClosed) {
@@ -177,7 +194,7 @@ export class ExportChecks {
         break;
       }
       left -= next.value.record.files.length;
-      await work.run(() => this.#check(next.value));
+      await next.value.drive.queue.runBriefly(() => this.#check(next.value));
     }
     return Math.max(0, -left);
   }
@@ -186,13 +203,13 @@ export class ExportChecks {
   async #check(tree: Tree): Promise<void> {
     if (this.#isClosed || this.#deps.trees.get(keyOf(tree.record)) !== tree) return;
     try {
-      await Promise.all(Array.from(tree.held.values(), (file) => file.inspect().catch(() => {})));
+      await inspect(tree);
       const files = this.#cachedFiles(tree);
       if (files === undefined || !this.admit(tree.record, files, tree.state === "recovered")) {
-        return await this.#withdraw(tree);
+        await this.#withdraw(tree);
+        return await tree.drive.trees.removeFiles(tree.record, (id) => tree.held.get(id)?.isDiscarded === true);
       }
-      const isLinked = files.every((file) => tree.held.get(file.id) === file);
-      if (!isLinked || !(await tree.trees.isIntact(tree.record, tree.held))) {
+      if (!(await isLinked(tree, files))) {
         await this.#withdraw(tree);
         if (!(await this.#deps.relink(tree))) return;
       }
@@ -218,27 +235,53 @@ export class ExportChecks {
   async #withdraw(tree: Tree): Promise<void> {
     if (tree.state !== "offered") return;
     tree.state = "withdrawn";
+    tree.isDurable = false;
     this.#deps.onOffersChanged(tree);
     await hideNames(tree);
   }
 
   /** Also restores names that another program has removed. */
   async #offer(tree: Tree): Promise<void> {
-    const { trees, record, names } = tree;
-    // Hub clients see a selection only if the whole commit is not here.
-    const whole = this.#deps.trees.get(keyOf({ name: record.name, commit: record.commit }));
-    if (whole === tree || (whole === undefined && names.size > 0 && tree.state !== "offered"))
-      await trees.linkSnapshot(record);
-    for (const name of names) if (!(await trees.isPointed(name, record))) await trees.point(name, record);
+    const { drive, record, names } = tree;
+    const { trees } = drive;
+    const isNew = tree.state !== "offered" || !tree.isDurable;
+    if (await makeDurable(tree)) {
+      // Hub clients see a selection only if the whole commit is not here.
+      const whole = this.#deps.trees.get(keyOf({ name: record.name, commit: record.commit }));
+      if (whole === tree || (whole === undefined && names.size > 0 && isNew)) await trees.linkSnapshot(record);
+      for (const name of names) if (!(await trees.isPointed(name, record))) await trees.point(name, record);
+    }
     if (tree.state === "offered") return;
     tree.state = "offered";
     this.#deps.onOffersChanged(tree);
   }
 }
 
+export function hasUnsyncedFiles(held: Tree["held"]): boolean {
+  return [...held.values()].some((file) => file.hasUnsyncedBlocks);
+}
+
+/** Syncs the tree's own copies. False while the cache has not synced its files. Throws disk errors. */
+export async function makeDurable(tree: Tree): Promise<boolean> {
+  if (tree.isDurable) return true;
+  if (hasUnsyncedFiles(tree.held)) return false;
+  await tree.drive.trees.sync(tree.record, tree.held);
+  tree.isDurable = true;
+  return true;
+}
+
 /** Takes the tree's names off the disk, unless a program may be using them. Throws disk errors. */
-export async function hideNames({ trees, record, names, use }: Tree): Promise<void> {
+export async function hideNames({ drive: { trees }, record, names, use }: Tree): Promise<void> {
   if (use === "open") return;
   for (const name of names) await trees.removeLink(name);
   await trees.unlinkSnapshot(record);
+}
+
+async function inspect({ held }: Tree): Promise<void> {
+  await Promise.all(Array.from(held.values(), (file) => file.inspect().catch(() => {})));
+}
+
+/** Whether the tree's directory has these very files. */
+async function isLinked({ drive, record, held }: Tree, files: readonly CachedFile[]): Promise<boolean> {
+  return files.every((file) => held.get(file.id) === file) && drive.trees.isIntact(record, held);
 }

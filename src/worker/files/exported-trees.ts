@@ -1,24 +1,42 @@
 /**
  * The exported trees of all cache directories, and the names that point to them. Makes, recovers and removes trees, and
- * keeps its tables in step with the disk. Callers serialize all changes.
+ * keeps its tables in step with the disk. Callers run each change on the queue of its drive.
+ *
+ * After a power cut, the unsynced blocks of a file read as zeros. So a tree appears only once its files are durable,
+ * unless a start waits for it, and gets its names only then in any case.
  */
 
+import { BoundedMap } from "../../base/bounded-map.ts";
 import { errnoOf, messageOf } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import { versionOfPath } from "../../base/models/hub-layout.ts";
 import type { Path } from "../../base/path.ts";
-import type { Disk } from "../../io/disk/disk.ts";
+import { watchedLinks } from "../../io/disk/watched-disk.ts";
 import type { Logger } from "../../io/logger.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
-import { type ExportChecks, hideNames, type Tree } from "./export-checks.ts";
+import { DriveQueue } from "./drive-queue.ts";
+import { type Drive, type ExportChecks, hasUnsyncedFiles, hideNames, makeDurable, type Tree } from "./export-checks.ts";
 import type { LeaseStore } from "./lease-store.ts";
 import { keyOf, ModelTrees, type TreeRecord } from "./model-tree.ts";
 import { TreeUse, type TreeUseDependencies } from "./tree-use.ts";
 
-export type ExportedTreesDependencies = TreeUseDependencies & { readonly disk: Disk; readonly logger: Logger };
+export type ExportedTreesDependencies = TreeUseDependencies & { readonly logger: Logger };
+
+type Listener = {
+  /** A tree, its names or its use have changed. */
+  readonly onChange: () => void;
+  /** A drive that was behind takes changes again. */
+  readonly onCaughtUp: () => void;
+};
+
+/** A waiting start repeats its request every few seconds. */
+const awaitedForMs = 30_000;
+const awaitedMax = 10_000;
 
 export class ExportedTrees {
-  readonly roots = new Map<string, ModelTrees>();
+  /** Those in service, by the path of their cache directory. */
+  readonly drives = new Map<string, Drive>();
   /** By `keyOf`. */
   readonly all = new Map<string, Tree>();
   readonly #byFile = new Map<FileVersionId, Set<Tree>>();
@@ -34,13 +52,25 @@ export class ExportedTrees {
   readonly #deps: ExportedTreesDependencies;
   readonly #leases: LeaseStore;
   readonly #onChange: () => void;
+  readonly #onCaughtUp: () => void;
+  /** Models for which a start is waiting. */
+  readonly #awaited: BoundedMap<Path, true>;
 
-  /** `onChange` is called when a tree, its names or its use have changed. */
-  constructor(dependencies: ExportedTreesDependencies, leases: LeaseStore, onChange: () => void) {
+  constructor(dependencies: ExportedTreesDependencies, leases: LeaseStore, { onChange, onCaughtUp }: Listener) {
     this.#deps = dependencies;
     this.#leases = leases;
     this.#onChange = onChange;
+    this.#onCaughtUp = onCaughtUp;
+    const expiry = { afterMs: awaitedForMs, nowMs: () => dependencies.clock.monotonicMs() };
+    this.#awaited = new BoundedMap({ entriesMax: awaitedMax, expiry });
     this.use = new TreeUse({ ...dependencies, treesOf: (id) => this.treesOf(id), onChange });
+  }
+
+  /** A start waits for this model, so its directory must not wait for a sync. Returns whether that is a change. */
+  noteAwaited(root: Path): boolean {
+    const isNew = this.#awaited.get(root) === undefined;
+    this.#awaited.set(root, true);
+    return isNew;
   }
 
   /** The trees that link to the file. */
@@ -55,7 +85,7 @@ export class ExportedTrees {
   at(directory: string): Tree | undefined {
     const name = versionOfPath(directory);
     const tree = name && this.all.get(keyOf(name));
-    return tree?.trees.pathOf(tree.record) === directory ? tree : undefined;
+    return tree?.drive.trees.pathOf(tree.record) === directory ? tree : undefined;
   }
 
   /** Whether the cache still has the very files that the tree links to. */
@@ -63,24 +93,39 @@ export class ExportedTrees {
     return [...held].every(([id, file]) => this.#deps.cache.get(id) === file);
   }
 
-  /** `at` defaults to the disk with the largest file. */
-  async make(record: TreeRecord, at?: ModelTrees): Promise<Tree | undefined> {
+  /** The drive with the largest file. Undefined unless all files are cached. */
+  driveFor({ files }: TreeRecord): Drive | undefined {
+    let largest: CachedFile | undefined;
+    for (const [, id] of files) {
+      const file = this.#deps.cache.get(id);
+      if (file === undefined) return undefined;
+      if (file.descriptor.sizeBytes > (largest?.descriptor.sizeBytes ?? -1)) largest = file;
+    }
+    return largest && this.drives.get(largest.directory.path);
+  }
+
+  async make(record: TreeRecord, drive: Drive): Promise<Tree | undefined> {
     const { cache, logger } = this.#deps;
     const { files, root, commit } = record;
+    const { trees } = drive;
     const held = new Map<FileVersionId, CachedFile>();
     for (const [, id] of files) {
       const file = cache.get(id);
       if (file === undefined) return undefined;
       held.set(id, file);
     }
+    // A drive that has returned to service may have a lease on a model that has moved to another.
+    if ((this.all.get(keyOf(record))?.drive ?? drive) !== drive) return undefined;
     if (this.checks?.admit(record, [...held.values()]) !== true) return undefined;
-    const largest = [...held.values()].reduce((a, b) => (b.descriptor.sizeBytes > a.descriptor.sizeBytes ? b : a));
-    const trees = at ?? this.roots.get(largest.directory.path);
-    if (trees === undefined) return undefined;
-    const isInPlace = this.#leases.hasDirectory(trees.pathOf(record)) || this.all.get(keyOf(record))?.trees === trees;
-    for (const file of held.values()) file.acquire();
+    const isSynced = this.#awaited.get(root) === undefined;
+    if (isSynced && hasUnsyncedFiles(held)) return undefined;
+    const isInPlace = this.#leases.hasDirectory(trees.pathOf(record)) || this.all.get(keyOf(record))?.drive === drive;
+    for (const file of held.values()) {
+      file.acquire();
+      file.wasExported = file.hasDataFile;
+    }
     try {
-      await trees.make(record, held, isInPlace);
+      await trees.make(record, held, { isInPlace, isSynced });
       this.problems.delete(root);
       // A file dropped meanwhile could not release a tree that did not exist yet.
       if ([...held.values()].some((file) => cache.get(file.id) !== file)) {
@@ -89,13 +134,14 @@ export class ExportedTrees {
       }
       logger.info("a model is there as files", { path: root, commit, directory: trees.pathOf(record) });
       this.#onChange();
-      const tree = this.#add(record, trees, held, "offered");
+      const tree = this.#add(record, drive, held, "offered");
+      tree.isDurable = isSynced;
       await this.rebindLeases(tree);
-      // A file that became suspect while it was linked could not withdraw a tree that did not exist yet.
-      if (!this.checks.admit(record, [...held.values()])) this.checks.checkSoon(tree);
+      // A file that became suspect or durable while it was linked could not tell a tree that did not exist yet.
+      if (!isSynced || !this.checks.admit(record, [...held.values()])) this.checks.checkSoon(tree);
       return tree;
     } catch (error) {
-      this.fail(root, error);
+      this.fail(drive, root, error);
       return undefined;
     } finally {
       for (const file of held.values()) file.release();
@@ -103,7 +149,7 @@ export class ExportedTrees {
   }
 
   /** Makes a former cluster's leases on an intact tree protect its current ids. Never rejects. */
-  async rebindLeases({ record, trees, held }: Tree): Promise<void> {
+  async rebindLeases({ record, drive: { trees }, held }: Tree): Promise<void> {
     const { clusterId } = this.#deps.cache;
     const directory = trees.pathOf(record);
     if (!this.#leases.all.some((lease) => lease.directory === directory && lease.clusterId !== clusterId)) return;
@@ -111,20 +157,22 @@ export class ExportedTrees {
     await this.#leases.rebind(directory, { tree: record, files, clusterId });
   }
 
-  #add(record: TreeRecord, trees: ModelTrees, held: Tree["held"], state: Tree["state"]): Tree {
+  #add(record: TreeRecord, drive: Drive, held: Tree["held"], state: Tree["state"]): Tree {
     const repaired = this.all.get(keyOf(record));
-    if (repaired?.trees === trees) {
+    if (repaired?.drive === drive) {
       repaired.held = held;
       return repaired;
     }
     const tree: Tree = {
       record,
-      trees,
+      drive,
       clusterId: this.#deps.cache.clusterId,
       held,
       state,
       roots: new Set([record.root]),
       names: new Set(),
+      isDurable: false,
+      isRemoving: false,
       use: undefined,
       replacedMs: undefined,
       isUnwanted: false,
@@ -138,23 +186,36 @@ export class ExportedTrees {
     return tree;
   }
 
+  /** A model's name stays on its former commit until this one is durable. An alias is absent until then. */
   async point(tree: Tree, name = tree.record.name): Promise<void> {
-    const before = this.names.get(name);
-    if (before === tree || !this.all.has(keyOf(tree.record))) return;
+    if (this.names.get(name) === tree || !this.all.has(keyOf(tree.record))) return;
+    const { drive, record } = tree;
     try {
-      if (tree.state === "offered") await tree.trees.point(name, tree.record);
-      else await tree.trees.removeLink(name);
+      const isShown = tree.state === "offered" && (await makeDurable(tree));
+      if (tree.state === "offered" && !isShown && !this.aliases.has(name) && this.names.has(name)) return;
+      if (isShown) await drive.trees.point(name, record);
+      else await drive.trees.removeLink(name);
+      const before = this.names.get(name);
       this.#lead(name, tree);
-      if (before !== undefined && before.trees !== tree.trees) await before.trees.removeLink(name);
+      if (before !== undefined && before.drive !== drive) void this.#removeFormerLink(before, name);
     } catch (error) {
-      this.fail(tree.record.root, error);
+      this.fail(drive, record.root, error);
     }
     this.#onChange();
   }
 
+  /** Never rejects. */
+  #removeFormerLink({ drive, record }: Tree, name: string): Promise<void> {
+    return drive.queue.run(async () => {
+      if (this.names.get(name)?.drive === drive) return;
+      await drive.trees.removeLink(name).catch((error: unknown) => this.fail(drive, record.root, error));
+    });
+  }
+
   async removeLink(name: string): Promise<void> {
     const tree = this.names.get(name);
-    await tree?.trees.removeLink(name);
+    await tree?.drive.trees.removeLink(name);
+    if (this.names.get(name) !== tree) return;
     tree?.names.delete(name);
     this.names.delete(name);
     this.aliases.delete(name);
@@ -172,22 +233,29 @@ export class ExportedTrees {
 
   /** False, with the tree unchanged, if it is leased, a program has just opened it, or the disk refuses. Never rejects. */
   async remove(tree: Tree): Promise<boolean> {
-    const { record, trees } = tree;
+    const { record, drive } = tree;
+    const { trees } = drive;
+    if (this.all.get(keyOf(record)) !== tree) return true;
     if (this.#leases.hasDirectory(trees.pathOf(record))) return false;
     const names = [...tree.names];
+    tree.isRemoving = true;
     try {
       for (const name of names) await trees.removeLink(name);
       await this.use.check(tree);
       if (tree.use !== undefined) {
-        if (tree.state === "offered" || tree.use === "open") for (const name of names) await trees.point(name, record);
+        const wasShown =
+          tree.state === "offered" ? tree.isDurable : tree.use === "open" && !hasUnsyncedFiles(tree.held);
+        if (wasShown) for (const name of names) await trees.point(name, record);
         return false;
       }
       await trees.remove(record, tree.held);
     } catch (error) {
-      this.fail(record.root, error);
+      this.fail(drive, record.root, error);
       // The remaining links keep the space in use.
       tree.use = "linked";
       return false;
+    } finally {
+      tree.isRemoving = false;
     }
     this.#forget(tree);
     this.#deps.logger.info("a model is no longer there as files", { path: record.root, commit: record.commit });
@@ -200,16 +268,43 @@ export class ExportedTrees {
    */
   async abandon(tree: Tree): Promise<boolean> {
     const { cache } = this.#deps;
-    const { record, trees, held, clusterId } = tree;
+    const { record, drive, held, clusterId } = tree;
     if (clusterId === cache.clusterId || this.isIntact(tree) || this.all.get(keyOf(record)) !== tree) return false;
     const confirmed = record.files.filter(([, id]) => cache.get(id) === held.get(id));
-    await this.#leases.rebind(trees.pathOf(record), { tree: { ...record, files: confirmed }, files: [], clusterId });
-    for (const name of [...tree.names]) await this.removeLink(name).catch((error) => this.fail(record.root, error));
+    await this.#leases.rebind(drive.trees.pathOf(record), {
+      tree: { ...record, files: confirmed },
+      files: [],
+      clusterId,
+    });
+    for (const name of [...tree.names])
+      await this.removeLink(name).catch((error) => this.fail(drive, record.root, error));
     this.#forget(tree);
     return true;
   }
 
+  /** Forgets the trees of a failed directory, so that their models are exported elsewhere. */
+  noteFailed({ path, unwatchedDisk: disk }: CacheDirectory): void {
+    const drive = this.drives.get(path);
+    this.drives.delete(path);
+    this.problems.delete(path);
+    const lost = [...this.all.values()].filter((tree) => tree.drive === drive);
+    const trees = new ModelTrees(path, { disk, links: this.#deps.links });
+    // Its names would no longer follow their models. The drive may refuse this, or never answer.
+    const hideAll = async (): Promise<void> => {
+      for (const { record, names } of lost) {
+        for (const name of names) await trees.removeLink(name);
+        await trees.unlinkSnapshot(record);
+      }
+    };
+    hideAll().catch(() => {});
+    for (const tree of lost) {
+      this.problems.delete(tree.record.root);
+      this.#forget(tree);
+    }
+  }
+
   #forget(tree: Tree): void {
+    if (this.all.get(keyOf(tree.record)) !== tree) return;
     for (const name of tree.names) this.names.delete(name);
     this.all.delete(keyOf(tree.record));
     for (const [, id] of tree.record.files) {
@@ -220,32 +315,51 @@ export class ExportedTrees {
     this.#onChange();
   }
 
-  async recover(directory: string): Promise<void> {
-    const { cache, logger } = this.#deps;
-    const trees = new ModelTrees(directory, this.#deps);
+  async recover(directory: CacheDirectory): Promise<void> {
+    const { cache, clock, links, logger } = this.#deps;
+    const { path, disk, watchdog, boot } = directory;
+    const trees = new ModelTrees(path, { disk, links: watchedLinks(links, watchdog.watch) });
+    const drive = { directory, trees, queue: new DriveQueue(directory, clock, this.#onCaughtUp) };
     try {
+      const leases = this.#leases.all.filter(({ cacheDirectory }) => cacheDirectory === path);
+      const outdated = leases.map(({ tree }) => tree);
       const leased = this.#leases.all.map((lease) => lease.directory);
-      const recovered = (await trees.recover(cache, leased)).map((record) => {
-        const held = record.files.flatMap(([, id]) => cache.get(id) ?? []);
-        return this.#add(record, trees, new Map(held.map((file) => [file.id, file])), "recovered");
-      });
-      const bootMs = cache.directories[0]?.boot?.atMs ?? 0;
-      for (const { tree, cacheDirectory, createdMs } of this.#leases.all) {
-        if (cacheDirectory === directory && createdMs < bootMs) await trees.removeIncomplete(tree, cache);
+      const right = await trees.recover(cache, leased, (record) => outdated.push(record));
+      const recovered = right
+        .filter((record) => !this.all.has(keyOf(record)))
+        .map((record) => {
+          const held = record.files.flatMap(([, id]) => cache.get(id) ?? []);
+          for (const file of held) file.wasExported = file.hasDataFile;
+          return this.#add(record, drive, new Map(held.map((file) => [file.id, file])), "recovered");
+        });
+      for (const { tree, createdMs } of leases) {
+        // A file that is not cached at all has holes only after a reboot. Otherwise its link is the last good copy.
+        const isOfThisBoot = createdMs >= (boot?.atMs ?? 0);
+        await trees.removeFiles(tree, (id) => !(cache.get(id)?.isComplete ?? isOfThisBoot));
       }
+      for (const record of outdated) await this.#discardIncomplete(record);
       for (const { name, tree: target } of await trees.names()) {
         const tree = this.all.get(keyOf(target));
-        if (tree !== undefined) this.#lead(name, tree);
+        if (tree?.drive === drive) this.#lead(name, tree);
         if (name !== target.name) this.aliases.add(name);
       }
-      this.roots.set(directory, trees);
+      if (directory.state !== "failed") this.drives.set(path, drive);
       for (const tree of recovered) await this.#holdBack(tree);
     } catch (error) {
-      logger.warn("models cannot be shown as files from this cache directory", { directory, error });
-      this.problems.set(
-        directory,
-        `${directory}: models cannot be shown as files (${errnoOf(error) ?? String(error)})`,
-      );
+      logger.warn("models cannot be shown as files from this cache directory", { directory: path, error });
+      this.problems.set(path, `${path}: models cannot be shown as files (${errnoOf(error) ?? String(error)})`);
+    }
+  }
+
+  /** The checksums of their missing blocks are unknown, so they cannot be repaired while a program reads them. */
+  async #discardIncomplete({ files }: TreeRecord): Promise<void> {
+    const { cache, links } = this.#deps;
+    for (const file of files.flatMap(([, id]) => cache.get(id) ?? [])) {
+      if (!file.hasDataFile) continue;
+      if (file.isComplete) file.wasExported = true;
+      else if ((await links.isOpen(file.dataPath).catch(() => undefined)) !== false) {
+        file.discard(new Error("it has lost blocks, and a program may have it open"));
+      }
     }
   }
 
@@ -262,7 +376,9 @@ export class ExportedTrees {
     await hideNames(tree);
   }
 
-  fail(root: Path, error: unknown): void {
+  fail({ directory }: Drive, root: Path, error: unknown): void {
+    if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") directory.fail(error);
+    if (directory.state === "failed") return;
     const reason = messageOf(error);
     if (!this.problems.has(root)) this.#deps.logger.warn("a model cannot be shown as files", { path: root, error });
     this.problems.set(root, `${root}: not shown as files: ${reason}`);

@@ -5,6 +5,7 @@ import type { Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { replaceFile } from "../../io/disk/disk.ts";
 import { silentLogger } from "../../io/logger.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { type LeaseRequest, LeaseStore } from "./lease-store.ts";
@@ -18,7 +19,11 @@ async function setUp() {
   const [disk, clock] = [new MemoryDisk(), new ManualClock()];
   await disk.makeDirectory("/cache");
   await disk.syncDirectory("/");
-  return { disk, clock, open: () => LeaseStore.open(["/cache"], { disk, clock, logger: silentLogger }) };
+  return {
+    disk,
+    clock,
+    open: () => LeaseStore.open([{ path: "/cache", disk, writeFailed: () => {} }], { clock, logger: silentLogger }),
+  };
 }
 
 function add(store: LeaseStore, key: string, changes: Partial<LeaseRequest> = {}) {
@@ -101,4 +106,21 @@ test("an unreadable lease file does not hide the others", async () => {
     await replaceFile(disk, `/cache/leases/${name}`, Buffer.from(text));
   }
   assert.deepEqual(holders(await open()), ["good"]);
+});
+
+test("a lease that ends with the boot waits for no sync, and survives its worker", async () => {
+  const clock = new ManualClock();
+  const disk = new FaultyDisk({ disk: new MemoryDisk(), clock });
+  for (const operation of ["datasync", "syncDirectory"] as const) {
+    disk.inject({ operation, effect: { kind: "hang", until: new Promise(() => {}) } });
+  }
+  const open = () =>
+    LeaseStore.open([{ path: "/cache", disk, writeFailed: () => {} }], { clock, logger: silentLogger });
+  const store = await open();
+  await add(store, "process", { kind: "renewed" });
+  await add(store, "pod", { endsWithBoot: true });
+  let isGranted = false;
+  void add(store, "timed", { kind: "timed" }).then(() => (isGranted = true));
+  await clock.advance(1);
+  assert.deepEqual([holders(await open()), isGranted], [["pod", "process"], false]);
 });

@@ -1,22 +1,25 @@
 /**
- * The leases of one worker, each a file in a cache directory (docs/formats/leases.md). A lease is on disk before it is
- * acknowledged, and is read again before the first eviction, so it needs neither a master nor a running worker.
+ * The leases of one worker, each a file in a cache directory (docs/formats/leases.md). A lease is written before it is
+ * acknowledged, and is read again before the first eviction, so it needs neither a master nor a running worker. It is
+ * also synced first, unless a reboot would end its holder too. No lease waits for the file of another.
  *
  * Renewals are not written: after a restart, the holder of a renewed lease gets its whole duration to reconnect.
  * model-files.ts decides what can be leased, and keeps the leased directories.
  */
 
+import { present } from "../../base/assert.ts";
 import type { SizedFile, TeamLease } from "../../base/auth/quotas.ts";
 import { defined } from "../../base/defined.ts";
 import { errnoOf, HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId, WorkerId } from "../../base/ids.ts";
 import { type LeaseKind, type LeaseStatus, workerLeasesMax } from "../../base/models/leases.ts";
-import { Mutex } from "../../base/mutex.ts";
+import { KeyedMutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import { type Disk, isFullDisk, readTextFile, replaceFile, unlinkIfThere } from "../../io/disk/disk.ts";
+import { type Disk, isFullDisk, readTextFile } from "../../io/disk/disk.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
+import { LeaseFolder } from "./lease-folder.ts";
 import type { TreeRecord } from "./model-tree.ts";
 
 /** Leases of one authenticated caller on one worker, so that no caller can use up the worker's limit. */
@@ -35,6 +38,8 @@ export type LeaseRequest = {
   readonly holder: string;
   readonly owner?: string | undefined;
   readonly team?: string | undefined;
+  /** Its holder does not survive a reboot of this machine. True of every renewed lease. */
+  readonly endsWithBoot?: boolean | undefined;
 };
 
 /** What a lease protects. */
@@ -49,7 +54,7 @@ export type LeasedTree = {
   readonly clusterId?: string | undefined;
 };
 
-type LeaseFile = Omit<LeaseRequest, "key"> &
+type LeaseFile = Omit<LeaseRequest, "key" | "endsWithBoot"> &
   Omit<LeasedTree, "cacheDirectory"> & {
     readonly format: 1;
     readonly keySha256: string;
@@ -61,7 +66,15 @@ export type Lease = LeaseFile & { readonly id: string; readonly cacheDirectory: 
 /** Counts since the worker started. */
 export type LeaseTotals = Record<"acquired" | "released" | "expired" | "revoked", number>;
 
-type Dependencies = { readonly disk: Disk; readonly clock: Clock; readonly logger: Logger };
+/** A cache directory. `writeFailed` gets the errors of writes. */
+type Directory = {
+  readonly path: string;
+  readonly disk: Disk;
+  readonly unwatchedDisk?: Disk;
+  writeFailed(error: unknown): unknown;
+};
+
+type Dependencies = { readonly clock: Clock; readonly logger: Logger };
 
 export class LeaseStore {
   readonly totals: LeaseTotals = { acquired: 0, released: 0, expired: 0, revoked: 0 };
@@ -74,7 +87,13 @@ export class LeaseStore {
   /** The number of leases on each directory and file version. */
   readonly #directories = new Map<string, number>();
   readonly #files = new Map<FileVersionId, number>();
-  readonly #writes = new Mutex();
+  /** Of the cache directories in service, by their paths. Leases elsewhere protect nothing. */
+  readonly #folders = new Map<string, { readonly folder: LeaseFolder; readonly directory: Directory }>();
+  /** Of failed directories. A drive that recovers must not bring ended leases back. */
+  readonly #failedFolders = new Map<string, LeaseFolder>();
+  /** By lease id. */
+  readonly #writes = new KeyedMutex<string>();
+  readonly #running = new Set<Promise<unknown>>();
   #statuses: LeaseStatus[] | undefined;
   #ofTeams: TeamLease[] | undefined;
   #timer: Timer | undefined;
@@ -85,7 +104,7 @@ export class LeaseStore {
   }
 
   /** Reads the leases of the previous run. Unreadable ones are logged and skipped. */
-  static async open(cacheDirectories: readonly string[], dependencies: Dependencies): Promise<LeaseStore> {
+  static async open(cacheDirectories: readonly Directory[], dependencies: Dependencies): Promise<LeaseStore> {
     const store = new LeaseStore(dependencies);
     for (const directory of cacheDirectories) await store.#recover(directory);
     await store.#expire();
@@ -114,69 +133,92 @@ export class LeaseStore {
   ofTeams(): TeamLease[] {
     this.#ofTeams ??= [
       ...new Map(this.all.map((lease) => [`${lease.directory} ${lease.team}`, lease])).values(),
-    ].flatMap(({ team, path, files = [] }) => (team === undefined ? [] : { team, path, files }));
+    ].flatMap(({ team, path, files = [], cacheDirectory }) =>
+      team === undefined || !this.#folders.has(cacheDirectory) ? [] : { team, path, files },
+    );
     return this.#ofTeams;
   }
 
-  /** Stores the leases of a cache directory again, after another program has emptied it. Throws disk errors. */
-  restore(cacheDirectory: string): Promise<void> {
-    const { disk } = this.#deps;
-    return this.#writes.run(async () => {
-      for (const lease of this.all.filter((each) => each.cacheDirectory === cacheDirectory)) {
-        const { id: _id, cacheDirectory: _directory, ...file } = lease;
-        await disk.makeDirectory(folderOf(cacheDirectory));
-        await replaceFile(disk, pathOf(lease), Buffer.from(JSON.stringify(file)));
-      }
-    });
+  has(lease: Lease): boolean {
+    return this.#leases.get(lease.id)?.createdMs === lease.createdMs;
   }
 
-  /** Replaces the lease with the same key, if any. Throws `overloaded`, `no-space` and disk errors. */
-  add({ key, ...request }: LeaseRequest, { cacheDirectory, ...leased }: LeasedTree): Promise<Lease> {
-    const { disk, clock, logger } = this.#deps;
+  /** Sets aside the space that leases need on a full disk. Never rejects. */
+  async reserveSpace(): Promise<void> {
+    await Promise.all(Array.from(this.#folders.values(), ({ folder }) => folder.reserve()));
+  }
+
+  /** Stores the leases of a cache directory again, after another program has emptied it. Throws disk errors. */
+  async restore(cacheDirectory: string): Promise<void> {
+    const own = this.all.filter((lease) => lease.cacheDirectory === cacheDirectory);
+    await Promise.all(own.map((lease) => this.#store(lease, true)));
+  }
+
+  /** The leases of a failed cache directory stay listed until they end, but no longer protect any file. */
+  noteFailed(cacheDirectory: string): void {
+    for (const lease of this.all) if (lease.cacheDirectory === cacheDirectory) this.#count(lease, -1);
+    const disk = this.#folders.get(cacheDirectory)?.directory.unwatchedDisk;
+    if (disk !== undefined) this.#failedFolders.set(cacheDirectory, new LeaseFolder(disk, cacheDirectory));
+    this.#folders.delete(cacheDirectory);
+    this.#ofTeams = undefined;
+  }
+
+  /**
+   * Protects the tree at once, and resolves when the lease is stored. Replaces the lease with the same key, if any.
+   * Throws `overloaded`, `no-space` and disk errors.
+   */
+  async add({ key, endsWithBoot, ...request }: LeaseRequest, leased: LeasedTree): Promise<Lease> {
+    const { clock, logger } = this.#deps;
     const keySha256 = digestHex("sha256", key);
-    const file: LeaseFile = { format: 1, keySha256, createdMs: clock.wallMs(), ...request, ...leased };
-    const lease = { ...file, id: idOf(keySha256), cacheDirectory };
-    return this.#writes.run(async () => {
-      const before = this.#leases.get(lease.id);
-      if (before === undefined) this.#requireCapacity(request.owner);
-      try {
-        await disk.makeDirectory(folderOf(cacheDirectory));
-        await disk.syncDirectory(cacheDirectory);
-        await replaceFile(disk, pathOf(lease), Buffer.from(JSON.stringify(file)));
-      } catch (error) {
-        if (!isFullDisk(error)) throw error;
-        throw new HeadpondError("no-space", `cannot store a lease: the disk of ${cacheDirectory} is full`, {
-          cause: error,
-        });
+    const lease: Lease = {
+      format: 1,
+      keySha256,
+      createdMs: clock.wallMs(),
+      ...request,
+      ...leased,
+      id: idOf(keySha256),
+    };
+    const { cacheDirectory } = lease;
+    const before = this.#leases.get(lease.id);
+    if (before === undefined) this.#requireCapacity(request.owner);
+    else this.#forget(before);
+    this.#remember(lease);
+    try {
+      await this.#store(lease, lease.kind === "timed" || (lease.kind === "permanent" && endsWithBoot !== true));
+    } catch (error) {
+      if (this.#leases.get(lease.id) === lease) {
+        this.#forget(lease);
+        if (before !== undefined) this.#remember(before);
+        this.#changed();
       }
-      if (before !== undefined) this.#forget(before);
-      this.#remember(lease);
-      if (before === undefined) this.totals.acquired++;
-      else if (before.cacheDirectory !== cacheDirectory) await this.#erase(before);
-      logger.info("lease acquired", logFields(lease));
-      this.#changed();
-      return lease;
-    });
+      if (!isFullDisk(error)) throw error;
+      const message = `cannot store a lease: the disk of ${cacheDirectory} is full`;
+      throw new HeadpondError("no-space", message, { cause: error });
+    }
+    if (before === undefined) this.totals.acquired++;
+    else if (before.cacheDirectory !== cacheDirectory) await this.#erase(before);
+    logger.info("lease acquired", logFields(lease));
+    this.#changed();
+    return lease;
   }
 
   /** Gives the leases on a directory the file ids of another cluster. Never rejects. */
-  rebind(
+  async rebind(
     directory: string,
     { files, ...ids }: Required<Pick<LeasedTree, "tree" | "files" | "clusterId">>,
   ): Promise<void> {
-    const { disk, logger } = this.#deps;
-    return this.#writes.run(async () => {
-      for (const before of this.all.filter((each) => each.directory === directory)) {
+    const storing = this.all
+      .filter((each) => each.directory === directory)
+      .map((before) => {
         const lease = { ...before, ...ids, ...(before.team !== undefined && { files }) };
         this.#forget(before);
         this.#remember(lease);
-        const { id: _id, cacheDirectory: _directory, ...file } = lease;
-        await replaceFile(disk, pathOf(lease), Buffer.from(JSON.stringify(file))).catch((error: unknown) => {
-          logger.warn("could not update a lease file: the next start tries again", { file: pathOf(lease), error });
+        return this.#store(lease, true).catch((error: unknown) => {
+          this.#deps.logger.warn("could not update a lease file: the next start tries again", { id: lease.id, error });
         });
-      }
-      this.#changed();
-    });
+      });
+    await Promise.all(storing);
+    this.#changed();
   }
 
   /** Throws `not-found` if the lease has ended. */
@@ -188,18 +230,18 @@ export class LeaseStore {
 
   /** Does nothing if the lease has ended. */
   release(key: string): Promise<void> {
-    return this.#writes.run(() => this.#end(this.#withKey(key), "released"));
+    return this.#end(this.#withKey(key), "released");
   }
 
   /** Ends a lease without its key, on the leader's order. */
   revoke(id: string): Promise<void> {
-    return this.#writes.run(() => this.#end(this.#leases.get(id), "revoked"));
+    return this.#end(this.#leases.get(id), "revoked");
   }
 
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#timer?.clear();
-    await this.#writes.drained();
+    while (this.#running.size > 0) await Promise.allSettled(this.#running);
   }
 
   #withKey(key: string): Lease | undefined {
@@ -223,25 +265,49 @@ export class LeaseStore {
 
   async #end(lease: Lease | undefined, how: Exclude<keyof LeaseTotals, "acquired">): Promise<void> {
     if (lease === undefined) return;
-    await this.#erase(lease);
     this.#forget(lease);
+    await this.#erase(lease);
     this.totals[how]++;
     this.#deps.logger.info(`lease ${how}`, logFields(lease));
     this.#changed();
   }
 
-  /** Never rejects: a lease on a failed disk must be able to end. */
-  async #erase(lease: Lease): Promise<void> {
-    const { disk, logger } = this.#deps;
+  /** Without `isDurable`, the sync follows in the background. It also shows a dead drive before the next start. */
+  async #store(lease: Lease, isDurable: boolean): Promise<void> {
+    const { id, cacheDirectory, ...file } = lease;
+    const { folder, directory } = present(this.#folders.get(cacheDirectory), "a cache directory in service");
+    const noteError = (error: unknown): void => {
+      if (errnoOf(error) === "EIO" || errnoOf(error) === "EROFS") directory.writeFailed(error);
+    };
     try {
-      await unlinkIfThere(disk, pathOf(lease));
-      await disk.syncDirectory(folderOf(lease.cacheDirectory));
+      await this.#track(this.#writes.run(id, () => folder.write(id, Buffer.from(JSON.stringify(file)), isDurable)));
     } catch (error) {
-      logger.warn("could not remove a lease file: the lease may return after a restart", {
-        file: pathOf(lease),
-        error,
-      });
+      noteError(error);
+      throw error;
     }
+    if (!isDurable) this.#track(folder.sync(id)).catch(noteError);
+  }
+
+  /** Never rejects: a lease on a failed disk must be able to end. */
+  async #erase({ id, cacheDirectory, kind }: Lease): Promise<void> {
+    const { folder } = this.#folders.get(cacheDirectory) ?? {};
+    // It may never answer.
+    this.#failedFolders
+      .get(cacheDirectory)
+      ?.remove(id, false)
+      .catch(() => {});
+    try {
+      // A renewed lease that returns after a power cut expires by itself.
+      await this.#track(this.#writes.run(id, () => folder?.remove(id, kind !== "renewed")));
+    } catch (error) {
+      const message = "could not remove a lease file: the lease may return after a restart";
+      this.#deps.logger.warn(message, { id, directory: cacheDirectory, error });
+    }
+  }
+
+  #track<T>(work: Promise<T>): Promise<T> {
+    this.#running.add(work);
+    return work.finally(() => this.#running.delete(work));
   }
 
   #remember(lease: Lease): void {
@@ -256,14 +322,15 @@ export class LeaseStore {
     this.#count(lease, -1);
   }
 
-  #count({ directory, tree }: Lease, step: number): void {
+  #count({ directory, tree, cacheDirectory }: Lease, step: number): void {
+    this.#statuses = undefined;
+    this.#ofTeams = undefined;
+    if (!this.#folders.has(cacheDirectory)) return;
     addTo(this.#directories, directory, step);
     for (const [, id] of tree.files) addTo(this.#files, id, step);
   }
 
   #changed(): void {
-    this.#statuses = undefined;
-    this.#ofTeams = undefined;
     this.#scheduleExpiry();
     this.onChange();
   }
@@ -283,31 +350,35 @@ export class LeaseStore {
   }
 
   /** Never rejects. */
-  #expire(): Promise<void> {
-    return this.#writes.run(async () => {
-      for (const lease of this.all) if (this.#remainingMs(lease) <= 0) await this.#end(lease, "expired");
-      this.#scheduleExpiry();
-    });
+  async #expire(): Promise<void> {
+    const ending = this.all
+      .filter((lease) => this.#remainingMs(lease) <= 0)
+      .map((lease) => this.#end(lease, "expired"));
+    this.#scheduleExpiry();
+    await Promise.all(ending);
   }
 
-  async #recover(cacheDirectory: string): Promise<void> {
-    const { disk, logger } = this.#deps;
-    const folder = folderOf(cacheDirectory);
-    const names = await disk.list(folder).catch((error: unknown) => {
-      if (errnoOf(error) !== "ENOENT") logger.error("could not list the leases", { directory: folder, error });
+  async #recover(directory: Directory): Promise<void> {
+    const { logger } = this.#deps;
+    const { disk, path: cacheDirectory } = directory;
+    const folder = new LeaseFolder(disk, cacheDirectory);
+    this.#folders.set(cacheDirectory, { folder, directory });
+    const names = await disk.list(folder.path).catch((error: unknown) => {
+      if (errnoOf(error) !== "ENOENT") logger.error("could not list the leases", { directory: folder.path, error });
       return [];
     });
-    for (const name of names) {
+    for (const path of names.map((name) => `${folder.path}/${name}`)) {
       try {
-        // A crash interrupted this write before the lease was acknowledged.
-        if (name.endsWith(".new")) await disk.unlink(`${folder}/${name}`);
+        // A crash has interrupted the write, or a power cut has ended the lease before its sync.
+        const text = path.endsWith(".new") ? "" : await readTextFile(disk, path);
+        if (text === "" || text.includes("\0")) await disk.unlink(path);
         else {
-          const file = await readLeaseFile(disk, `${folder}/${name}`);
+          const file = parseLeaseFile(text, path);
           const id = idOf(file.keySha256);
           if (!this.#leases.has(id)) this.#remember({ ...file, id, cacheDirectory });
         }
       } catch (error) {
-        logger.error("could not read a lease: it does not protect its model", { file: `${folder}/${name}`, error });
+        logger.error("could not read a lease: it does not protect its model", { file: path, error });
       }
     }
   }
@@ -330,8 +401,8 @@ export function leaseStatus(lease: Lease, worker: WorkerId): LeaseStatus {
   };
 }
 
-async function readLeaseFile(disk: Disk, path: string): Promise<LeaseFile> {
-  const lease = JSON.parse(await readTextFile(disk, path)) as LeaseFile;
+function parseLeaseFile(text: string, path: string): LeaseFile {
+  const lease = JSON.parse(text) as LeaseFile;
   const isValid = lease.format === 1 && Array.isArray(lease.tree?.files);
   if (isValid && path.endsWith(`/${idOf(lease.keySha256)}.json`)) return lease;
   throw new HeadpondError("corrupt", `${path} is not a lease of format 1`);
@@ -339,15 +410,6 @@ async function readLeaseFile(disk: Disk, path: string): Promise<LeaseFile> {
 
 function idOf(keySha256: string): string {
   return keySha256.slice(0, 16);
-}
-
-/** Not below `files/`, which containers mount. */
-function folderOf(cacheDirectory: string): string {
-  return `${cacheDirectory}/leases`;
-}
-
-function pathOf({ cacheDirectory, id }: Lease): string {
-  return `${folderOf(cacheDirectory)}/${id}.json`;
 }
 
 function logFields({ id, path, tree, kind, holder }: Lease): Record<string, string> {

@@ -9,14 +9,11 @@
  * A leased directory (lease-store.ts) is never removed or replaced, and its files stay cached. Only trees
  * whose files count as verified are handed out (export-checks.ts).
  *
- * This file schedules the work, and decides about leases and releases. catalogue-follower.ts decides what to export,
- * exported-trees.ts makes and removes the trees, and tree-use.ts finds their users.
+ * This file schedules the work, and decides about releases. catalogue-follower.ts decides what to export,
+ * exported-trees.ts makes and removes the trees, lease-requests.ts grants leases, and tree-use.ts finds their users.
  */
 
-import { distinctBytes } from "../../base/auth/quotas.ts";
-import { exponentialMs } from "../../base/backoff.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError } from "../../base/errors.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
 import { type ExportProblem, exportError } from "../../base/models/export-problems.ts";
@@ -25,19 +22,20 @@ import type { ShownModel } from "../../base/models/model-status.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex } from "../../io/hash/hash.ts";
 import type { Logger } from "../../io/logger.ts";
 import { shownModelsMax } from "../../rpc/master/workers.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { isLeftover } from "../cache/leftovers.ts";
 import type { CacheExports } from "../cache/space.ts";
 import { CatalogueFollower } from "./catalogue-follower.ts";
-import { type ExportCheckLimits, ExportChecks, exportCheckLimits, type Tree } from "./export-checks.ts";
+import { type Drive, type ExportCheckLimits, ExportChecks, exportCheckLimits, type Tree } from "./export-checks.ts";
 import { ExportedTrees } from "./exported-trees.ts";
 import type { LeaseQuotas } from "./lease-quotas.ts";
+import { LeaseRequests } from "./lease-requests.ts";
 import { type Lease, type LeaseRequest, LeaseStore } from "./lease-store.ts";
 import { keyOf, ModelTrees } from "./model-tree.ts";
 import type { ExportGuard } from "./verification-passes.ts";
@@ -69,7 +67,6 @@ const completedMax = 32;
 
 export type ModelFilesDependencies = {
   readonly cache: BlockCache;
-  readonly disk: Disk;
   readonly links: Links;
   readonly clock: Clock;
   readonly logger: Logger;
@@ -81,6 +78,9 @@ export class ModelFiles implements CacheExports {
   readonly leases: LeaseStore;
   readonly #deps: ModelFilesDependencies;
   readonly #exports: ExportedTrees;
+  readonly #requests: LeaseRequests;
+  /** By lease id: why its holder may have files open that can no longer be read. */
+  readonly #broken = new Map<string, string>();
   /** Linked elsewhere at the last check. */
   readonly #linkedElsewhere = new Set<FileVersionId>();
   #aliasesTag: string | undefined;
@@ -98,7 +98,6 @@ export class ModelFiles implements CacheExports {
   readonly #waiters = new Set<AbortController>();
   #notifyTimer: Timer | undefined;
   #catalogue: { readonly follower: CatalogueFollower; readonly reported: () => Promise<void> } | undefined;
-  readonly #work = new Mutex();
   readonly #reconciling = new Mutex();
   #changedMs = Number.NEGATIVE_INFINITY;
   #reconciledMs = Number.NEGATIVE_INFINITY;
@@ -115,8 +114,15 @@ export class ModelFiles implements CacheExports {
   private constructor(dependencies: ModelFilesDependencies, leases: LeaseStore) {
     this.#deps = dependencies;
     this.leases = leases;
-    this.#exports = new ExportedTrees(dependencies, leases, () => this.#notifyShown());
+    const listener = { onChange: () => this.#notifyShown(), onCaughtUp: () => this.noteChange() };
+    const exports = new ExportedTrees(dependencies, leases, listener);
+    this.#exports = exports;
+    this.#requests = new LeaseRequests({ ...dependencies, exports, leases, isClosed: () => this.#isClosed });
     leases.onChange = () => {
+      if (this.#broken.size > 0) {
+        const ids = new Set(leases.all.map(({ id }) => id));
+        for (const id of this.#broken.keys()) if (!ids.has(id)) this.#broken.delete(id);
+      }
       this.#onShown();
       dependencies.cache.freeAgain();
     };
@@ -126,13 +132,15 @@ export class ModelFiles implements CacheExports {
   static async open(dependencies: ModelFilesDependencies): Promise<ModelFiles> {
     const files = new ModelFiles(dependencies, await openLeases(dependencies));
     for (const directory of dependencies.cache.directories) {
-      if (directory.state !== "failed") await files.#exports.recover(directory.path);
+      if (directory.state !== "failed") await files.#exports.recover(directory);
+      if (directory.state === "failed") files.noteFailed(directory);
     }
+    await files.leases.reserveSpace();
     const records = [
       ...Array.from(files.#exports.all.values(), ({ record }) => record),
       ...files.leases.all.map(({ tree }) => tree),
     ];
-    for (const trees of files.#exports.roots.values()) {
+    for (const { trees } of files.#exports.drives.values()) {
       await trees.keepParts(records).catch((error: unknown) => {
         dependencies.logger.warn("could not remove leftover model parts: they still use disk space", {
           directory: trees.path,
@@ -145,10 +153,10 @@ export class ModelFiles implements CacheExports {
 
   /** Removes the links of a previous run when exports are off; they would keep evicted files on disk. */
   static async clear(dependencies: Omit<ModelFilesDependencies, "hubRoot" | "limits">): Promise<void> {
-    const { cache, disk, links, logger } = dependencies;
+    const { cache, links, logger } = dependencies;
     const leases = await openLeases(dependencies);
     await leases.close();
-    for (const { path, state } of cache.directories) {
+    for (const { path, state, disk } of cache.directories) {
       if (state === "failed") continue;
       if (leases.all.some(({ cacheDirectory }) => cacheDirectory === path)) {
         const remedy = "set worker.files: ready until the leases have ended";
@@ -167,8 +175,7 @@ export class ModelFiles implements CacheExports {
       ...this.#deps,
       guard,
       trees: this.#exports.all,
-      work: this.#work,
-      relink: async ({ record, trees }) => (await this.#exports.make(record, trees)) !== undefined,
+      relink: async ({ record, drive }) => (await this.#exports.make(record, drive)) !== undefined,
       onOffersChanged: (tree) => {
         const { record, state } = tree;
         if (state === "offered") this.#exports.problems.delete(record.root);
@@ -180,7 +187,7 @@ export class ModelFiles implements CacheExports {
         this.noteChange();
         void this.#repairLeased();
       },
-      onFailure: ({ record }, error) => this.#exports.fail(record.root, error),
+      onFailure: ({ drive, record }, error) => this.#exports.fail(drive, record.root, error),
     });
     this.#exports.checks = checks;
     const rank = ({ held }: Tree): number =>
@@ -189,11 +196,30 @@ export class ModelFiles implements CacheExports {
     void this.#repairLeased();
   }
 
-  /** A cached file became complete, incomplete or suspect, or was removed. */
+  noteFailed(directory: CacheDirectory): void {
+    for (const { id, cacheDirectory } of this.leases.all) {
+      if (cacheDirectory === directory.path) this.#broken.set(id, `${directory.path} is out of service`);
+    }
+    this.leases.noteFailed(directory.path);
+    this.#exports.noteFailed(directory);
+  }
+
+  /** A cached file has left the cache. */
+  noteGone({ id, descriptor, directory, isDiscarded, wasExported }: CachedFile): void {
+    if (!wasExported || !this.isLeased(id) || !(isDiscarded || directory.state === "failed")) return;
+    const why = isDiscarded ? `${descriptor.path} could not be made whole` : `${directory.path} is out of service`;
+    for (const lease of this.leases.all)
+      if (lease.tree.files.some((file) => file[1] === id)) this.#broken.set(lease.id, why);
+  }
+
+  /** A cached file became complete, durable, incomplete or suspect, or was removed. */
   noteFile(id: FileVersionId): void {
     for (const tree of this.#exports.treesOf(id)) this.#exports.checks?.checkSoon(tree);
     const file = this.#deps.cache.get(id);
-    const repository = file?.isComplete === true ? repositoryOf(file.descriptor.path, this.#deps.hubRoot) : undefined;
+    if (file?.isComplete === true) this.#noteCompleted(repositoryOf(file.descriptor.path, this.#deps.hubRoot));
+  }
+
+  #noteCompleted(repository: Path | undefined): void {
     if (repository !== undefined && this.#completed.size <= completedMax) this.#completed.add(repository);
   }
 
@@ -203,7 +229,7 @@ export class ModelFiles implements CacheExports {
     parts: { readonly reported: () => Promise<void>; readonly onShown: () => void },
   ): void {
     const given = { ...this.#deps, catalogue, aliasesTag: () => this.#aliasesTag, onChange: () => this.#notifyShown() };
-    this.#catalogue = { follower: new CatalogueFollower(given, this.#exports, this.#work), reported: parts.reported };
+    this.#catalogue = { follower: new CatalogueFollower(given, this.#exports), reported: parts.reported };
     this.#onShown = parts.onShown;
     this.#scheduleReconcile(0);
   }
@@ -226,11 +252,11 @@ export class ModelFiles implements CacheExports {
   shown(): ShownModel[] {
     this.#shown ??= [...this.#exports.all.values()]
       .filter((tree) => tree.state === "offered" && !this.#awaitingName.has(tree))
-      .flatMap(({ record, trees, roots, use }) =>
+      .flatMap(({ record, drive, roots, use }) =>
         Array.from(roots, (path) => ({
           path,
           commit: record.commit,
-          directory: trees.pathOf(record),
+          directory: drive.trees.pathOf(record),
           ...defined({ inUse: use, subset: record.subset }),
         })),
       )
@@ -260,8 +286,12 @@ export class ModelFiles implements CacheExports {
       [...this.#damaged.values()].filter(({ clusterId }) => clusterId === this.#deps.cache.clusterId),
       ({ path, id }) => `${path}: the files of lease ${id} are no longer all cached: load the model again`,
     );
+    const broken = this.leases.all.flatMap(({ id, path, holder }) => {
+      const why = this.#broken.get(id);
+      return why === undefined ? [] : `${path}: ${holder} (lease ${id}) has lost its files, because ${why}: restart it`;
+    });
     const unverified = this.verifications().map(({ message }) => message);
-    return [...unverified, ...this.#exports.problems.values(), ...damaged, ...unwanted];
+    return [...broken, ...unverified, ...this.#exports.problems.values(), ...damaged, ...unwanted];
   }
 
   /**
@@ -270,7 +300,11 @@ export class ModelFiles implements CacheExports {
    */
   async awaitExport(path: Path, knownTag: string): Promise<string> {
     const { clock, limits } = this.#deps;
-    if (this.#catalogue?.follower.request(path) === true) this.noteChange();
+    const isNewlyAwaited = this.#exports.noteAwaited(path);
+    if (this.#catalogue?.follower.request(path) === true || isNewlyAwaited) {
+      this.#noteCompleted(repositoryOf(`${path}/file` as Path, this.#deps.hubRoot));
+      this.noteChange();
+    }
     // The caller's load has ended, so a pending change need not wait for further ones.
     if (this.#followMs === 0) {
       this.#changedMs = Number.NEGATIVE_INFINITY;
@@ -295,39 +329,10 @@ export class ModelFiles implements CacheExports {
 
   /**
    * Throws `not-found` unless the model is exported in the requested directory, and `unavailable` with the progress
-   * while its files are being verified or repaired.
+   * while its files are being verified, repaired or synced.
    */
-  async lease(request: LeaseRequest, quotas?: LeaseQuotas): Promise<Lease> {
-    const { clock, limits } = this.#deps;
-    const untilMs = clock.monotonicMs() + limits.leaseWaitMs;
-    for (let failures = 0; ; failures++) {
-      const outcome = await this.#work.run(() => this.#tryLease(request, quotas));
-      if (!(outcome instanceof HeadpondError)) return outcome;
-      if (this.#isClosed || clock.monotonicMs() >= untilMs) throw outcome;
-      await clock.sleep(exponentialMs(failures, 10, untilMs - clock.monotonicMs()));
-    }
-  }
-
-  async #tryLease(request: LeaseRequest, quotas: LeaseQuotas | undefined): Promise<Lease | HeadpondError> {
-    const { path, directory, key, team } = request;
-    const tree = this.#exports.at(directory);
-    const refusal =
-      tree?.roots.has(path) === true && this.#exports.checks ? await this.#exports.checks.refusal(tree, key) : "lost";
-    if (tree === undefined || refusal === "lost") {
-      throw new HeadpondError("not-found", `${path} is not exported in that directory (any more): load it again`);
-    }
-    if (refusal !== undefined) return refusal;
-    const files = Array.from(tree.held, ([id, { descriptor }]) => ({ id, sizeBytes: descriptor.sizeBytes }));
-    const bytes = distinctBytes(files);
-    if (team !== undefined) await quotas?.admit({ team, path, files }, this.leases.ofTeams());
-    const { clusterId } = this.#deps.cache;
-    return this.leases.add(request, {
-      cacheDirectory: tree.trees.cacheDirectory,
-      tree: tree.record,
-      bytes,
-      clusterId,
-      ...(team === undefined ? {} : { files }),
-    });
+  lease(request: LeaseRequest, quotas?: LeaseQuotas): Promise<Lease> {
+    return this.#requests.lease(request, quotas);
   }
 
   isExported(id: FileVersionId): boolean {
@@ -344,25 +349,37 @@ export class ModelFiles implements CacheExports {
     return false;
   }
 
-  release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
-    return this.#work.run(async () => {
-      const kept = new Set(files.map(({ id }) => id).filter((id) => this.leases.hasFile(id)));
-      const touched = new Set(files.flatMap(({ id }) => [...this.#exports.treesOf(id)]));
-      for (const tree of touched) {
-        tree.isUnwanted = true;
-        await this.#exports.use.check(tree);
-        const isKept = why === "free" ? this.#exports.use.isHeld(tree) : tree.use !== undefined;
-        if (isKept || !(await this.#exports.remove(tree))) for (const [, id] of tree.record.files) kept.add(id);
-      }
-      for (const file of files) {
-        if (kept.has(file.id) || !(await this.#exports.use.isLinkedElsewhere(file))) continue;
-        this.#linkedElsewhere.add(file.id);
-        if (!isLeftover(file.descriptor))
-          this.#exports.problems.set(file.id, `${file.descriptor.path}: to be freed, but it is linked from elsewhere`);
-        kept.add(file.id);
-      }
-      return kept;
-    });
+  async release(files: readonly CachedFile[], why: "evict" | "free"): Promise<ReadonlySet<FileVersionId>> {
+    const exports = this.#exports;
+    const kept = new Set<FileVersionId>();
+    const touched = (): Set<Tree> => new Set(files.flatMap(({ id }) => [...exports.treesOf(id)]));
+    // The drive of a file may be in the middle of exporting it.
+    const drives = new Set([
+      ...files.flatMap(({ directory }) => exports.drives.get(directory.path) ?? []),
+      ...Array.from(touched(), ({ drive }) => drive),
+    ]);
+    for (const drive of drives) {
+      await drive.queue.run(async () => {
+        for (const tree of touched()) {
+          if (tree.drive !== drive) continue;
+          tree.isUnwanted = true;
+          await exports.use.check(tree);
+          const isKept = why === "free" ? exports.use.isHeld(tree) : tree.use !== undefined;
+          if (isKept || !(await exports.remove(tree))) for (const [, id] of tree.record.files) kept.add(id);
+        }
+      });
+    }
+    for (const file of files) {
+      if (this.leases.hasFile(file.id)) kept.add(file.id);
+      if (kept.has(file.id) || !(await exports.use.isLinkedElsewhere(file))) continue;
+      this.#linkedElsewhere.add(file.id);
+      if (!isLeftover(file.descriptor))
+        exports.problems.set(file.id, `${file.descriptor.path}: to be freed, but it is linked from elsewhere`);
+      kept.add(file.id);
+    }
+    // An export that has ended meanwhile keeps its files.
+    for (const { id } of files) if (exports.hasFile(id)) kept.add(id);
+    return kept;
   }
 
   async close(): Promise<void> {
@@ -372,7 +389,7 @@ export class ModelFiles implements CacheExports {
     await this.#exports.checks?.close();
     await this.#reconciling.drained();
     await this.#checking;
-    await this.#work.drained();
+    await Promise.all(Array.from(this.#exports.drives.values(), ({ queue }) => queue.drained()));
     await this.leases.close();
   }
 
@@ -447,12 +464,15 @@ export class ModelFiles implements CacheExports {
     const { clusterId } = this.#deps.cache;
     if (clusterId === this.#followedClusterId) return;
     this.#followedClusterId = clusterId;
-    await this.#work.run(async () => {
-      for (const tree of [...this.#exports.all.values()]) {
-        if (this.#exports.isIntact(tree)) await this.#exports.rebindLeases(tree);
-        else await this.#exports.abandon(tree);
-      }
-    });
+    const settling = Array.from(this.#exports.drives.values(), (drive) =>
+      drive.queue.run(async () => {
+        for (const tree of [...this.#exports.all.values()].filter((each) => each.drive === drive)) {
+          if (this.#exports.isIntact(tree)) await this.#exports.rebindLeases(tree);
+          else await this.#exports.abandon(tree);
+        }
+      }),
+    );
+    await Promise.all(settling);
   }
 
   /**
@@ -462,32 +482,37 @@ export class ModelFiles implements CacheExports {
   async #repairLeased(): Promise<void> {
     if (this.#isClosed) return;
     if (this.leases.all.length === 0 && this.#damaged.size === 0) return;
-    await this.#work.run(async () => {
-      const leased = new Map([...this.#damaged, ...this.leases.all.map((lease) => [lease.directory, lease] as const)]);
-      for (const [directory, lease] of leased) {
-        const { cacheDirectory, tree: record, clusterId } = lease;
-        const [tree, trees] = [this.#exports.at(directory), this.#exports.roots.get(cacheDirectory)];
-        if (!this.leases.hasDirectory(directory)) {
-          if (tree === undefined)
-            await trees?.remove(record, new Map()).catch((error) => this.#exports.fail(record.root, error));
-        } else if (tree === undefined || !this.#exports.isIntact(tree)) {
-          // After a restore of the masters, a file version id may name other content.
-          if (clusterId !== this.#deps.cache.clusterId || (await this.#exports.make(record, trees)) === undefined) {
-            this.#damaged.set(directory, lease);
-            continue;
-          }
-          this.#notifyShown();
-        }
-        this.#damaged.delete(directory);
+    const leased = new Map([...this.#damaged, ...this.leases.all.map((lease) => [lease.directory, lease] as const)]);
+    for (const [directory, lease] of leased) {
+      const drive = this.#exports.drives.get(lease.cacheDirectory);
+      const tree = this.#exports.at(directory);
+      if (drive === undefined || (tree !== undefined && this.#exports.isIntact(tree))) this.#damaged.delete(directory);
+      else if (!this.#isClosed) await drive.queue.runBriefly(() => this.#repair(lease, drive));
+    }
+  }
+
+  async #repair(lease: Lease, drive: Drive): Promise<void> {
+    const { directory, tree: record, clusterId } = lease;
+    const tree = this.#exports.at(directory);
+    if (!this.leases.hasDirectory(directory)) {
+      if (tree === undefined)
+        await drive.trees.remove(record, new Map()).catch((error) => this.#exports.fail(drive, record.root, error));
+    } else if (tree === undefined || !this.#exports.isIntact(tree)) {
+      // After a restore of the masters, a file version id may name other content.
+      if (clusterId !== this.#deps.cache.clusterId || (await this.#exports.make(record, drive)) === undefined) {
+        this.#damaged.set(directory, lease);
+        return;
       }
-    });
+      this.#notifyShown();
+    }
+    this.#damaged.delete(directory);
   }
 
   /** Checks for open files, as far as the system reports them. */
   async #checkTrees(): Promise<void> {
     for (const tree of [...this.#exports.all.values()]) {
       if (this.#isClosed) return;
-      await this.#work.run(async () => {
+      await tree.drive.queue.runBriefly(async () => {
         if (this.#exports.all.get(keyOf(tree.record)) !== tree) return;
         await this.#exports.use.check(tree);
         // The last complete commit keeps the name until its successor is complete or its space is needed.
@@ -496,14 +521,12 @@ export class ModelFiles implements CacheExports {
           await this.#exports.remove(tree);
       });
     }
-    await this.#work.run(async () => {
-      for (const id of [...this.#linkedElsewhere]) {
-        const file = this.#deps.cache.get(id);
-        if (file !== undefined && (await this.#exports.use.isLinkedElsewhere(file))) continue;
-        this.#linkedElsewhere.delete(id);
-        this.#exports.problems.delete(id);
-      }
-    });
+    for (const id of [...this.#linkedElsewhere]) {
+      const file = this.#deps.cache.get(id);
+      if (file !== undefined && (await this.#exports.use.isLinkedElsewhere(file))) continue;
+      this.#linkedElsewhere.delete(id);
+      this.#exports.problems.delete(id);
+    }
   }
 
   #notifyShown(): void {
@@ -520,12 +543,7 @@ export class ModelFiles implements CacheExports {
   }
 }
 
-function openLeases({
-  cache,
-  disk,
-  clock,
-  logger,
-}: Pick<ModelFilesDependencies, "cache" | "disk" | "clock" | "logger">) {
-  const directories = cache.directories.filter(({ state }) => state !== "failed").map(({ path }) => path);
-  return LeaseStore.open(directories, { disk, clock, logger });
+function openLeases({ cache, clock, logger }: Pick<ModelFilesDependencies, "cache" | "clock" | "logger">) {
+  const directories = cache.directories.filter(({ state }) => state !== "failed");
+  return LeaseStore.open(directories, { clock, logger });
 }

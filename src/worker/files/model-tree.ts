@@ -13,7 +13,8 @@
  *     files/.trees/ID.json                 the contents of each directory, for recovery
  *     files/.parts/ID/...                  files of a directory that is on another disk
  *
- * Nothing is synced: after a crash each directory is compared with the cache (docs/reference/model-files.md).
+ * The contents of files are durable before a name leads to them. Directory entries are not synced: a power cut may lose
+ * some, and each directory is then compared with the cache (docs/reference/model-files.md).
  */
 
 import { equalBytes } from "../../base/bytes.ts";
@@ -33,7 +34,7 @@ import {
 } from "../../base/models/hub-layout.ts";
 import { commitSource } from "../../base/models/name.ts";
 import type { Path } from "../../base/path.ts";
-import { type Disk, readFully } from "../../io/disk/disk.ts";
+import { closeAfter, type Disk, readFully } from "../../io/disk/disk.ts";
 import type { Links } from "../../io/disk/links.ts";
 import { digestHex, xxh64 } from "../../io/hash/hash.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
@@ -60,6 +61,8 @@ const directoryPattern = new RegExp(`^${commitSource}(?:-[0-9a-f]+)?$`);
 const nameDepth = 3;
 /** `name` differs from the tree's own name for an alias. */
 export type NamedTree = { readonly name: string; readonly tree: TreeName };
+
+type MakeOptions = { readonly isInPlace: boolean; readonly isSynced: boolean };
 
 const recordBytesMax = 64 * 1024 * 1024;
 /** Files linked concurrently. */
@@ -90,9 +93,13 @@ export class ModelTrees {
 
   /**
    * Returns the trees of a previous run that are still cached. Removes the rest, except for the `leased` directories,
-   * which a program may be reading. Throws disk errors, such as `EXDEV`.
+   * which a program may be reading. `onOutdated` gets the records of the rest. Throws disk errors, such as `EXDEV`.
    */
-  async recover(cache: Pick<BlockCache, "get">, leased: readonly string[] = []): Promise<TreeRecord[]> {
+  async recover(
+    cache: Pick<BlockCache, "get">,
+    leased: readonly string[] = [],
+    onOutdated: (record: TreeRecord) => void = () => {},
+  ): Promise<TreeRecord[]> {
     await this.#disk.removeTree(this.#staging);
     await this.#disk.makeDirectory(this.#staging);
     await this.#tryLink();
@@ -101,7 +108,10 @@ export class ModelTrees {
     for (const file of (await this.#disk.list(this.#records)).filter((name) => /^[0-9a-f]{40}\.json$/.test(name))) {
       const record = await this.#readRecord(`${this.#records}/${file}`).catch(() => undefined);
       if (record !== undefined && (await this.#isRight(record, cache))) right.push(record);
-      else await this.#disk.unlink(`${this.#records}/${file}`);
+      else {
+        if (record !== undefined) onOutdated(record);
+        await this.#disk.unlink(`${this.#records}/${file}`);
+      }
     }
     const kept = new Set([...right.map((record) => this.pathOf(record)), ...leased]);
     await this.#removeOthers(`${this.path}/${versionsDirectory}`, kept);
@@ -109,11 +119,24 @@ export class ModelTrees {
     return right;
   }
 
-  /** For a leased directory after a reboot: a power cut leaves holes in unsynced files, which would read as zeros. */
-  async removeIncomplete(record: TreeRecord, cache: Pick<BlockCache, "get">): Promise<void> {
-    for (const [name, id] of record.files) {
-      if (cache.get(id)?.isComplete !== true) await this.#unlink(`${this.pathOf(record)}/${name}`);
-    }
+  /** Unlinks files that have holes or were truncated from a directory that must stay. */
+  async removeFiles(record: TreeRecord, isBroken: (id: FileVersionId) => boolean): Promise<void> {
+    for (const [name, id] of record.files) if (isBroken(id)) await this.#unlink(`${this.pathOf(record)}/${name}`);
+  }
+
+  /** Makes the copies of small files durable. The cache syncs the others. */
+  async sync(
+    record: TreeRecord,
+    files: ReadonlyMap<FileVersionId, CachedFile>,
+    path = this.pathOf(record),
+  ): Promise<void> {
+    const copies = record.files.filter(([, id]) => files.get(id)?.blockCount === 1).values();
+    const syncNext = async (): Promise<void> => {
+      for (const [name] of copies) {
+        await closeAfter(await this.#disk.open(`${path}/${name}`, "read"), (file) => file.datasync());
+      }
+    };
+    await Promise.all(Array.from({ length: parallelMax }, syncNext));
   }
 
   /** Removes the parts of all other trees. Call after all cache directories are recovered. */
@@ -137,14 +160,18 @@ export class ModelTrees {
 
   /**
    * `files` must be complete, and protected from eviction until this resolves. With `isInPlace`, an existing directory
-   * is repaired file by file, because a bind mount or a working directory would not follow its replacement. Throws disk
-   * errors.
+   * is repaired file by file, because a bind mount or a working directory would not follow its replacement. With
+   * `isSynced`, the copies are durable before they appear. Throws disk errors.
    */
-  make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, isInPlace: boolean): Promise<void> {
-    return relinking(files.values(), () => this.#make(record, files, isInPlace));
+  make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, how: MakeOptions): Promise<void> {
+    return relinking(files.values(), () => this.#make(record, files, how));
   }
 
-  async #make(record: TreeRecord, files: ReadonlyMap<FileVersionId, CachedFile>, isInPlace: boolean): Promise<void> {
+  async #make(
+    record: TreeRecord,
+    files: ReadonlyMap<FileVersionId, CachedFile>,
+    { isInPlace, isSynced }: MakeOptions,
+  ): Promise<void> {
     const staged = `${this.#staging}/${++this.#made}`;
     const path = this.pathOf(record);
     const folders = new Set(record.files.map(([name]) => `${staged}/${name}`.replace(/\/[^/]*$/, "")));
@@ -161,6 +188,7 @@ export class ModelTrees {
         }
       };
       await Promise.all(Array.from({ length: parallelMax }, run));
+      if (isSynced) await this.sync(record, files, staged);
       await this.#writeRecord(record);
       if (isInPlace && (await this.#links.lstat(path))?.kind === "directory")
         await this.#moveFiles(record, staged, path);
@@ -174,7 +202,7 @@ export class ModelTrees {
       if (!isInPlace) await this.#removeParts(record, files.values()).catch(() => {});
       throw error;
     }
-    if (record.subset === undefined) await this.linkSnapshot(record);
+    if (isSynced && record.subset === undefined) await this.linkSnapshot(record);
   }
 
   /** Makes this tree the one that Hub clients see of its commit. */
@@ -226,7 +254,7 @@ export class ModelTrees {
     const path = `${this.path}/${name}`;
     await this.#disk.makeDirectory(parentOf(refPath(hub, ref)));
     const spare = await this.#spare();
-    await this.#write(spare, Buffer.from(tree.commit));
+    await this.#write(spare, Buffer.from(tree.commit), { isSynced: true });
     await this.#disk.rename(spare, refPath(hub, ref));
     // A former model name may now be a directory of versions.
     if ((await this.#links.target(parentOf(path))) !== undefined) await this.#unlink(parentOf(path));
@@ -247,13 +275,17 @@ export class ModelTrees {
     return (await this.#links.lstat(this.#recordPath(record))) !== undefined && this.#isRight(record, files);
   }
 
+  listsRejected(text: string): boolean {
+    return text === this.#rejected;
+  }
+
   async listRejected(text: string): Promise<void> {
-    if (text === this.#rejected) return;
+    if (this.listsRejected(text)) return;
     const path = `${this.cacheDirectory}/${rejectedListName}`;
     if (text === "") await this.#unlink(path);
     else {
       const spare = await this.#spare();
-      await this.#write(spare, Buffer.from(text));
+      await this.#write(spare, Buffer.from(text), { isSynced: true });
       await this.#disk.rename(spare, path);
     }
     this.#rejected = text;
@@ -325,8 +357,8 @@ export class ModelTrees {
     const others = new Set(
       Array.from(files, ({ directory }) => directory).filter(({ path }) => path !== this.cacheDirectory),
     );
-    for (const { path, state } of others) {
-      if (state !== "failed") await this.#disk.removeTree(`${path}/files/.parts/${partsName(record)}`);
+    for (const { path, state, disk } of others) {
+      if (state !== "failed") await disk.removeTree(`${path}/files/.parts/${partsName(record)}`);
     }
   }
 
@@ -338,9 +370,11 @@ export class ModelTrees {
         return await this.#links.link(file.dataPath, path);
       } catch (error) {
         if (errnoOf(error) === "EXDEV" && file.directory.path !== this.cacheDirectory) {
-          await this.#disk.makeDirectory(parentOf(part));
-          await this.#unlink(part);
-          await this.#links.link(file.dataPath, part);
+          // A hang must count against the drive that has the file.
+          const { disk } = file.directory;
+          await disk.makeDirectory(parentOf(part));
+          await disk.unlink(part).catch(ignoreAbsent);
+          await disk.link(file.dataPath, part);
           return await this.#links.point(path, part, `${this.#staging}/${++this.#made}`);
         }
         // The link count is limited; a small file can be copied instead.
@@ -353,10 +387,11 @@ export class ModelTrees {
     await this.#links.setModified(path, descriptor.modifiedMs);
   }
 
-  async #write(path: string, bytes: Uint8Array): Promise<void> {
+  async #write(path: string, bytes: Uint8Array, { isSynced = false } = {}): Promise<void> {
     const file = await this.#disk.open(path, "create");
     try {
       if (bytes.length > 0) await file.write(bytes, 0);
+      if (isSynced) await file.datasync();
     } finally {
       await file.close();
     }

@@ -4,7 +4,9 @@ import type { FileVersionId } from "../../base/ids.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { Links } from "../../io/disk/links.ts";
+import { watchedLinks } from "../../io/disk/watched-disk.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { Tree } from "./export-checks.ts";
 
@@ -44,7 +46,7 @@ export class TreeUse {
       if (file?.hasDataFile !== true) continue;
       // The link outlives a data file that has vanished.
       use = file.isGone
-        ? await this.#useAt(`${tree.trees.pathOf(tree.record)}/${name}`)
+        ? await this.#useAt(tree.drive.directory, `${tree.drive.trees.pathOf(tree.record)}/${name}`)
         : await file.background.paused(() => this.#useOf(file, tree));
       if (use !== undefined) break;
     }
@@ -68,21 +70,22 @@ export class TreeUse {
     // A verification pass has it open, which hides other programs but must not prevent its eviction.
     const isHidden = (): boolean => file.hasOpenHandles && state !== "offered";
     if (!isHidden()) {
-      const found = await this.#useAt(file.dataPath);
+      const found = await this.#useAt(file.directory, file.dataPath);
       // The pass runs beside this check, and may have opened the file meanwhile.
       if (found === undefined || !isHidden()) return found;
     }
     return use === "open" ? use : undefined;
   }
 
-  async #useAt(path: string): Promise<ShownModel["inUse"]> {
-    const isOpen = await this.#deps.links.isOpen(path).catch(() => undefined);
+  async #useAt({ watchdog }: CacheDirectory, path: string): Promise<ShownModel["inUse"]> {
+    const isOpen = await watchdog.watch("other", () => this.#deps.links.isOpen(path)).catch(() => undefined);
     return isOpen === true ? "open" : undefined;
   }
 
   async isLinkedElsewhere(file: CachedFile): Promise<boolean> {
     if (!file.hasDataFile) return false;
-    const names = (await this.#deps.links.lstat(file.dataPath).catch(() => undefined))?.names ?? 1;
+    const links = watchedLinks(this.#deps.links, file.directory.watchdog.watch);
+    const names = (await links.lstat(file.dataPath).catch(() => undefined))?.names ?? 1;
     const ours = [...this.#deps.treesOf(file.id)].reduce(
       (sum, { record }) => sum + record.files.filter(([, id]) => id === file.id).length,
       1,

@@ -8,7 +8,7 @@ import type { BlockIndex, WorkerId } from "../../base/ids.ts";
 import { Ring } from "../../io/ring/ring.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { DomainWaits } from "../peers/domain-waits.ts";
-import type { Priority } from "../slots.ts";
+import { type Priority, readerPriority } from "../slots.ts";
 
 export type FillPhase =
   /** Queued, or asking; bytes may arrive. */
@@ -40,6 +40,12 @@ export class Fill {
   readonly verified: Promise<void>;
   /** Resolves when the block is present in the cache; rejects also when only that failed. */
   readonly stored: Promise<void>;
+  /** The load that wanted it has been cancelled. */
+  isCancelled = false;
+  /** A caller cannot tell when it stops waiting. */
+  #isKept = false;
+  #isOfLoad = false;
+  #waiters: AbortSignal[] | undefined;
   #phase: FillPhase = "filling";
   #buffer: Uint8Array | undefined;
   #ring: Ring | undefined;
@@ -108,6 +114,25 @@ export class Fill {
   /** Its bytes are checked, and still in memory. */
   get isReadable(): boolean {
     return this.#checksum !== undefined && this.#buffer !== undefined;
+  }
+
+  get isCancellable(): boolean {
+    return !this.#isKept && this.priority !== readerPriority;
+  }
+
+  /**
+   * The signal of a peer that still waits. Undefined for a load's own fill: the workers of a cancelled load wait for each
+   * other, and a peer that still needs the block asks again.
+   */
+  get waiter(): AbortSignal | undefined {
+    return this.#isOfLoad ? undefined : this.#waiters?.find(({ aborted }) => !aborted);
+  }
+
+  /** See `FetchOptions.waiter`. */
+  addWaiter(waiter: AbortSignal | "load" | undefined): void {
+    if (waiter === undefined) this.#isKept = true;
+    else if (waiter === "load") this.#isOfLoad = true;
+    else (this.#waiters ??= []).push(waiter);
   }
 
   throwIfFailed(): void {

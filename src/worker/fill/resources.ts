@@ -4,9 +4,11 @@
  */
 
 import type { BlockIndex } from "../../base/ids.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { type Priority, type Release, readerPriority, type SlotRequest, Slots } from "../../base/slots.ts";
 import type { CrcAlgorithm } from "../../io/hash/crc-combine.ts";
 import type { IoThreads } from "../../io/io-threads.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import { type FillBuffers, smallCountMax } from "./buffers.ts";
 import type { Fill } from "./fill.ts";
@@ -20,11 +22,11 @@ export type FillLimits = {
   readonly peerReadsMax: number;
   /** How many of them have permanent buffers. */
   readonly peerReadsKept: number;
-  /** Blocks read back from the disk at once, to compare them with their checksums. */
+  /** Blocks read back from one drive at once, to compare them with their checksums. */
   readonly diskReadsMax: number;
   /** How many of them have permanent buffers. */
   readonly diskReadsKept: number;
-  /** Blocks that the main thread gives the disk at once. Each run also writes from its ring. */
+  /** Blocks that the main thread gives one drive at once. Each run also writes from its ring. */
   readonly diskWritesMax: number;
   /** Peer reads and buffers that each mount, and the readers of each mount, may have when all are in use. */
   readonly reservedPerMount: number;
@@ -78,8 +80,6 @@ export class FillCapacity {
    * slot, so with shared slots two workers could deadlock on each other's blocks.
    */
   readonly ownReads: Slots;
-  readonly diskReads: Slots;
-  readonly diskWrites: Slots;
   /** One for each buffer that a fill holds, so that reads from a hanging store cannot hold them all. */
   readonly bufferSlots: Slots;
   readonly smallBufferSlots: Slots;
@@ -88,6 +88,8 @@ export class FillCapacity {
   readonly threads: IoThreads;
   /** Without the reserve. */
   readonly #buffersMax: number;
+  /** By cache directory, so that a slow or hung drive holds only its own. */
+  readonly #drives = new Map<CacheDirectory, { readonly reads: Slots; readonly writes: Slots }>();
   #writesBeside = 0;
 
   constructor({ buffers, limits, crcs, threads }: FillDependencies, signal: AbortSignal) {
@@ -104,8 +106,17 @@ export class FillCapacity {
     this.smallBufferSlots = new Slots({ name: "buffers for small files", limit: smallMax, reserve: bufferReserve });
     this.peerReads = new Slots({ name: "peer reads", limit: limits.peerReadsMax, reserve });
     this.ownReads = new Slots({ name: "own blocks from peers", limit: limits.peerReadsMax, reserve });
-    this.diskReads = new Slots({ name: "disk reads", limit: limits.diskReadsMax });
-    this.diskWrites = new Slots({ name: "disk writes", limit: limits.diskWritesMax });
+  }
+
+  get hasQueuedWrites(): boolean {
+    return [...this.#drives.values()].some(({ writes }) => writes.waiterCount > 0);
+  }
+
+  driveOf({ directory }: CachedFile): { readonly reads: Slots; readonly writes: Slots } {
+    return getOrCreate(this.#drives, directory, () => ({
+      reads: new Slots({ name: "disk reads", limit: this.limits.diskReadsMax }),
+      writes: new Slots({ name: "disk writes", limit: this.limits.diskWritesMax }),
+    }));
   }
 
   /**
@@ -206,25 +217,25 @@ export class FillResources {
   /** Releases the verified block to readers. Resolves when it is present in the cache. */
   async store(checksum: Uint8Array): Promise<void> {
     const { fill } = this;
-    const { diskWrites } = this.capacity;
+    const diskWrites = this.capacity.driveOf(fill.file).writes;
     const buffer = this.#buffer as Buffer;
     fill.setVerified(checksum);
     if (fill.file.isSmall) {
       // Many of them are written together, and they take next to no memory.
-      this.#giveSlots();
+      this.giveSlots();
       await fill.file.commit(fill.block, buffer, checksum);
       this.#keepWarm(buffer);
       return;
     }
     const isBeside = this.capacity.beginWriteBeside(fill);
-    if (isBeside) this.#giveSlots();
+    if (isBeside) this.giveSlots();
     try {
       // Finish the write even if the worker is stopping.
       await diskWrites.run({ priority: () => fill.priority }, () => fill.file.commit(fill.block, buffer, checksum));
       this.#keepWarm(buffer);
     } finally {
       if (isBeside) this.capacity.endWriteBeside();
-      this.#giveSlots();
+      this.giveSlots();
     }
   }
 
@@ -233,7 +244,7 @@ export class FillResources {
     this.fill.setFilled(checksum);
     this.fill.setVerified(checksum);
     this.#keepWarm(this.#buffer as Buffer);
-    this.#giveSlots();
+    this.giveSlots();
   }
 
   /** Releases the remaining resources. */
@@ -241,7 +252,7 @@ export class FillResources {
     const buffer = this.#buffer;
     this.#dropBuffer();
     if (buffer !== undefined) this.capacity.buffers.give(buffer, this.fill.detach());
-    this.#giveSlots();
+    this.giveSlots();
   }
 
   #keepWarm(buffer: Buffer): void {
@@ -260,7 +271,7 @@ export class FillResources {
     return { store: this.fill.file.descriptor.mountId, priority, signal: this.capacity.signal };
   }
 
-  #giveSlots(): void {
+  giveSlots(): void {
     for (const give of this.#slots.values()) give();
     this.#slots.clear();
   }

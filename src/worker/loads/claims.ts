@@ -113,7 +113,7 @@ export class Claims {
       ...user,
       inFlight: () => fetcher.inFlight(file),
       isStarted: (block) => fetcher.isClaimInFlight(file, block),
-      start: (blocks) => void fetcher.startRun(file, blocks, { priority: claimPriority }),
+      start: (blocks) => void fetcher.startRun(file, blocks, { priority: claimPriority, waiter: "load" }),
     });
     this.#sessions.set(file, session);
     return session;

@@ -18,6 +18,7 @@ import type { Logger } from "../../io/logger.ts";
 import { inSpan } from "../../io/tracing/span.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { DamageRecords } from "../cache/damage-records.ts";
 import { smallBytes } from "../cache/index-file.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import type { OfferedBases } from "../encoding/offered-bases.ts";
@@ -73,6 +74,7 @@ export type LoadRunnerDependencies = {
   /** Resolves when the worker knows its peers, or has waited long enough for the list. */
   readonly untilListed: () => Promise<void>;
   readonly digests: FileDigests;
+  readonly damage: Pick<DamageRecords, "nextSource">;
   readonly guard: Pick<ReadGuard, "isReady" | "verifyWhole">;
   readonly domains: LoadingDomains;
   readonly bases: Pick<OfferedBases, "begin" | "end">;
@@ -203,7 +205,7 @@ export class LoadRunner {
     void this.#reserving.run(() => this.#reserve(tasks));
   }
 
-  /** Cancels the job's tasks. Its cached files stay but become evictable. */
+  /** Cancels the job's tasks and their transfers. Its cached files stay but become evictable. */
   cancel(jobId: JobId): void {
     for (const [key, task] of this.#waiting) {
       if (task.jobId !== jobId) continue;
@@ -215,6 +217,7 @@ export class LoadRunner {
     for (const task of this.#active.values()) {
       if (task.jobId === jobId) task.end.come(new HeadpondError("cancelled", `job ${jobId} was cancelled`));
     }
+    for (const file of this.#kept.get(jobId) ?? []) if (!file.isFull) this.#deps.scheduler.cancel(file);
     this.#releaseJob(jobId);
   }
 
@@ -349,7 +352,7 @@ export class LoadRunner {
   }
 
   async #load(task: Task): Promise<void> {
-    const { clock, limits, onOutcome, logger } = this.#deps;
+    const { clock, limits, damage, onOutcome, logger } = this.#deps;
     const { descriptor, jobId } = task;
     const { signal } = task.end;
     for (let attempt = 0; ; attempt++) {
@@ -361,8 +364,12 @@ export class LoadRunner {
       } catch (thrown) {
         const error = toHeadpondError(thrown);
         const delayMs = limits.retryDelaysMs[attempt];
-        // The origin has had its retries. After a first digest mismatch, this is the second fetch.
-        const again = (error.retryable && originFailuresOf(error) === 0) || (error.code === "corrupt" && attempt === 0);
+        const next = damage.nextSource(descriptor.id).kind;
+        // After its first digest mismatch, a file gets another transfer. Otherwise the origin has had its retries.
+        const again =
+          error.code === "corrupt"
+            ? next === "origin" || next === "any"
+            : error.retryable && originFailuresOf(error) === 0;
         // Do not report a cancellation: a late report would count against the job's next run.
         if (signal.aborted || this.#closed) return;
         if (isOverBudget(error)) {
@@ -420,11 +427,12 @@ export class LoadRunner {
   /** Reserves space for all files of an order before any transfer, so that a later order cannot take it. */
   async #reserve(tasks: readonly Task[]): Promise<void> {
     const { cache, limits } = this.#deps;
+    const homes = cache.homesOf(tasks.map(({ descriptor }) => descriptor));
     for (const task of tasks) {
       const { jobId, descriptor, end } = task;
       if (this.#closed) return;
       if (!end.hasArrived && (this.#kept.get(jobId)?.size ?? 0) < limits.reservedFilesMax) {
-        const file = await cache.open(descriptor).catch(() => undefined);
+        const file = await cache.open(descriptor, homes.get(descriptor.id)).catch(() => undefined);
         if (file !== undefined && !end.hasArrived) this.#keep(jobId, file);
         else if (file !== undefined) this.#dropEmpty([file]);
       }

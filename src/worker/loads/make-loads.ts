@@ -72,8 +72,10 @@ export function makeLoads(
         return fetcher.hasNoPeers;
       },
       // The scheduler starts runs on behalf of other callers than its own.
-      startRun: (file, blocks, options) =>
-        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, options)),
+      startRun: (file, blocks, { priority }) =>
+        inSpan(spans?.ownerOf(file.id), () => fetcher.startRun(file, blocks, { priority, waiter: "load" })),
+      cancel: (file) => fetcher.cancel(file),
+      resume: (file) => fetcher.resume(file),
       inFlight: (file) => fetcher.inFlight(file),
       isOriginAhead: (file) => fetcher.isOriginAhead(file),
     },
@@ -101,6 +103,7 @@ export function makeLoads(
     scheduler,
     untilListed: () => members.waitForFirst(limits.fetcher.firstListWaitMs),
     digests,
+    damage: context.damage,
     guard,
     domains,
     bases,

@@ -24,7 +24,7 @@ import type { Priority } from "../slots.ts";
 export type SchedulerLimits = {
   /** Claimed runs of one mount requested at once, or three times the window if that is more. Most only wait for a peer. */
   readonly runsAheadMax: number;
-  /** The same without claims, or the origin concurrency if that is more. Requested runs outlive a cancelled load. */
+  /** The same without claims, or the origin concurrency if that is more. */
   readonly directRunsMax: number;
   /** Without claims, runs are shortened until the queued files take this many rounds, so that the last one is short. */
   readonly directRounds: number;
@@ -83,6 +83,9 @@ export type SchedulerDependencies<F extends ScheduledFile> = {
     ): readonly { readonly stored: Promise<void> }[];
     inFlight(file: F): readonly { readonly block: BlockIndex; readonly bytes: number }[];
     isOriginAhead(file: F): boolean | undefined;
+    /** Ends the file's runs that nothing else waits for. */
+    cancel?(file: F): void;
+    resume?(file: F): void;
   };
 };
 
@@ -104,12 +107,17 @@ export class Scheduler<F extends ScheduledFile> {
   }
 
   /**
-   * Resolves when every block has been fetched once. Rejects with the first block's error or the signal's reason; runs
-   * that have started continue. Requests for one file share its transfers, at the best position among them.
+   * Resolves when every block has been fetched once. Rejects with the first block's error or the signal's reason. Runs
+   * that have started continue, until `cancel`. Requests for one file share its transfers, at the best position among them.
    */
   fetch(file: F, request: FileRequest): Promise<void> {
     for (const [mountId, queue] of this.#queues) if (queue.isExpired) this.#queues.delete(mountId);
     return getOrCreate(this.#queues, file.descriptor.mountId, () => new MountQueue(this.#deps)).fetch(file, request);
+  }
+
+  /** Ends the file's runs, unless it has a request. */
+  cancel(file: F): void {
+    if (this.#queues.get(file.descriptor.mountId)?.has(file) !== true) this.#deps.fetcher.cancel?.(file);
   }
 }
 
@@ -172,6 +180,12 @@ class MountQueue<F extends ScheduledFile> {
     return this.#entries.length === 0 && clock.monotonicMs() - this.#tickedMs > limits.rememberMs;
   }
 
+  has(file: F): boolean {
+    return this.#entries.some(
+      (entry) => entry.file === file && [...entry.requests].some(({ signal }) => !signal.aborted),
+    );
+  }
+
   async fetch(file: F, request: FileRequest): Promise<void> {
     const { clock, claims } = this.#deps;
     if (this.#entries.length === 0) {
@@ -182,6 +196,7 @@ class MountQueue<F extends ScheduledFile> {
     const entry = this.#entries.find((known) => known.file === file) ?? new Entry(file);
     if (entry.requests.size === 0) this.#entries.push(entry);
     entry.requests.add(request);
+    this.#deps.fetcher.resume?.(file);
     this.#sort();
     // Files that are requested together are queued together before any of them is planned.
     void Promise.resolve().then(this.#advance);

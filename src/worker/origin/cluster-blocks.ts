@@ -2,8 +2,10 @@
 
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
+import type { BlockIndex } from "../../base/ids.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
 import { type BlocksRead, CallerError, type UnderStore } from "../../under-store/under-store.ts";
+import { BlockDiffers } from "../cache/block-differs.ts";
 import { type EncodedRead, UnusableBase } from "../encoding/encoded-reads.ts";
 import type { Run } from "../fill/run.ts";
 
@@ -14,6 +16,8 @@ type Transfer = Pick<
   readonly signal: AbortSignal;
   readonly stepBytes: number | undefined;
   readonly encoded: EncodedRead | undefined;
+  /** Whether the other cluster has sent this block of a repair wrong. */
+  readonly hasDiffered: (block: BlockIndex) => boolean;
   readonly onBytes: (run: Run, wireBytes: number, plainBytes: number, relay: PriceLocation | undefined) => void;
   /** A returned promise pauses the transfer. */
   readonly onReceived: (wireBytes: number) => Promise<void> | undefined;
@@ -21,7 +25,7 @@ type Transfer = Pick<
 
 /** Like `UnderStore.readBlocks`. Nothing uses the ring after it has settled. */
 export async function receiveBlocks(run: Run, store: UnderStore, transfer: Transfer): Promise<void> {
-  const { stepBytes, encoded, onBytes, onReceived, ...common } = transfer;
+  const { stepBytes, encoded, hasDiffered, onBytes, onReceived, ...common } = transfer;
   const { signal } = transfer;
   const { key, path, mountId, blockSizeBytes } = run.file.descriptor;
   const receive: BlocksRead["receive"] = async (
@@ -49,8 +53,7 @@ export async function receiveBlocks(run: Run, store: UnderStore, transfer: Trans
     const block = `block ${run.current.block}`;
     if (outcome !== "mismatch") throw new HeadpondError("corrupt", `${path}: the response for ${block} is malformed`);
     if (relay !== undefined) throw new HeadpondError("corrupt", `${path}: ${block} does not match home's digest`);
-    // The other cluster may have cached a wrong block. It finds that only if the digest makes us fetch the whole file.
-    run.file.forgetChecksums();
+    if (run.file.knownChecksum(run.current.block)) throw new CallerError(new BlockDiffers(run.file, run.current.block));
     // Counted as a failed attempt, because the store would repeat the request until its timeout.
     throw new CallerError(new HeadpondError("under-store", `${path}: the under store gave damaged bytes of ${block}`));
   };
@@ -63,7 +66,12 @@ export async function receiveBlocks(run: Run, store: UnderStore, transfer: Trans
     ...common,
     blockSizeBytes,
     bases: encoded?.bases.map(({ descriptor }) => (descriptor.mountId === mountId ? descriptor : undefined)),
-    missing: () => ({ block: run.current.block, from: run.current.filledBytes, count: run.missingCount }),
+    missing: () => {
+      const { block, filledBytes } = run.current;
+      // The other cluster may have cached the wrong block, and drops it on this report.
+      const expected = hasDiffered(block) ? run.file.knownChecksum(block) : undefined;
+      return { block, from: filledBytes, count: run.missingCount, expected };
+    },
     receive: (response, body) => (receiving = receive(response, body).finally(prepareRetry)),
   });
   try {

@@ -16,6 +16,7 @@ import { untilAborted } from "../../base/until-aborted.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
 import { CallerError, type ReadOptions, type UnderStore } from "../../under-store/under-store.ts";
 import { BlockDiffers } from "../cache/block-differs.ts";
+import type { DamageRecords } from "../cache/damage-records.ts";
 import { isOverBudget } from "../egress/allowances.ts";
 import { type EncodedRead, UnusableBase } from "../encoding/encoded-reads.ts";
 import type { Fill } from "../fill/fill.ts";
@@ -61,6 +62,7 @@ export type OriginDependencies = {
   /** Alternate paths of a file, from the masters. Absent: only the descriptor's path. */
   readonly places?: FindPlaces;
   readonly shares: Pick<OriginShares, "of">;
+  readonly damage: DamageRecords;
   /** The masters' cached value for `ReadOptions.signpost`. */
   readonly signpost: (file: Pick<FileDescriptor, "mountId" | "key" | "etag">) => Promise<string | undefined>;
   /** `ReadOptions.relay`. Absent: the worker reads only with the mount's own credentials. */
@@ -130,12 +132,12 @@ export async function readOrigin(
   policy: ReadPolicy,
   signal: AbortSignal,
 ): Promise<void> {
-  const { clock, limits } = dependencies;
+  const { clock, limits, damage } = dependencies;
   const progress = new RangeProgress(() => run.filledBytes);
   let throttledSinceMs = clock.monotonicMs();
   let restarts = 0;
-  let damagedBlock: number | undefined;
   for (let attempts = 0; ; ) {
+    if (damage.nextSource(run.file.id).kind === "peers") throw new BlockDiffers(run.file, run.current.block);
     try {
       await readOnce(run, dependencies, policy, restarts < limits.restartsMax, signal);
       return;
@@ -150,9 +152,8 @@ export async function readOrigin(
         dependencies.onRestarted(run);
         continue;
       }
-      // As with a file's digest, only a second mismatch shows that the store's own copy is wrong.
-      if (thrown instanceof BlockDiffers && damagedBlock !== run.current.block) {
-        damagedBlock = run.current.block;
+      if (thrown instanceof BlockDiffers) {
+        damage.note(run.file.id, { kind: "origin-differs", block: run.current.block });
         dependencies.onFailure?.(run, thrown);
         continue;
       }
@@ -269,6 +270,7 @@ async function readOnce(
         signal: attempt.signal,
         stepBytes,
         encoded,
+        hasDiffered: (block) => dependencies.damage.hasDiffered(run.file.id, block),
         onBytes,
         onReceived,
         admit: (relay) => policy.admit(relay).catch((error: unknown) => Promise.reject(new CallerError(error))),

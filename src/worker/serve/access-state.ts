@@ -11,7 +11,6 @@ import { toHeadpondError } from "../../base/errors.ts";
 import { Mutex } from "../../base/mutex.ts";
 import { type AccessRecord, readAccessRecord, writeAccessRecord } from "../../io/access-record.ts";
 import type { Clock, Timer } from "../../io/clock.ts";
-import type { Disk } from "../../io/disk/disk.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { AccessUpdates } from "../../rpc/access-updates.ts";
 import type { CacheDirectory } from "../cache/cache-directory.ts";
@@ -20,8 +19,7 @@ import type { CacheDirectory } from "../cache/cache-directory.ts";
 const firstContactMs = 2000;
 
 export type AccessStateDependencies = {
-  readonly directories: readonly Pick<CacheDirectory, "path" | "state" | "identity">[];
-  readonly disk: Disk;
+  readonly directories: readonly Pick<CacheDirectory, "path" | "state" | "identity" | "disk">[];
   readonly clock: Clock;
   readonly logger: Logger;
   /** Names of the configured masters. */
@@ -57,7 +55,7 @@ export class AccessState {
   /** Reads the stored setting. If the directories disagree, "on" and then the newest version wins. */
   static async open(dependencies: AccessStateDependencies): Promise<AccessState> {
     const working = dependencies.directories.filter(({ state }) => state !== "failed");
-    const records = await Promise.all(working.map(({ path }) => readAccessRecord(dependencies.disk, path)));
+    const records = await Promise.all(working.map(({ disk, path }) => readAccessRecord(disk, path)));
     const [record] = records
       .filter((each) => each !== undefined)
       .sort((a, b) => Number(b.isOn) - Number(a.isOn) || b.version - a.version);
@@ -134,11 +132,11 @@ export class AccessState {
 
   /** Never rejects. The next heartbeat retries a failed write. */
   async #save(): Promise<void> {
-    const { directories, disk, logger } = this.#deps;
+    const { directories, logger } = this.#deps;
     for (let record = this.#record; record !== undefined && record !== this.#saved; record = this.#record) {
       const current = record;
       const working = directories.filter(({ state }) => state !== "failed");
-      const results = await Promise.allSettled(working.map(({ path }) => writeAccessRecord(disk, path, current)));
+      const results = await Promise.allSettled(working.map(({ disk, path }) => writeAccessRecord(disk, path, current)));
       const failure = results.find((result) => result.status === "rejected");
       if (failure !== undefined && !this.#hasSaveFailed) {
         logger.error("could not store the access setting", { error: toHeadpondError(failure.reason).message });

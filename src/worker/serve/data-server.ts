@@ -3,7 +3,7 @@
 import type { Address } from "../../base/address.ts";
 import type { PriceLocation } from "../../base/egress/prices.ts";
 import { HeadpondError } from "../../base/errors.ts";
-import type { FileVersionId, MountId, WorkerId } from "../../base/ids.ts";
+import { type FileVersionId, type MountId, parseFileVersionId, type WorkerId } from "../../base/ids.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
 import type { HttpResponse } from "../../io/http/response.ts";
@@ -32,9 +32,12 @@ import type { WorkerBench } from "../bench/worker-bench.ts";
 import type { Claims } from "../loads/claims.ts";
 import { type PlainBlocks, plainBlocksPath } from "../peers/plain-blocks.ts";
 import type { FileDigests } from "../verify/file-digest.ts";
+import { readMismatchNotice } from "../verify/mismatch-notices.ts";
 import type { ReadGuard } from "../verify/read-guard.ts";
+import { expectedChecksumIn, type WrongBlock, type WrongBlocks } from "../verify/wrong-blocks.ts";
 import type { ReadCauses } from "../waits/causes.ts";
 import type { Admission, Redact } from "./admission.ts";
+import { parseBlockIndex } from "./block-request.ts";
 import type { CopyRoutes } from "./copy-routes.ts";
 import type { DataSpans } from "./data-spans.ts";
 import type { FileRoutes } from "./file-routes.ts";
@@ -58,6 +61,7 @@ export type DataServerOptions = {
   readonly copies: CopyRoutes;
   readonly claims: Pick<Claims, "serve" | "serveRelay">;
   readonly guard: Pick<ReadGuard, "serveNotice">;
+  readonly wrongBlocks: Pick<WrongBlocks, "report" | "drop">;
   readonly digests: Pick<FileDigests, "serve">;
   readonly causes: Pick<ReadCauses, "serve">;
   readonly bench: Pick<WorkerBench, "serve">;
@@ -208,6 +212,10 @@ export class DataServer {
     if (kind === "files" && isRead && first !== undefined && second === undefined) {
       return files.serve(request, response, first, redact, site);
     }
+    if ((kind === "blocks" || kind === relayRoute) && method === "GET" && first !== undefined && second !== undefined) {
+      const wrong = wrongBlockIn(request, first, second);
+      if (wrong !== undefined) await this.#options.wrongBlocks.report(wrong);
+    }
     if (kind === "blocks" && method === "GET" && first !== undefined && second !== undefined) {
       return peers.serveBlock(request, response, first, second);
     }
@@ -236,7 +244,11 @@ export class DataServer {
       return this.#options.digests.serve(request, response, first);
     }
     if (kind === "digests" && method === "POST" && first !== undefined && second === undefined) {
-      return this.#options.guard.serveNotice(request, response, first);
+      const wrong = wrongBlockIn(request, first, request.query.get("block") ?? "");
+      if (wrong === undefined) return this.#options.guard.serveNotice(request, response, first);
+      await readMismatchNotice(request);
+      this.#options.wrongBlocks.drop(wrong);
+      return response.empty(204);
     }
     if (kind === "waits" && method === "GET" && first !== undefined && second === undefined) {
       return this.#options.causes.serve(request, response, first);
@@ -271,4 +283,11 @@ function subjectOf(request: HttpRequest, kind: string | undefined, name = ""): T
 
 function noRoute({ method, path }: HttpRequest): HeadpondError {
   return new HeadpondError("not-found", `${method} ${path.slice(0, 200)}: there is nothing here`);
+}
+
+function wrongBlockIn({ query }: HttpRequest, id: string, block: string): WrongBlock | undefined {
+  const expected = expectedChecksumIn(query);
+  return expected === undefined
+    ? undefined
+    : { id: parseFileVersionId(id).id, block: parseBlockIndex(block), expected };
 }

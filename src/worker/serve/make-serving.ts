@@ -152,6 +152,7 @@ export function makeServing(context: WorkerContext, parts: Parts) {
     claims,
     digests,
     guard,
+    wrongBlocks: parts.verification.wrongBlocks,
     causes,
     copies: new CopyRoutes({ cache, copies, pool, onSent: (bytes) => metrics.peerBytesOut(bytes) }),
     objects,

@@ -28,7 +28,7 @@ import { readOf } from "../cache/cache-reads.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
 import type { BlockEncoder } from "../encoding/block-encoder.ts";
 import { FrameResponse, type FrameSending } from "../encoding/frame-response.ts";
-import type { Fetcher } from "../fetch/fetcher.ts";
+import type { Fetcher, FetchOptions } from "../fetch/fetcher.ts";
 import { defersToNext } from "../fetch/owner-plan.ts";
 import { groupBytesMax, groupFilesMax, throughputHeader } from "../fetch/peer-client.ts";
 import type { Fill } from "../fill/fill.ts";
@@ -223,6 +223,7 @@ export class PeerRoutes {
         // A requester that resumes mid-block has already received what is available.
         joinChain(asked.from === 0 && running.filledBytes > 0);
         running.waits.add(asked.waiting ?? [], members.domain);
+        running.addWaiter(request.signal);
         fetcher.raisePriority(running, asked.priority);
         return await this.#sendGrowing(request, response, running, asked);
       }
@@ -235,7 +236,7 @@ export class PeerRoutes {
       }
       joinChain(false);
       const { priority, waiting = [] } = asked;
-      const fill = fetcher.start(file, block, { priority, waiting, isForPeer: true });
+      const fill = fetcher.start(file, block, { priority, waiting, isForPeer: true, waiter: request.signal });
       if (defersToNext(fill, members)) throw noSpace(idText, block);
       await this.#sendGrowing(request, response, fill, asked);
     } finally {
@@ -286,13 +287,14 @@ export class PeerRoutes {
       const running = fetcher.current(file, end);
       if (running !== undefined && running.phase !== "failed") {
         if (running.asking !== undefined && running.asking === by) break;
+        running.addWaiter(request.signal);
       } else if (claimant === undefined || !loads.receiveClaim(file, end, claimant)) break;
       else missing.push(end);
     }
     const blocks = Array.from({ length: end - first }, (_, i) => (first + i) as BlockIndex);
     if (blocks.length < 2 || from >= file.blockLength(first)) return false;
-    if (missing.length > 0) fetcher.startRun(file, missing, { priority });
-    if (!file.has(first)) await this.#begun(file, first, priority, from);
+    if (missing.length > 0) fetcher.startRun(file, missing, { priority, waiter: request.signal });
+    if (!file.has(first)) await this.#begun(file, first, { priority, waiter: request.signal }, from);
     const lengthBytes = blocks.reduce((sum, block) => sum + file.blockLength(block) + tailBytes, -from);
     response.head(200, {
       "content-type": "application/octet-stream",
@@ -305,9 +307,9 @@ export class PeerRoutes {
   }
 
   /** Resolves when bytes at `from` have arrived, so that an earlier error can still set the status. */
-  async #begun(file: CachedFile, block: BlockIndex, priority: Priority, from: number): Promise<void> {
+  async #begun(file: CachedFile, block: BlockIndex, options: FetchOptions, from: number): Promise<void> {
     const { fetcher } = this.#deps;
-    const fill = fetcher.current(file, block) ?? fetcher.start(file, block, { priority });
+    const fill = fetcher.current(file, block) ?? fetcher.start(file, block, options);
     await fill.arrival(from);
     fill.throwIfFailed();
   }

@@ -94,7 +94,7 @@ export class BlockSender {
     if (run !== undefined) return this.#fromRing(response, order, run.ring, run.at);
     if (onDisk()) return this.#fromFile(response, order);
     const known = fetcher.current(file, block);
-    const fill = known?.ring === undefined ? fetcher.start(file, block, { priority }) : known;
+    const fill = known?.ring === undefined ? fetcher.start(file, block, { priority, waiter: signal }) : known;
     await untilAborted(fill.arrival(Math.min(from, fill.length - 1)), signal);
     if (onDisk()) return this.#fromFile(response, order);
     if (fill.ring !== undefined) return this.#fromRing(response, order, fill.ring, fill.ringBlock);

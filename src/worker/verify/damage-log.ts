@@ -32,7 +32,7 @@ export class DamageLog {
     const damaged = [...this.#byDirectory].map(
       ([directory, { count, path, block }]) =>
         `${directory}: ${count} damaged ${count === 1 ? "block" : "blocks"} since the start, the last of ${path} ` +
-        `(block ${block}): dropped and fetched again; check the disk`,
+        `(block ${block}): check the disk`,
     );
     return [...damaged, ...lost];
   }

@@ -234,7 +234,7 @@ const repairCases = [
 for (const { name, keptBytes } of repairCases) {
   test(`a repair of ${name} writes no damaged transfer into a file that programs may have open`, async () => {
     await withCluster(async (cluster) => {
-      const nodes = await addNodes(cluster, [{ limits: { fetcher: { ...testLimits.fetcher, wrongCopyMs: 0 } } }]);
+      const nodes = await addNodes(cluster, [{}]);
       const { file, bytes } = addFile(cluster, "sha256");
       assert.deepEqual(await load(cluster, nodes, [file]), ["ok"]);
       const cached = nodes[0]?.worker.cache.get(file.id) ?? assert.fail();
@@ -244,8 +244,13 @@ for (const { name, keptBytes } of repairCases) {
       assert.deepEqual(await load(cluster, nodes, [file]), ["corrupt"]);
       assert.ok(fs.readFileSync(cached.dataPath).subarray(0, keptBytes).equals(bytes.subarray(0, keptBytes)));
       heal();
-      await cluster.until("no fill is running", () => nodes[0]?.worker.fetcher.activeFills === 0);
-      assert.deepEqual(await load(cluster, nodes, [file]), ["ok"]);
+      // The origin is still refused, which must not keep the repair from a peer.
+      const peer = await cluster.addWorker("w2", { worker: { digests: "local" } });
+      const right = await peer.cache.open(file);
+      for (let block = 0; block < right.blockCount; block++) {
+        await store(peer, file, block, bytes.subarray(block * testBlockBytes, (block + 1) * testBlockBytes));
+      }
+      await cluster.until("it is repaired", () => cached.isFullyVerified());
       assert.ok(fs.readFileSync(cached.dataPath).equals(bytes));
     });
   });

@@ -1,9 +1,8 @@
 /**
  * Verifies the digest of a whole file, if its under store provides one, and records a match in the index. The worker
  * computes the digest while the file arrives (`local-digest.ts`), or relies on the one worker of its region that does
- * (`peer-digests.ts`). Only its own result counts as a mismatch. Then all blocks are dropped and fetched once more,
- * directly from the under store if there is one. A second mismatch makes the version `corrupt` for a while.
- * Mismatches are counted per transfer, however many readers wait for it.
+ * (`peer-digests.ts`). Only its own result counts as a mismatch. Then all blocks are dropped, and
+ * `cache/damage-records.ts` decides what follows. A mismatch is noted once per transfer, however many readers wait.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -19,18 +18,15 @@ import type { IoThreads } from "../../io/io-threads.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { DamageRecords } from "../cache/damage-records.ts";
 import type { Fetcher } from "../fetch/fetcher.ts";
 import { loadPriority } from "../slots.ts";
 import { type BlockCrc, LocalDigest } from "./local-digest.ts";
 import { checksumText, PassThroughDigest } from "./pass-through-digest.ts";
 import type { PeerDigests } from "./peer-digests.ts";
 
-/** How long a version that failed twice is refused before it is tried again. */
-const corruptMs = 60_000;
 /** Failed reads of the cache after which a check ends with `unavailable`. */
 const readFailuresMax = 3;
-/** Versions whose mismatches are remembered. */
-const mismatchedFilesMax = 10_000;
 /** Pass-through files whose digest and block checksums are remembered. */
 const passThroughFilesMax = 1024;
 
@@ -43,6 +39,7 @@ export type FileDigestDependencies = {
   readonly cache: Pick<BlockCache, "get">;
   readonly threads: IoThreads;
   readonly fetcher: Fetcher;
+  readonly damage: DamageRecords;
   readonly peers: PeerDigests;
   readonly onVerified: (file: CachedFile, method: DigestMethod) => void;
   readonly readsThroughCache: (file: CachedFile) => boolean;
@@ -65,13 +62,10 @@ type Task = {
 export class FileDigests {
   readonly #deps: FileDigestDependencies;
   readonly #tasks = new Map<CachedFile, Task>();
-  readonly #mismatches = new BoundedMap<FileVersionId, { count: number; atMs: number }>({
-    entriesMax: mismatchedFilesMax,
-  });
   readonly #passThrough = new BoundedMap<FileVersionId, PassThroughDigest>({ entriesMax: passThroughFilesMax });
   /** Files of one block pass by the thousand, and must not displace the digest of a long read. */
   readonly #smallPassThrough = new BoundedMap<FileVersionId, PassThroughDigest>({ entriesMax: passThroughFilesMax });
-  /** Unlike `#mismatches`, this count is not reset when the file is repaired. */
+  /** Changes with each mismatch, which tells a read that its earlier bytes are of another transfer. */
   readonly #dropCounts = new WeakMap<CachedFile, number>();
   /** CRCs that were computed as the blocks arrived. */
   readonly #crcs = new WeakMap<CachedFile, Map<BlockIndex, BlockCrc>>();
@@ -116,7 +110,7 @@ export class FileDigests {
 
   /** Whether the last check of this file failed, here or on a peer. */
   hasFailed(file: CachedFile): boolean {
-    return this.#mismatches.has(file.id) && this.isPending(file);
+    return this.#deps.damage.hasFailed(file.id) && this.isPending(file);
   }
 
   /**
@@ -125,18 +119,14 @@ export class FileDigests {
    */
   notePeerMismatch(file: CachedFile): void {
     if (!this.isPending(file)) return;
-    if (!this.#mismatches.has(file.id)) this.#mismatches.set(file.id, { count: 0, atMs: 0 });
+    this.#deps.damage.note(file.id, { kind: "peer-mismatch" });
     if (file.isFull || file.wasComplete || file.isOpen || file.isProtected || this.#deps.hasNoUnderStore(file)) return;
     for (let block = 0 as BlockIndex; block < file.blockCount; block++) this.#deps.fetcher.discard(file, block);
   }
 
   /** Whether two transfers in a row have recently failed the digest, so that the under store's copy must be wrong. */
   isRefused(file: CachedFile): boolean {
-    const refused = this.#mismatches.get(file.id);
-    if (refused === undefined || refused.count < 2) return false;
-    if (this.#deps.clock.monotonicMs() - refused.atMs < corruptMs) return true;
-    refused.count = 0;
-    return false;
+    return this.#deps.damage.nextSource(file.id).kind === "none";
   }
 
   throwIfRefused(file: CachedFile): void {
@@ -217,8 +207,10 @@ export class FileDigests {
     digest.advance(file, block);
     if ((digest.checksums[block] ?? checksum) !== checksum) {
       // Before a match, either transfer may be the damaged one.
-      if (wasFinished) this.#discard(file, block, block + 1);
-      else this.#refuse(file, undefined);
+      if (wasFinished) {
+        this.#deps.damage.note(file.id, { kind: "copy-differs" });
+        this.#deps.fetcher.discard(file, block);
+      } else this.#refuse(file, undefined);
       return false;
     }
     return wasFinished || digest.value === undefined || this.#concludePassThrough(file, digest);
@@ -262,8 +254,7 @@ export class FileDigests {
       }
       await file.setDigestVerified();
       if (generation !== task.generation) continue;
-      this.#mismatches.delete(file.id);
-      this.#deps.fetcher.forgetFile(file);
+      this.#deps.damage.note(file.id, { kind: "intact" });
       return this.#deps.onVerified(file, outcome.method);
     }
     throw new HeadpondError("unavailable", `${file.descriptor.path}: could not read the file to verify its digest`);
@@ -318,8 +309,7 @@ export class FileDigests {
     if (this.#passThroughFor(file).get(file.id) !== digest || digest.isConcluded) return isMatch;
     digest.isConcluded = true;
     if (isMatch) {
-      this.#mismatches.delete(file.id);
-      this.#deps.fetcher.forgetFile(file);
+      this.#deps.damage.note(file.id, { kind: "intact" });
       this.#deps.onVerified(file, "computed");
     } else this.#refuse(file, digest.value);
     return isMatch;
@@ -331,8 +321,7 @@ export class FileDigests {
 
   #refuse(file: CachedFile, value: string | undefined): void {
     this.#passThroughFor(file).delete(file.id);
-    const count = (this.#mismatches.get(file.id)?.count ?? 0) + 1;
-    this.#mismatches.set(file.id, { count, atMs: this.#deps.clock.monotonicMs() });
+    this.#deps.damage.note(file.id, { kind: "digest-mismatch" });
     this.#dropCounts.set(file, (this.#dropCounts.get(file) ?? 0) + 1);
     const { digest, path } = file.descriptor;
     this.#deps.logger.error("a file does not match the digest from its under store: dropping its blocks", {
@@ -341,18 +330,12 @@ export class FileDigests {
       algorithm: digest?.algorithm,
       expected: digest?.value,
       computed: value,
-      mismatches: count,
+      nextSource: this.#deps.damage.nextSource(file.id).kind,
     });
-    this.#discard(file, 0 as BlockIndex, file.blockCount);
-    file.forgetChecksums();
+    for (let block = 0 as BlockIndex; block < file.blockCount; block++) this.#deps.fetcher.discard(file, block);
+    // Its checksums are wrong, so a repair in place could not check what it writes for programs that read the file.
+    if (file.wasExported || file.knownChecksum(0 as BlockIndex) !== undefined) file.discard(this.#mismatch(file));
     this.#deps.onMismatch(file);
-  }
-
-  /** A peer may have cached the same wrong bytes, so the next transfer comes from the under store. */
-  #discard(file: CachedFile, first: BlockIndex, end: number): void {
-    const { fetcher, hasNoUnderStore } = this.#deps;
-    if (!hasNoUnderStore(file)) fetcher.distrustPeers(file);
-    for (let block = first; block < end; block++) fetcher.discard(file, block);
   }
 
   /** Resolves when the block has arrived or anything else has changed. */

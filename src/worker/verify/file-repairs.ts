@@ -2,7 +2,7 @@
  * Repairs files that were changed, damaged or lost on disk, at once and beside running loads. A changed or damaged file
  * is verified, and its bad blocks are fetched again. A lost one is fetched again if it is wanted, but evicts a model only
  * if it is in use. A repair that fails is retried until the file leaves the cache or its under store no longer has the
- * content.
+ * content. An exported file that stays damaged is discarded, so that its readers fail, and then counts as lost.
  */
 
 import { exponentialMs } from "../../base/backoff.ts";
@@ -14,6 +14,8 @@ import type { Clock } from "../../io/clock.ts";
 import type { Logger } from "../../io/logger.ts";
 import type { BlockCache } from "../cache/block-cache.ts";
 import type { CachedFile } from "../cache/cached-file.ts";
+import type { DamageRecords } from "../cache/damage-records.ts";
+import { ProgressWatchdog } from "../progress-watchdog.ts";
 import type { ReadGuard } from "./read-guard.ts";
 
 export type FileRepairLimits = {
@@ -24,6 +26,8 @@ export type FileRepairLimits = {
   readonly retryMaxMs: number;
   /** A lost file that is not pinned, exported or in use is fetched again only if it was loaded or read this recently. */
   readonly wantedForMs: number;
+  /** How long programs may go on reading an exported file whose repair fails or waits. */
+  readonly damagedMsMax: number;
 };
 
 export const fileRepairLimits: FileRepairLimits = {
@@ -31,11 +35,13 @@ export const fileRepairLimits: FileRepairLimits = {
   retryMinMs: 500,
   retryMaxMs: 30_000,
   wantedForMs: 24 * 3_600_000,
+  damagedMsMax: 20_000,
 };
 
 export type FileRepairDependencies = {
   readonly cache: Pick<BlockCache, "get" | "open" | "free" | "clusterId" | "reads">;
   readonly guard: Pick<ReadGuard, "verifyWhole">;
+  readonly damage: Pick<DamageRecords, "nextSource" | "note">;
   readonly isExported: (id: FileVersionId) => boolean;
   /** Whether it is leased, or a program uses its export. */
   readonly isHeld: (id: FileVersionId) => boolean;
@@ -55,6 +61,8 @@ type Repair = {
   mayEvictModels: boolean;
   failures: number;
   error: string | undefined;
+  /** Discards the file if its repair makes no progress. */
+  watchdog: ProgressWatchdog | undefined;
 };
 /** The repairs of one mount, so that a hanging store holds up only its own. */
 type Queue = { readonly waiting: Set<Repair>; running: number };
@@ -72,7 +80,19 @@ export class FileRepairs {
 
   /** The file was changed or damaged. One that was never complete is left to its readers and loads until it is. */
   noteSuspect(file: CachedFile): void {
-    if (file.wasComplete && file.isSuspect) this.#add(file);
+    if (!file.wasComplete || !file.isSuspect || this.#closing.signal.aborted) return;
+    const repair = this.#add(file);
+    if (!file.wasExported) return;
+    const { clock, limits } = this.#deps;
+    repair.watchdog ??= new ProgressWatchdog({
+      clock,
+      intervalMs: limits.damagedMsMax / 10,
+      progress: () => file.heldBytes,
+      isExcused: () => file.isFull,
+      check: (idleMs) => {
+        if (idleMs >= limits.damagedMsMax) file.discard(repair.error ?? "its repair makes no progress");
+      },
+    });
   }
 
   /** Call before the file leaves the cache. */
@@ -82,6 +102,8 @@ export class FileRepairs {
     const isWanted = isInUse || isExported(file.id) || clock.monotonicMs() - file.lastAccessMs < limits.wantedForMs;
     if (!file.wasComplete || !isWanted) return;
     const repair = this.#add(file);
+    repair.watchdog?.stop();
+    repair.watchdog = undefined;
     repair.lost = { isPinned: file.isPinned };
     repair.mayEvictModels ||= isInUse;
   }
@@ -97,6 +119,7 @@ export class FileRepairs {
 
   async close(): Promise<void> {
     this.#closing.abort(new Error("the worker is stopping"));
+    for (const { watchdog } of this.#repairs.values()) watchdog?.stop();
     await Promise.all(this.#running);
   }
 
@@ -109,6 +132,7 @@ export class FileRepairs {
         mayEvictModels: false,
         failures: 0,
         error: undefined,
+        watchdog: undefined,
       };
       this.#enqueue(repair);
       return repair;
@@ -157,22 +181,26 @@ export class FileRepairs {
     if (lost?.isPinned === true) file.setPinned(true);
     await guard.verifyWhole(file, this.#closing.signal);
     if (repair.lost !== undefined || file.isSuspect) return this.#enqueue(repair);
+    this.#deps.damage.note(file.id, { kind: "intact" });
     logger.info("a cached file is intact again", { id: file.id, path: descriptor.path });
     this.#end(repair, "repaired");
   }
 
   #failed(repair: Repair, error: unknown): void {
-    const { cache, clock, limits, logger } = this.#deps;
+    const { cache, clock, damage, limits, logger } = this.#deps;
     const { signal } = this.#closing;
     if (signal.aborted) return;
     const { id, path } = repair.descriptor;
     const { message } = toHeadpondError(error);
+    const next = damage.nextSource(id);
+    const file = cache.get(id);
     // Further attempts would only evict other files, or pay for the same wrong bytes again.
-    const isFutile =
-      (repair.lost !== undefined && isHeadpondError(error, "no-space")) ||
-      (repair.failures > 0 && isHeadpondError(error, "corrupt"));
+    const isFutile = (repair.lost !== undefined && isHeadpondError(error, "no-space")) || next.kind === "none";
+    // A cluster of an earlier release finds its wrong block only when the whole file is read.
+    if (next.kind === "peers" && next.isRepeated) file?.discard(error);
     if (isFutile || isHeadpondError(error, "version-mismatch", "not-found")) {
       logger.warn("a cached file cannot be repaired", { id, path, error: message });
+      if (file?.wasExported === true && !file.isFull) file.discard(error);
       // A failing disk takes its directory out of service by itself.
       if (cache.get(id)?.heldBytes === 0) cache.free([id]).catch(() => {});
       return this.#end(repair, "abandoned");
@@ -185,7 +213,8 @@ export class FileRepairs {
     );
   }
 
-  #end({ descriptor }: Repair, result: "repaired" | "abandoned"): void {
+  #end({ descriptor, watchdog }: Repair, result: "repaired" | "abandoned"): void {
+    watchdog?.stop();
     this.#repairs.delete(descriptor.id);
     this.#deps.onEnded(result);
   }

@@ -10,10 +10,11 @@ import { BackgroundScrub } from "./background-scrub.ts";
 import { DiskWatch } from "./disk-watch.ts";
 import { FileDigests } from "./file-digest.ts";
 import { FileRepairs } from "./file-repairs.ts";
-import { sendMismatchNotice } from "./mismatch-notices.ts";
+import { sendMismatchNotice, sendWrongBlock } from "./mismatch-notices.ts";
 import { PeerDigests } from "./peer-digests.ts";
 import { ReadAhead } from "./read-ahead.ts";
 import { ReadGuard } from "./read-guard.ts";
+import { type WrongBlock, WrongBlocks } from "./wrong-blocks.ts";
 
 export type VerificationParts = ReturnType<typeof makeVerification>;
 
@@ -31,11 +32,12 @@ export function makeVerification(
   { fetcher, buffers }: FetchingParts,
   { participants, fetchAll }: Loads,
 ) {
-  const { cache, clock, logger, limits, threads, metrics } = context;
+  const { cache, clock, logger, limits, threads, metrics, damage } = context;
   const digests: FileDigests = new FileDigests({
     clock,
     logger,
     fetcher,
+    damage,
     cache,
     threads,
     peers: new PeerDigests({
@@ -79,17 +81,26 @@ export function makeVerification(
     onBytes: (bytes, result) => metrics.readAhead(bytes, result),
   });
   const scrub = new BackgroundScrub({ cache, buffers, fetcher, clock, logger, limits: limits.scrub });
-  return { digests, guard, readAhead, scrub, ...makeDiskChecks(context, guard) };
+  const notifyPeers = (report: WrongBlock): Promise<void> => sendWrongBlock({ members, http: bulk }, report);
+  const wrongBlocks = new WrongBlocks({ cache, clock, logger, digests, fetcher, notifyPeers });
+  return { digests, guard, readAhead, scrub, wrongBlocks, ...makeDiskChecks(context, guard) };
 }
 
 /** Notices and repairs what other programs or a failing disk do to cached files. */
 function makeDiskChecks(
-  { cache, files, threads, clock, logger, limits, access, onDirectoryEmptied, metrics }: WorkerContext,
+  { cache, files, threads, clock, logger, limits, access, onDirectoryEmptied, metrics, damage }: WorkerContext,
   guard: ReadGuard,
 ) {
   const shared = { cache, clock, logger, isExported: (id: FileVersionId) => files?.isExported(id) === true };
   const isHeld = (id: FileVersionId): boolean => files?.isHeld(id) === true;
-  const repairs = new FileRepairs({ ...shared, guard, isHeld, limits: limits.repairs, onEnded: metrics.repairEnded });
+  const repairs = new FileRepairs({
+    ...shared,
+    guard,
+    damage,
+    isHeld,
+    limits: limits.repairs,
+    onEnded: metrics.repairEnded,
+  });
   const onRestored = async ({ path }: { readonly path: string }): Promise<void> => {
     access.saveAgain();
     await files?.leases.restore(path);

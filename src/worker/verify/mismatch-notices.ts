@@ -11,8 +11,10 @@ import { Count, Type } from "../../base/schema.ts";
 import { MiB } from "../../base/units.ts";
 import type { HttpClient } from "../../io/http/client.ts";
 import type { HttpRequest } from "../../io/http/request.ts";
+import { expectedParameter } from "../../rpc/worker-service.ts";
 import type { Members } from "../peers/members.ts";
 import type { ReceiptRow } from "./served-bytes.ts";
+import type { WrongBlock } from "./wrong-blocks.ts";
 
 /** Readers that do not fit into a notice are left out. */
 const noticeBytesMax = 4 * MiB;
@@ -29,21 +31,28 @@ const noticeSchema = Type.Array(
   }),
 );
 
+type Peers = { readonly members: Members; readonly http: Pick<HttpClient, "request"> };
+
 /** Never rejects. */
-export async function sendMismatchNotice(
-  { members, http }: { readonly members: Members; readonly http: Pick<HttpClient, "request"> },
-  id: FileVersionId,
-  notice: MismatchNotice,
-): Promise<void> {
+export function sendMismatchNotice(peers: Peers, id: FileVersionId, notice: MismatchNotice): Promise<void> {
   let bytes = 2;
   const rows = notice.map((row) => JSON.stringify(row));
   const body = Buffer.from(`[${rows.filter((row) => (bytes += Buffer.byteLength(row) + 1) <= noticeBytesMax).join()}]`);
+  return postToPeers(peers, id, body);
+}
+
+/** Earlier releases take it for a mismatch notice, and drop the whole copy. Never rejects. */
+export function sendWrongBlock(peers: Peers, { id, block, expected }: WrongBlock): Promise<void> {
+  return postToPeers(peers, `${id}?block=${block}&${expectedParameter}=${expected}`, Buffer.from("[]"));
+}
+
+async function postToPeers({ members, http }: Peers, target: string, body: Buffer): Promise<void> {
   const queue = [...members.peers()].flatMap((peer) => members.address(peer) ?? []).values();
   const sendAll = async (): Promise<void> => {
     for (const address of queue) {
       const timeouts = { connectTimeoutMs: requestTimeoutMs, idleTimeoutMs: requestTimeoutMs };
       await http
-        .request({ method: "POST", url: `http://${address}/v1/digests/${id}`, body, ...timeouts })
+        .request({ method: "POST", url: `http://${address}/v1/digests/${target}`, body, ...timeouts })
         .then((response) => response.destroy())
         .catch(() => {});
     }

@@ -1,0 +1,62 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Disk } from "../../io/disk/disk.ts";
+import { silentLogger } from "../../io/logger.ts";
+import { describeFile } from "../../testing/fixtures/descriptors.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
+import { ManualClock } from "../../testing/memory/manual-clock.ts";
+import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
+import { BlockCache } from "./block-cache.ts";
+import { driveLimits } from "./drive-watchdog.ts";
+
+const { checkMs, stalledMs, hungMs } = driveLimits;
+
+/** A sync of the first directory waits until `resume`. */
+async function stuck(paths: readonly string[]) {
+  const clock = new ManualClock();
+  const counters = { completed: 1, inFlight: 0 };
+  const faulty = new FaultyDisk({ disk: new MemoryDisk(), clock });
+  const disk: Disk = Object.assign(faulty, { driveCounters: async () => () => counters });
+  const directories = paths.map((path) => ({ path, capacityBytes: 2 ** 24 }));
+  const cache = await BlockCache.open({ disk, clock, logger: silentLogger, directories });
+  const directory = cache.directories[0] ?? assert.fail();
+  const { promise, resolve: resume } = Promise.withResolvers<void>();
+  faulty.inject({ operation: "syncDirectory", path: directory.path, effect: { kind: "hang", until: promise } });
+  const synced = directory.syncNames().then(
+    () => "synced",
+    (error: { code: string }) => error.code,
+  );
+  return { cache, clock, counters, directory, synced, resume };
+}
+
+test("a hung drive is reported, gets no new file, and then goes out of service with its waiting calls", async () => {
+  const { cache, clock, directory, synced } = await stuck(["/a", "/b"]);
+  await clock.advance(stalledMs + 2 * checkMs);
+  assert.match(cache.problems().join(), /^\/a: its drive has completed no request for \d+ s/);
+  assert.equal((await cache.open(describeFile(1, 8192, 4096))).directory.path, "/b");
+  await clock.advance(hungMs - stalledMs);
+  assert.deepEqual([directory.state, await synced], ["failed", "EIO"]);
+  await cache.close();
+});
+
+test("a drive that completes requests is not hung, however long one sync takes", async () => {
+  const { cache, clock, counters, synced, resume } = await stuck(["/a", "/b"]);
+  for (let round = 0; round < 100; round++) {
+    counters.completed++;
+    await clock.advance(stalledMs / 2);
+    assert.deepEqual(cache.problems(), []);
+  }
+  resume();
+  assert.equal(await synced, "synced");
+  await cache.close();
+});
+
+test("a worker's only drive is reported while it hangs, and serves again afterwards", async () => {
+  const { cache, clock, synced, resume } = await stuck(["/a"]);
+  await clock.advance(10 * hungMs);
+  assert.match(cache.problems().join(), /completed no request/);
+  resume();
+  await clock.advance(2 * checkMs);
+  assert.deepEqual([await synced, cache.problems()], ["synced", []]);
+  await cache.close();
+});

@@ -1,0 +1,51 @@
+/** Serializes the changes to `files/` of one cache directory, so that a slow or hung drive holds up only its own. */
+
+import { Mutex } from "../../base/mutex.ts";
+import type { Clock } from "../../io/clock.ts";
+import type { CacheDirectory } from "../cache/cache-directory.ts";
+
+/** How long work that covers all drives waits for one of them. */
+const briefWaitMs = 2000;
+
+export class DriveQueue {
+  readonly #directory: CacheDirectory;
+  readonly #clock: Clock;
+  readonly #onCaughtUp: () => void;
+  readonly #tasks = new Mutex();
+  #overdueCount = 0;
+
+  /** `onCaughtUp`: tasks that `runBriefly` has left out or left behind may be asked for again. */
+  constructor(directory: CacheDirectory, clock: Clock, onCaughtUp: () => void) {
+    this.#directory = directory;
+    this.#clock = clock;
+    this.#onCaughtUp = onCaughtUp;
+  }
+
+  /** Resolves with undefined if the directory has failed, or fails meanwhile. */
+  run<T>(task: () => Promise<T>): Promise<T | undefined> {
+    const directory = this.#directory;
+    return directory.untilFailed(this.#tasks.run(() => (directory.state === "failed" ? undefined : task())));
+  }
+
+  /** Also resolves with undefined if the drive is behind. The task then ends later, or is left out. */
+  runBriefly<T>(task: () => Promise<T>): Promise<T | undefined> {
+    if (this.#overdueCount > 0) return Promise.resolve(undefined);
+    const { promise, resolve, reject } = Promise.withResolvers<T | undefined>();
+    let isOverdue = false;
+    const timer = this.#clock.timer(briefWaitMs, () => {
+      isOverdue = true;
+      this.#overdueCount++;
+      resolve(undefined);
+    });
+    const end = (): void => {
+      timer.clear();
+      if (isOverdue && --this.#overdueCount === 0) this.#onCaughtUp();
+    };
+    this.run(task).finally(end).then(resolve, reject);
+    return promise;
+  }
+
+  async drained(): Promise<void> {
+    await this.#directory.untilFailed(this.#tasks.drained());
+  }
+}

@@ -1,0 +1,196 @@
+/** Exports and leases on drives that sync late, hang, fail or are too small. */
+
+import assert from "node:assert/strict";
+import { closeSync, existsSync, fstatSync, lstatSync, openSync, readFileSync, realpathSync, writeSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import type { JobId } from "../../base/ids.ts";
+import type { Path } from "../../base/path.ts";
+import { NodeDisk } from "../../io/disk/node-disk.ts";
+import {
+  addModel,
+  Catalogue,
+  commits,
+  contentOf,
+  exported,
+  followed,
+  idsOf,
+  load,
+  quick,
+  rightContent,
+  sizeBytes,
+} from "../../testing/fixtures/models.ts";
+import { type TestCluster, type TestWorkerOptions, testLimits, withCluster } from "../../testing/fixtures/workers.ts";
+import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
+import { wholePages } from "../cache/pack-format.ts";
+
+const largeBytes = wholePages(sizeBytes);
+
+async function setUp(cluster: TestCluster, options: TestWorkerOptions = {}, capacityBytes = 2 ** 30) {
+  const disk = new FaultyDisk({ disk: new NodeDisk(), clock: cluster.clock });
+  const directories = ["a", "b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes }));
+  const given = { ...quick, directories, ...options, worker: { disk, ...options.worker } };
+  const worker = await cluster.addWorker("w1", given);
+  const catalogue = new Catalogue();
+  worker.showModels(catalogue);
+  /** Returns the function that ends the hang. */
+  const hang = (operation: "datasync" | "syncDirectory" | "open", path: string): (() => void) => {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    disk.inject({ operation, path, effect: { kind: "hang", until: promise } });
+    return resolve;
+  };
+  return { worker, files: worker.files ?? assert.fail(), catalogue, hang };
+}
+
+test("before its sync a model has no name, and a directory only for a start", async () => {
+  await withCluster(async (cluster) => {
+    const buffered = { buffersWrites: true, spareMemoryBytes: () => 2 ** 30, boot: { id: "boot", atMs: 0 } };
+    const { worker, files, catalogue, hang } = await setUp(cluster, { worker: buffered });
+    const model = addModel(cluster, "/models/org/name");
+    const resume = hang("datasync", `${idsOf(model)[0]}.data`);
+    try {
+      await load(cluster, worker, model);
+      catalogue.models.push(model);
+      await followed(cluster, catalogue);
+      assert.deepEqual(files.shown(), []);
+      const path = model.path as Path;
+      while ((await files.awaitExport(path, "")) === "");
+      const directory = files.shown()[0]?.directory ?? "";
+      const root = directory.slice(0, directory.indexOf("/.versions"));
+      const names = ["org/name", `.hub/models--org--name/snapshots/${commits[0]}`].map((name) => join(root, name));
+      const request = { path, directory, holder: "a test", kind: "timed" } as const;
+      await files.lease({ ...request, key: "of a start", durationMs: 600_000 });
+      let isGranted = false;
+      const long = files.lease({ ...request, key: "of a day", durationMs: 86_400_000 }).then(
+        () => (isGranted = true),
+        (error: Error) => assert.match(error.message, /waiting for the drive/),
+      );
+      await followed(cluster, catalogue);
+      assert.deepEqual([...names.map((name) => existsSync(name)), isGranted], [false, false, false]);
+      resume();
+      await long;
+      await cluster.until("it has its names", () => names.every((name) => existsSync(name)));
+    } finally {
+      resume();
+    }
+  });
+});
+
+test("a start on a drive that hangs holds up no start on another", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, files, catalogue, hang } = await setUp(cluster);
+    const first = await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/first"));
+    const second = await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/second"));
+    const [hung, healthy] = [first, second].map(({ directory }) => directory.split("/files/")[0] ?? "");
+    assert.notEqual(hung, healthy);
+    const resume = hang("open", `${hung}/leases`);
+    const waiting = files.lease(first).catch(() => {});
+    await files.lease(second).finally(resume);
+    await waiting;
+  });
+});
+
+test("the model of a failed drive is exported from another, and the holder of its lease is named", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, files, catalogue } = await setUp(cluster);
+    const model = addModel(cluster, "/models/org/name");
+    const before = await exported(cluster, worker, catalogue, model);
+    await files.lease({ ...before, holder: "pod team/chat" });
+    const failed = worker.cache.directories.find(({ path }) => before.directory.startsWith(path)) ?? assert.fail();
+    failed.fail(new Error("a test"));
+    await assert.rejects(files.lease({ ...before, key: "another" }), { code: "not-found" });
+    catalogue.models.pop();
+    const after = await exported(cluster, worker, catalogue, model);
+    await files.lease(after);
+    assert.ok(!after.directory.startsWith(failed.path));
+    assert.deepEqual(contentOf(after.directory), rightContent(cluster, model));
+    assert.match(worker.status().problems.join(), /pod team\/chat \(lease \w+\) has lost its files/);
+    await files.leases.release(before.key);
+    assert.doesNotMatch(worker.status().problems.join(), /pod team/);
+  });
+});
+
+test("a model goes to the drive that can hold all of it, although another has more free space", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, files, catalogue } = await setUp(cluster, {}, 3 * largeBytes + 8192);
+    await files.lease(await exported(cluster, worker, catalogue, addModel(cluster, "/models/org/used")));
+    const loadShards = async (jobId: number): Promise<Set<unknown>> => {
+      const paths = [1, 2, 3].map((shard) => `/models/org/m${jobId}/${shard}.safetensors`);
+      const shards = paths.map((path) => cluster.addFile(sizeBytes, { path }).file);
+      cluster.master.push({ kind: "load", jobId: jobId as JobId, priority: 5, files: shards }, [worker.id]);
+      await cluster.until("it is loaded", () => shards.every(({ id }) => worker.cache.get(id)?.isComplete === true));
+      cluster.master.push({ kind: "cancel-load", jobId: jobId as JobId }, [worker.id]);
+      await cluster.until("its job has ended", () => shards.every(({ id }) => !worker.cache.get(id)?.isProtected));
+      return new Set(shards.map(({ id }) => worker.cache.get(id)?.directory));
+    };
+    assert.deepEqual([(await loadShards(1)).size, (await loadShards(2)).size], [1, 1]);
+  });
+});
+
+test("a leased file that cannot be repaired is emptied and unlinked, and its holder is named", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, files, catalogue } = await setUp(cluster);
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, worker, catalogue, model);
+    await files.lease(request);
+    const path = join(request.directory, "onnx/model.safetensors");
+    const large = model.files.get("onnx/model.safetensors") ?? assert.fail();
+    await cluster.memory.remove(large.key);
+    const reader = openSync(path, "r+");
+    writeSync(reader, "damaged", 100);
+    await worker.cache.get(large.id)?.inspect();
+    await cluster.until("its readers fail", () => fstatSync(reader).size === 0 && !existsSync(path));
+    closeSync(reader);
+    assert.match(
+      worker.status().problems.join(),
+      /a test \(lease \w+\) has lost its files, .* could not be made whole/,
+    );
+  });
+});
+
+test("a repair that a restart interrupts still writes no wrong block into a leased file", async () => {
+  await withCluster(async (cluster) => {
+    const options = { ...quick, limits: { ...quick.limits, repairs: { ...testLimits.repairs, retryMinMs: 10 } } };
+    const first = await cluster.startWorker("w1", options);
+    const catalogue = new Catalogue();
+    first.showModels(catalogue);
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, first, catalogue, model);
+    await first.files?.lease(request);
+    const path = realpathSync(join(request.directory, "onnx/model.safetensors"));
+    const isRefused = ({ problems }: { readonly problems: readonly string[] }): boolean =>
+      /differs/.test(problems.join());
+    cluster.origin.inject({ operation: "read", fault: { kind: "flip", atByte: 1 } });
+    const writer = openSync(path, "r+");
+    writeSync(writer, "damaged", 100);
+    closeSync(writer);
+    await cluster.until("the repair has failed", () => isRefused(first.status()));
+    await first.close();
+    const second = await cluster.addWorker("w1", options);
+    await cluster.until("it has failed again", () => isRefused(second.status()));
+    assert.ok(readFileSync(path).subarray(0, 100).equals(model.bytes.subarray(0, 100)));
+  });
+});
+
+test("when a failed drive returns, a model that has moved keeps its directory, and is cached once", async () => {
+  await withCluster(async (cluster) => {
+    const directories = ["a", "b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes: 2 ** 30 }));
+    const first = await cluster.startWorker("w1", { ...quick, directories });
+    const catalogue = new Catalogue();
+    first.showModels(catalogue);
+    const model = addModel(cluster, "/models/org/name");
+    await first.files?.lease(await exported(cluster, first, catalogue, model));
+    const former = first.cache.get(idsOf(model)[0] ?? assert.fail()) ?? assert.fail();
+    former.directory.fail(new Error("a test"));
+    catalogue.models.pop();
+    const moved = await exported(cluster, first, catalogue, model);
+    await first.files?.lease(moved);
+    await first.close();
+    const second = await cluster.addWorker("w1", { ...quick, directories });
+    second.showModels(catalogue);
+    await followed(cluster, catalogue);
+    await cluster.until("it is exported", () => second.files?.shown()[0]?.directory === moved.directory);
+    assert.ok(lstatSync(join(moved.directory, "onnx/model.safetensors")).isFile());
+    assert.equal(existsSync(former.dataPath), false);
+  });
+});
