@@ -8,6 +8,7 @@ import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../../base/random.ts";
 import type { ServerProcess } from "../processes/role-process.ts";
+import { ProgressRule } from "../progress-rule.ts";
 import type { Edit } from "../simulators/planted-copy.ts";
 import { type CheckedFile, catalog, hasDigest } from "./catalog.ts";
 import { type Fault, faults } from "./faults.ts";
@@ -159,10 +160,13 @@ class Run {
     });
     for (const client of clients) client.catch(() => stop.abort());
     let progress = { sum: 0, atMs: log.now() };
+    const rule = new ProgressRule({ run: this.#stage.cluster.run });
     while (!this.#isOver() && !stop.signal.aborted && lacking().length > 0) {
       const sum = this.#quotas().reduce((total, [name, least]) => total + Math.min(done(name), least), 0);
       if (sum > progress.sum) progress = { sum, atMs: log.now() };
       if (log.now() > progress.atMs + stalledMsMax) log.violate(`the run did too little of: ${lacking().join(", ")}`);
+      const silent = await rule.check("the workload", log.readCount + done("write: staged") + done("write: direct"));
+      if (silent !== undefined) log.violate(silent);
       await Promise.all([sleep(300), ...this.#stage.workers.map((worker) => this.#countFromMetrics(worker))]);
     }
     stop.abort();

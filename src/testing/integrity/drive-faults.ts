@@ -1,0 +1,151 @@
+/** The faults of the drive checker. Each ends with a node that works. */
+
+import assert from "node:assert/strict";
+import { mkdir, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Random } from "../../base/random.ts";
+import { polling } from "../until.ts";
+import { type DriveNode, type Engine, Violation } from "./drive-node.ts";
+import { RealDrive } from "./real-drive.ts";
+
+export type DriveFault = { readonly name: string; readonly inject: (node: DriveNode, random: Random) => Promise<void> };
+
+const until = polling({ timeoutMs: 60_000, intervalMs: 50 });
+/** Enough new names to make the master's state file grow. */
+const listedNames = 4000;
+
+export const driveFaults: readonly DriveFault[] = [
+  { name: "power cut after a load", inject: (node, random) => cutAfter(node, random, (name) => node.load(name)) },
+  {
+    name: "power cut after a start",
+    inject: (node, random) =>
+      cutAfter(node, random, (name) => node.start(name, random.pick(["renewed", "long"] as const))),
+  },
+  { name: "power cut while the state grows", inject: cutWhileStateGrows },
+  { name: "writes fail for a moment", inject: (node) => refuseWrites(node, "briefly") },
+  { name: "writes keep failing", inject: (node) => refuseWrites(node, "for good") },
+  { name: "drive hangs", inject: hang },
+  { name: "drive dies", inject: die },
+  { name: "drive is slow", inject: slow },
+  { name: "drive is full", inject: fill },
+  { name: "worker killed", inject: killWorker },
+];
+
+async function cutAfter(node: DriveNode, random: Random, act: (name: string) => Promise<unknown>): Promise<void> {
+  const name = await node.publish();
+  await act(name);
+  // Before, during or after the background sync.
+  await sleep(random.pick([200, 400, random.between(0, 2500)]));
+  for (const drive of node.parts.drives) await drive.commitJournal();
+  await node.powerCycle();
+  await node.start(name);
+}
+
+async function cutWhileStateGrows(node: DriveNode, random: Random): Promise<void> {
+  const { client, masterDrive, store } = node.parts;
+  const folder = `names-${random.uint32()}`;
+  await mkdir(join(store, folder));
+  for (let i = 0; i < listedNames; i++) await writeFile(join(store, folder, String(i).padStart(120, "0")), "");
+  for await (const _ of client.sync(`/models/${folder}`, { recursive: true }));
+  // The state reaches its file in the background.
+  await sleep(2000);
+  await node.powerCycle([join(masterDrive.path, "master/state/state.mdb")]);
+  await rm(join(store, folder), { recursive: true });
+}
+
+async function refuseWrites(node: DriveNode, duration: "briefly" | "for good"): Promise<void> {
+  const { drives, cluster } = node.parts;
+  const name = await node.publish();
+  // A small file is synced at once, so it would fail the start.
+  await node.load(`${name}/config.json`);
+  await node.untilSynced();
+  const worker = cluster.workers[0]?.process ?? assert.fail();
+  await whileAll(drives, "whileRefusingWrites", async () => {
+    await node.start(name);
+    await until("a sync fails", () => /a background write has failed|directory failed/.test(worker.log));
+    if (duration === "for good") await node.untilSynced();
+  });
+  await node.untilSynced();
+  await node.checkEngines("evict", { mayFail: true });
+  // The drive takes only direct writes until a restart.
+  await node.powerCycle();
+  await node.start(name);
+}
+
+async function hang(node: DriveNode): Promise<void> {
+  const engine = await syncedEngine(node);
+  const drive = node.driveOf(engine);
+  const others = node.engines.filter((each) => node.driveOf(each) !== drive);
+  const cold = await node.publish();
+  await drive.whileHung(async () => {
+    node.atFault = `${drive.path}/cache`;
+    // A timed lease waits for the drive.
+    const starts = [
+      node.start(engine.name, "short"),
+      node.start(cold),
+      ...others.map(({ name }) => node.start(name, "short")),
+    ];
+    const [moved] = await Promise.all(starts);
+    await requireMoved(node, moved ?? assert.fail(), drive);
+  });
+  await node.checkEngines("evict", { mayFail: true });
+  await node.powerCycle();
+}
+
+async function die(node: DriveNode): Promise<void> {
+  const engine = await syncedEngine(node);
+  const drive = node.driveOf(engine);
+  await RealDrive.cutPower([drive]);
+  node.atFault = `${drive.path}/cache`;
+  await requireMoved(node, await node.start(engine.name), drive);
+  await node.checkEngines("evict", { mayFail: true });
+  await node.powerCycle();
+}
+
+async function slow(node: DriveNode, random: Random): Promise<void> {
+  const name = await node.publish();
+  await whileAll(node.parts.drives, "whileSlow", async () => {
+    await node.start(name, random.pick(["renewed", "short", "long"] as const));
+    await node.start(name, "short");
+    await node.untilSynced();
+  });
+}
+
+async function fill(node: DriveNode): Promise<void> {
+  const engine = await syncedEngine(node);
+  await node.driveOf(engine).whileFull(async () => {
+    await node.start(engine.name, "short");
+    await node.start(engine.name);
+  });
+  // The worker would notice the free space only at its next check.
+  await node.parts.cluster.restartWorker(0, "SIGTERM");
+  await node.untilLive();
+}
+
+async function killWorker(node: DriveNode): Promise<void> {
+  const engine = await node.start(await node.publish());
+  await node.parts.cluster.restartWorker(0);
+  await node.untilLive();
+  const leases = await node.parts.client.leases.list();
+  if (!leases.some(({ holder }) => holder === engine.holder)) throw new Violation("a lease did not survive its worker");
+}
+
+async function syncedEngine(node: DriveNode): Promise<Engine> {
+  const engine = await node.start(await node.publish(), "long");
+  await node.untilSynced();
+  return engine;
+}
+
+async function requireMoved(node: DriveNode, engine: Engine, from: RealDrive): Promise<void> {
+  if (node.driveOf(engine) === from) throw new Violation(`${engine.name} was started from the drive that has stopped`);
+  await node.requireDoctor(`${from.path}/cache`);
+}
+
+function whileAll(
+  [drive, ...others]: readonly RealDrive[],
+  fault: "whileSlow" | "whileRefusingWrites",
+  act: () => Promise<void>,
+): Promise<void> {
+  return drive === undefined ? act() : drive[fault](() => whileAll(others, fault, act));
+}
