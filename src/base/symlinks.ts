@@ -11,17 +11,18 @@ export const linksFollowedMax = 40;
 export type LinkUse = { readonly link: string; readonly entry: string };
 
 /**
- * The entries of `directory` that are passed while `relative` is resolved, link by link. `directory` is absolute and has
- * no links in it. `readLink` returns undefined for anything but a link.
+ * The entries of `directory` that are passed while a path is resolved, link by link. The path is absolute, or
+ * relative to `directory`, which is absolute and has no links in it. `readLink` returns undefined for anything but a link.
  */
 export async function entriesPassed(
   directory: string,
-  relative: string,
+  path: string,
   readLink: (path: string) => Promise<string | undefined>,
 ): Promise<Set<string>> {
   const passed = new Set<string>();
-  const names = relative.split("/");
-  let [at, followed] = [directory, 0];
+  const names = path.split("/");
+  let at = path.startsWith("/") ? "" : directory;
+  let followed = 0;
   for (let name = names.shift(); name !== undefined && followed <= linksFollowedMax; name = names.shift()) {
     if (name === "..") at = at.slice(0, Math.max(0, at.lastIndexOf("/")));
     if (name === ".." || name === "." || name === "") continue;

@@ -15,7 +15,10 @@ export type SetAliasOptions = CallOptions & {
   readonly ifVersion?: number;
   /** Defer the switch until the new version is READY wherever the current version is. */
   readonly whenReady?: boolean;
-  /** Fail with `corrupt` if a policy would refuse the version, for example for truncated weights or a missing shard. */
+  /**
+   * By default an unfinished version, such as one with truncated weights or a missing shard, fails with `corrupt`.
+   * `true` also requires weights, and reads a published version again. `false` skips the check.
+   */
   readonly check?: boolean;
   /** Reject what the alias has served since `target`, so that no policy returns to it. A site may do this too. */
   readonly rollback?: boolean;

@@ -42,12 +42,12 @@ export class Rollouts {
     return this.#change(path, "promote", options);
   }
 
-  /** Rejects the version that is being rolled out. The sites that already serve it go back. */
+  /** Rejects the version that is being rolled out. The clusters that already serve it go back. */
   abort(path: string, options: RolloutGuard = {}): Promise<void> {
     return this.#change(path, "abort", options);
   }
 
-  /** Keeps policies from moving the name. Loads continue, and a rollback still works. */
+  /** Keeps policies from moving the name, here and at the sites. Loads continue, and a rollback still works. */
   pause(path: string, options: CallOptions = {}): Promise<void> {
     return this.#change(path, "pause", options);
   }

@@ -10,7 +10,7 @@ const states: readonly WorkerState[] = ["registering", "live", "draining", "lost
 
 export function addMasterMetrics(context: MasterContext, parts: Components): void {
   const { metrics, namespace, journal, lifecycle: life } = context;
-  const { jobs, rolloutController, originLimits } = parts;
+  const { jobs, rollouts, originLimits } = parts;
   const { events, leaderClock, clocks } = parts.state;
   const { sync, intents } = parts.leader;
   const { blockMap, registry } = parts.workers;
@@ -185,12 +185,12 @@ export function addMasterMetrics(context: MasterContext, parts: Components): voi
   limit("headpond_master_origin_limit_bytes_per_second", "Cluster-wide origin bandwidth limit", "bytesPerSecond");
   limit("headpond_master_origin_limit_requests", "Cluster-wide limit of concurrent origin reads", "requests");
   addEgressMetrics(context, parts);
-  metrics.gauge("headpond_master_policies", "Policies of models", () => rolloutController.policies.rules().length);
+  metrics.gauge("headpond_master_policies", "Policies of models", () => rollouts.policies.rules().length);
   metrics.totalVector(
     "headpond_master_versions_total",
     "Model versions under a policy that were published, became READY on all targets, or failed to load",
     ["state"],
-    () => Object.entries(rolloutController.counts).map(([state, value]) => ({ labels: { state }, value })),
+    () => Object.entries(rollouts.controller.counts).map(([state, value]) => ({ labels: { state }, value })),
   );
   metrics.gauge("headpond_master_watchers", "Watchers of namespace changes", () => events.watcherCount);
   metrics.gauge(

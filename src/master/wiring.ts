@@ -33,11 +33,13 @@ import { OriginRateLimits } from "./origin/rate-limits.ts";
 import { makePins } from "./pins/make-pins.ts";
 import { AliasStore } from "./policies/alias-store.ts";
 import { HomeMirror } from "./policies/home-mirror.ts";
-import { makeRolloutController } from "./policies/make-rollout-controller.ts";
+import { makeRollouts } from "./policies/make-rollouts.ts";
 import { governing, ownedRules } from "./policies/policy-store.ts";
 import { SelectionStore } from "./policies/selection-store.ts";
 import { Quotas } from "./quotas/quotas.ts";
 import { makeReplication } from "./replication/make-replication.ts";
+import { replicationLimits } from "./replication/replication-manager.ts";
+import type { SiteReport } from "./rollout/facts.ts";
 import { ForgottenWorkers } from "./services/forgotten-workers.ts";
 import { makeServices } from "./services/make-services.ts";
 import { RecordedUses } from "./services/recorded-uses.ts";
@@ -56,7 +58,7 @@ export function makeMaster(context: MasterContext) {
   const base = { ...context, ...state };
   const leader = makeLeadership({
     ...base,
-    servedNear: (path): Path[] => rolloutController.rollouts.site.servedNear(path),
+    servedNear: (path): Path[] => rollouts.servedNear(path),
   });
   const { leadership, sync } = leader;
   const leads = (): boolean => leadership.leads;
@@ -68,7 +70,7 @@ export function makeMaster(context: MasterContext) {
   const models = makeModels({
     ...core,
     rules: {
-      isSeries: (directory): boolean => rolloutController.isSeries(directory),
+      isSeries: (directory): boolean => rollouts.isSeries(directory),
       servedAsMain: (series): Path | undefined => aliases.names.get({ series, name: mainName }).serving?.path,
       isRejected: (series, path): boolean => aliases.isRejected(series, { path }),
       wanted: (): Path[] => [
@@ -77,7 +79,7 @@ export function makeMaster(context: MasterContext) {
       ],
       selections: (isForMany): ((model: Path) => FileSelection[]) => {
         const loaded = isForMany ? selections.snapshot() : (model: Path) => selections.of(model);
-        const rules = rolloutController.policies.rules();
+        const rules = rollouts.policies.rules();
         if (!rules.some(({ policy }) => policy.selection !== undefined)) return loaded;
         return (model) => [
           ...[governing(model, rules)?.rule, ...ownedRules(model, rules)].flatMap(
@@ -106,14 +108,14 @@ export function makeMaster(context: MasterContext) {
     ...models,
     configured: context.quotas ?? {},
     loads: () => jobs.claims(),
-    rolloutController: () => rolloutController,
+    rollouts: () => rollouts,
   });
   const jobs = makeJobs({ ...core, ...models, egress, orders, protection, selections, quotas });
   const mirror = new HomeMirror({ ...core, homeAddress: (): string | undefined => sites.membership.address });
   const isRemoved = (path: Path): boolean =>
     namespace.find(path) === undefined || namespace.intentAbove(path)?.kind === "remove";
   const aliases = new AliasStore({ ...state, isRemoved }, mirror);
-  const rolloutController = makeRolloutController({
+  const rollouts = makeRollouts({
     ...core,
     ...models,
     aliases,
@@ -124,11 +126,15 @@ export function makeMaster(context: MasterContext) {
     budgetWait: (path) => egress.budgets.waitsFor(path),
     isSubscribed: (): boolean => hooks.isSubscribed("ready"),
     publishingLimits: limits.publishing,
+    intervalMs: limits.replication?.intervalMs ?? replicationLimits.intervalMs,
+    orders,
+    workloads,
     mirror,
     withinQuotas: (decisions, isBinding) => quotas.restrict(decisions, isBinding),
     sites: {
       sharing: (series): string[] => follow.tracker.sharing(series),
       rolloutsOf: (wanted, policy): SiteRollout[] => follow.tracker.rolloutsOf(wanted, policy),
+      reportOf: (site, name): SiteReport => follow.tracker.reportOf(site, name),
     },
   });
   const replication = makeReplication({
@@ -138,8 +144,8 @@ export function makeMaster(context: MasterContext) {
     jobs,
     protection,
     pins,
-    demands: rolloutController,
-    spreadOf: (path) => governing(path, rolloutController.policies.rules())?.rule.spread,
+    demands: rollouts.controller,
+    spreadOf: (path) => governing(path, rollouts.policies.rules())?.rule.spread,
   });
   const forgotten = new ForgottenWorkers(state, registry);
   registry.listen({
@@ -148,15 +154,18 @@ export function makeMaster(context: MasterContext) {
       jobs.workerLive(worker);
       pins.checkWorker(worker.id);
       replication.manager.workerLive();
+      rollouts.controller.noteChange();
     },
     onLost: (worker) => {
       orders.pushListSoon();
       jobs.workerLost(worker);
       replication.manager.workerLost();
+      rollouts.controller.noteChange();
     },
     onRezoned: () => orders.pushListSoon(),
     isForgotten: (worker) => forgotten.has(worker),
   });
+  workloads.onChange(() => rollouts.controller.noteChange());
   sync.onMoved(() => pins.checkAll());
   const self = { software: version, role: "master" as const, name: id, clusterId };
   const hooks = makeHooks({
@@ -165,7 +174,7 @@ export function makeMaster(context: MasterContext) {
     outside: context.outside,
     audit: context.audit ?? noAudit,
     hubRoot: hubRoot ?? hubRootDefault,
-    beforeReadySubscription: () => rolloutController.skipReadyModels(),
+    beforeReadySubscription: () => rollouts.skipReadyModels(),
     limits: limits.storeRefresh,
   });
   const sites = makeSites({
@@ -183,7 +192,7 @@ export function makeMaster(context: MasterContext) {
     ...core,
     ...models,
     ...(context.siteLinks ?? sites.links),
-    rolloutController,
+    rollouts,
     aliases,
     mirror,
     refresh: hooks.refresh,
@@ -215,7 +224,7 @@ export function makeMaster(context: MasterContext) {
     selections,
     forgotten,
     quotas,
-    rolloutController,
+    rollouts,
     hooks,
   };
   const services = makeServices(context, parts);
@@ -272,7 +281,7 @@ export function makeMaster(context: MasterContext) {
     sites.membership,
     follow.tracker,
     follow.follower,
-    rolloutController,
+    rollouts.controller,
     replication.manager,
     housekeeping,
     uses,

@@ -98,6 +98,13 @@ const newerSettings = /^(?:alias|policy|hook|budget)\//;
 export function featureLevelOf(command: Command): number {
   if (command.kind === "set-setting" && command.value !== null && command.key.startsWith("read-lease/"))
     return readLeasesLevel;
+  // An older leader would let a crashing version go on to the next wave.
+  if (
+    command.kind === "set-setting" &&
+    command.key.startsWith("policy/") &&
+    command.value?.includes('"autoAbort":true') === true
+  )
+    return workloadsLevel;
   if (
     command.kind === "set-setting" &&
     command.key.startsWith("policy/") &&

@@ -304,6 +304,12 @@ export interface UnderStore {
   /** The symbolic links that lead to or through the entries of a directory. Absent: the store has no links. */
   findLinks?(directoryKey: string, search: LinkSearch): Promise<LinkUse[]>;
 
+  /** For a store with links: the path of a key on this machine. */
+  localPath?(key: string): string;
+
+  /** For a store with links: the entries of a directory that these paths of this machine lead to or through. */
+  entriesPassed?(directoryKey: string, paths: readonly string[], options?: CallOptions): Promise<string[]>;
+
   /** The features that the store has refused so far, and that this instance does without. */
   missingFeatures?(): StoreFeature[];
 

@@ -18,7 +18,7 @@ export const homeStateLimits = {
 } as const;
 
 /** The entries that a site asks for. Their tags differ between formats, so an upgraded site gets them again. */
-export const homeStateFormat = 2;
+export const homeStateFormat = 3;
 
 const Commit = Type.String({ maxLength: 64 });
 const Tag = Type.String({ maxLength: 40 });
@@ -49,6 +49,8 @@ const HomeModel = Type.Object({
   held: Type.Optional(Type.Array(Type.String())),
   /** Changes when home is restored. */
   epoch: Type.Optional(Tag),
+  /** The names that an operator has paused at home. Since format 3. */
+  paused: Type.Optional(Type.Array(Type.String())),
 });
 export type HomeModel = Static<typeof HomeModel>;
 

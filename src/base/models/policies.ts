@@ -57,6 +57,8 @@ export const laterPolicyFields = {
   waitForSitesMs: Type.Optional(Count),
   /** Sites whose alias switches before that of this cluster and the other sites, in order. Since 0.9.0. */
   waves: Type.Optional(Type.Array(Wave, { minItems: 1, maxItems: rolloutLimits.wavesMax })),
+  /** Abort a rollout when a workload that follows the alias misses its progress deadline. Since 0.10.0. */
+  autoAbort: Type.Optional(Type.Boolean()),
 };
 
 /** The owner of the policies that a site has from its home. */
@@ -104,6 +106,10 @@ export type PolicyStatus = Static<typeof PolicyStatus>;
 export const VersionState = oneOf("waiting", "loading", "ready", "kept", "replaced");
 export type VersionState = Static<typeof VersionState>;
 
+/** How far a version has come. `checking`: it looks complete, and its contents are being read. */
+export const VersionStage = oneOf("uploading", "checking", "published", "ready", "rejected", "ignored");
+export type VersionStage = Static<typeof VersionStage>;
+
 /** A version at one site that its policy drives. If the site is `silent`, the figures are those of its last report. */
 export const SiteRollout = Type.Object({
   site: Type.String(),
@@ -120,6 +126,8 @@ export const SiteRollout = Type.Object({
   /** While the site loads it. Since 0.9.0. */
   bytesDone: Type.Optional(Count),
   bytesTotal: Type.Optional(Count),
+  /** Why it is `blocked`, as in `VersionStatus`. Since 0.10.0. */
+  cause: Type.Optional(Type.String()),
 });
 export type SiteRollout = Static<typeof SiteRollout>;
 
@@ -151,6 +159,10 @@ export const VersionStatus = Type.Object({
   sites: Type.Optional(Type.Array(SiteRollout)),
   /** It was rolled back. Since 0.9.0. */
   isRejected: Type.Optional(Type.Boolean()),
+  /** Since 0.10.0, like the following. */
+  stage: Type.Optional(VersionStage),
+  /** Its policy's alias leads to it, and the rollout still waits for workloads or for sites. `reason` says which. */
+  isFinishing: Type.Optional(Type.Boolean()),
 });
 export type VersionStatus = Static<typeof VersionStatus>;
 
@@ -190,5 +202,7 @@ export const PolicyPlan = Type.Object({
       Type.Object({ code: Type.String(), policy: Type.Optional(Type.String()), path: Type.Optional(Type.String()) }),
     ),
   ),
+  /** What the given policy removes from the one that it replaces, and the rollouts that it does not change. Since 0.10.0. */
+  changes: Type.Optional(Type.Array(Type.String())),
 });
 export type PolicyPlan = Static<typeof PolicyPlan>;

@@ -16,6 +16,10 @@ export const rolloutLimits = {
   holdersMax: 5,
   /** Names that a site reports in detail, because they are loading, held or have outdated holders. */
   reportedMax: 100,
+  /** Following workloads that a site reports per name, those that hold up the rollout first. */
+  siteWorkloadsMax: 5,
+  /** `doctor` fails if a site that has its orders neither loads nor switches for this long. */
+  idleMs: 30_000,
   /** A newer version replaces one of which no byte has arrived for this long. */
   stalledMs: 300_000,
 } as const;
@@ -29,7 +33,15 @@ export const Wave = Type.Object({
 export type Wave = Static<typeof Wave>;
 
 /** A version that was rolled back. */
-export const Rejection = Type.Object({ ...ModelVersion.properties, by: Type.String(), timeMs: TimeMs });
+export const Rejection = Type.Object({
+  ...ModelVersion.properties,
+  by: Type.String(),
+  timeMs: TimeMs,
+  /** Its rollout was aborted. Since 0.10.0, like the following. */
+  isAbort: Type.Optional(Type.Boolean()),
+  /** Why a policy has aborted it. Absent unless the caller administers the model. */
+  reason: Type.Optional(Type.String()),
+});
 export type Rejection = Static<typeof Rejection>;
 
 /** The leases on a version that a name no longer serves. */
@@ -41,6 +53,23 @@ export const OutdatedUse = Type.Object({
   holders: Type.Array(Type.String({ maxLength: 512 }), { maxItems: rolloutLimits.holdersMax }),
 });
 export type OutdatedUse = Static<typeof OutdatedUse>;
+
+/** A Kubernetes workload that follows a name, judged against the version that its cluster serves. */
+export const RolloutWorkload = Type.Object({
+  /** `Deployment/namespace/name`. Empty unless the caller administers the model, and `reason` is then absent. */
+  workload: Type.String({ maxLength: 400 }),
+  /** `unknown`: its controller does not report. */
+  state: oneOf("available", "progressing", "paused", "failed", "unknown"),
+  /** In its pod template. */
+  commit: Type.Optional(Type.String({ maxLength: 64 })),
+  wantedPods: Count,
+  /** Ready on the served version. */
+  readyPods: Count,
+  /** It has missed its progress deadline on the served version. */
+  hasMissedDeadline: Type.Optional(Type.Boolean()),
+  reason: Type.Optional(Type.String({ maxLength: 500 })),
+});
+export type RolloutWorkload = Static<typeof RolloutWorkload>;
 
 /** One name in one cluster. */
 export const RolloutRow = Type.Object({
@@ -62,6 +91,17 @@ export const RolloutRow = Type.Object({
   isRejected: Type.Boolean(),
   outdated: Type.Array(OutdatedUse, { maxItems: rolloutLimits.holdersMax }),
   reason: Type.Optional(Type.String({ maxLength: 500 })),
+  /** Those that hold up the rollout come first. Since 0.10.0, like the following. */
+  workloads: Type.Optional(Type.Array(RolloutWorkload)),
+  /** The cluster's wave, from 1, if the name has waves. */
+  wave: Type.Optional(Count),
+  /** When the cluster was told to switch to the version that it serves or is about to. */
+  releasedMs: Type.Optional(TimeMs),
+  /** Set once an operator has approved the site's wave in the running rollout. */
+  approvedBy: Type.Optional(Type.String()),
+  approvedMs: Type.Optional(TimeMs),
+  /** The site has been told to switch, and has not confirmed that it holds still. */
+  maySwitch: Type.Optional(Type.Boolean()),
 });
 export type RolloutRow = Static<typeof RolloutRow>;
 
@@ -87,6 +127,19 @@ export const RolloutStatus = Type.Object({
   rejected: Type.Array(Rejection),
   /** This cluster, and then its sites. */
   rows: Type.Array(RolloutRow),
+  /** What it waits for, e.g. `promotion` or `workload-failed`. Since 0.10.0, like the following. */
+  cause: Type.Optional(Type.String()),
+  /** The workload and pod behind `reason`. Absent unless the caller administers the model. */
+  detail: Type.Optional(Type.String()),
+  /** The version that an abort would reject, and when its rollout started. */
+  rollingOut: Type.Optional(ModelVersion),
+  startedMs: Type.Optional(TimeMs),
+  /** Present if the last rollout was aborted. */
+  aborted: Type.Optional(Rejection),
+  /** For how long a cluster that may switch has neither loaded nor switched. */
+  idleMs: Type.Optional(Count),
+  /** The served version's weights or configuration have changed since it passed the waves. */
+  isOverwritten: Type.Optional(Type.Boolean()),
 });
 export type RolloutStatus = Static<typeof RolloutStatus>;
 
@@ -123,6 +176,25 @@ export function describeUse(alias: Path, { version, isRejected, leases, holders 
   return `${which} is still in use by ${formatCount(leases, "lease")}${named}`;
 }
 
+export function describeWorkload({ workload, state, readyPods, wantedPods, reason }: RolloutWorkload): string {
+  const pods = state === "unknown" ? "" : `, ${readyPods} of ${formatCount(wantedPods, "pod")} ready`;
+  return `${workload || "a workload"} is ${state}${pods}${reason === undefined ? "" : `: ${reason}`}`;
+}
+
+/** The reason for a rollout's state, with the workload behind it. */
+export function describeState({ reason, detail }: Pick<RolloutStatus, "reason" | "detail">): string | undefined {
+  return detail === undefined ? reason : `${reason}: ${detail}`;
+}
+
+export function describeAbort(alias: Path, { by, reason, ...version }: Rejection): string {
+  return `${by} aborted the rollout of ${versionText(alias, version)}${reason === undefined ? "" : `: ${reason}`}`;
+}
+
+export function describeOverwrite({ path, serving }: RolloutStatus): string {
+  const version = serving === undefined ? "its version" : versionText(path, serving);
+  return `${version} was overwritten after its rollout, so every site gets files that have passed no wave`;
+}
+
 /** Where a rejected version is still served or in use, one sentence for each. */
 export function describeRejectedUses({ path, rows }: RolloutStatus): string[] {
   return rows.flatMap(({ site, serving, isRejected, outdated, reason }) => {
@@ -143,5 +215,11 @@ export function describeRollbackWait({ rows, next }: Pick<RolloutStatus, "rows" 
       ? each.isRejected || each.serving === undefined || each.next !== undefined
       : each.state === "loading" && (each.isRejected || next === undefined),
   );
-  return row && `${row.site === undefined ? "" : `site ${row.site}: `}${row.reason ?? "it is being loaded"}`;
+  const at = ({ site }: RolloutRow): string => (site === undefined ? "" : `site ${site}: `);
+  if (row !== undefined) return `${at(row)}${row.reason ?? "it is being loaded"}`;
+  return rows.flatMap((each) =>
+    (each.workloads ?? []).flatMap((workload) =>
+      workload.state === "progressing" ? `${at(each)}${describeWorkload(workload)}` : [],
+    ),
+  )[0];
 }

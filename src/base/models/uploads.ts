@@ -8,6 +8,7 @@ export type UploadedFile = { readonly path: string /** Content id. */; readonly 
 
 /** `model-00002-of-00030.safetensors`. */
 const shardPattern = /^(.*?)[-_.]?(\d+)-of-(\d+)(\.[^/]*)$/;
+export const noWeights = "it has no weights";
 const indexEnding = ".index.json";
 
 /** The files that make up the model. Logs and checkpoints within its directory need not be complete. */
@@ -24,7 +25,7 @@ export function essentialAmong(paths: readonly string[]): string[] {
 /** Describes what the names alone show to be missing. */
 export function missingFile(paths: readonly string[]): string | undefined {
   const names = essentialAmong(paths);
-  if (!names.some(isModelWeights)) return "it has no weights";
+  if (!names.some(isModelWeights)) return noWeights;
   const hasAdapter = names.some((name) => /^adapter_model\.(?:safetensors|bin)$/.test(name));
   if (hasAdapter && !names.includes("adapter_config.json"))
     return "adapter_config.json, which an adapter needs, is missing";

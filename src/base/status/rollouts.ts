@@ -1,8 +1,17 @@
 /** The findings about rollouts, for `doctor`, the console and the alerts. */
 
-import { describeRejectedUses, type RolloutStatus } from "../models/rollouts.ts";
+import {
+  describeAbort,
+  describeOverwrite,
+  describeRejectedUses,
+  describeState,
+  describeWorkload,
+  type RolloutStatus,
+  rolloutLimits,
+} from "../models/rollouts.ts";
+import { formatDuration } from "../units.ts";
 
-type RolloutFinding = { code: string; check: string; state: "warning"; message: string; remedy?: string };
+type RolloutFinding = { code: string; check: string; state: "warning" | "problem"; message: string; remedy?: string };
 
 export type RolloutList = { readonly rollouts: readonly RolloutStatus[]; readonly isRestored?: boolean };
 
@@ -20,7 +29,8 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
   // The names of a model share their rejected versions and its leases.
   const said = new Set<string>();
   const findings = rollouts.flatMap((rollout): RolloutFinding[] => {
-    const { path, state, reason = "" } = rollout;
+    const { path, state, aborted, isOverwritten } = rollout;
+    const reason = describeState(rollout) ?? "";
     const about = { check: `rollout ${path}`, state: "warning" } as const;
     const uses = describeRejectedUses(rollout).filter((message) => {
       const key = `${path.slice(0, path.lastIndexOf("@"))} ${message}`;
@@ -28,10 +38,60 @@ export function checkRollouts({ rollouts, isRestored }: RolloutList): RolloutFin
     });
     const remedy = "Restart the pods or engines that hold it. `headpond rollout status` shows each site.";
     const isHeld = state === "paused" || (state === "restored" && isRestored !== true);
+    const overwritten = {
+      code: "rollout-overwritten",
+      remedy: "Publish changes as a new version. To accept these files, repeat `headpond alias set`.",
+    };
     return [
+      ...stopped(rollout).map((finding) => ({ ...about, ...finding })),
+      ...(aborted?.reason === undefined
+        ? []
+        : [
+            {
+              ...about,
+              code: "rollout-aborted",
+              message: describeAbort(path, aborted),
+              remedy: "Publish a corrected version.",
+            },
+          ]),
+      ...(isOverwritten === true ? [{ ...about, ...overwritten, message: describeOverwrite(rollout) }] : []),
       ...uses.map((message) => ({ ...about, code: "rejected-in-use", message, remedy })),
       ...(isHeld ? [{ ...about, code: "rollout-held", message: reason }] : []),
     ];
   });
-  return [...(isRestored === true ? [restored] : []), ...findings.slice(0, findingsMax)];
+  return [
+    ...(isRestored === true ? [restored] : []),
+    ...findings.sort((a, b) => Number(b.state === "problem") - Number(a.state === "problem")).slice(0, findingsMax),
+  ];
+}
+
+/** A rollout that does not advance, and stands at no gate. */
+function stopped(rollout: RolloutStatus): Omit<RolloutFinding, "check">[] {
+  const { state, cause, idleMs = 0, rows } = rollout;
+  const message = describeState(rollout) ?? "";
+  // A pool that is scaled to zero has no workers on purpose, and its policy says so.
+  if (state === "failed" && cause !== "no-workers") {
+    const remedy = "Repair the cause, publish a newer version, or run `headpond rollout abort` or `headpond rollback`.";
+    return [{ code: "rollout-failed", state: "problem", message, remedy }];
+  }
+  if (idleMs >= rolloutLimits.idleMs) {
+    const remedy = "Run `headpond doctor` in that cluster. Leases on the previous version keep it from being freed.";
+    return [
+      {
+        code: "rollout-stalled",
+        state: "problem",
+        message: `no progress for ${formatDuration(idleMs)}: ${message}`,
+        remedy,
+      },
+    ];
+  }
+  // A pod that crashes need not wait for its workload's deadline to be named.
+  const [troubled] = rows.flatMap(({ site, workloads = [] }) =>
+    workloads.flatMap((each) =>
+      each.state === "progressing" && each.reason !== undefined
+        ? `${site === undefined ? "" : `site ${site}: `}${describeWorkload(each)}`
+        : [],
+    ),
+  );
+  return troubled === undefined ? [] : [{ code: "rollout-workload", state: "warning", message: troubled }];
 }

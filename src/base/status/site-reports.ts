@@ -33,6 +33,8 @@ export const ReportedVersion = Type.Object({
   reason: Type.Optional(Text),
   /** It is only cached: no name, policy, pin or lease at the site needs it. Sites before 0.9.0 do not say. */
   isUnused: Type.Optional(Type.Boolean()),
+  /** Why it is `blocked`, as in `VersionStatus`. Since 0.10.0. */
+  cause: Type.Optional(Word),
 });
 export type ReportedVersion = Static<typeof ReportedVersion>;
 
@@ -58,7 +60,7 @@ export const SiteHealth = Type.Object({
   egress: Type.Optional(EgressSums),
   /** The rate of the site's last load from home. */
   bytesPerSecond: Type.Optional(Amount),
-  /** The names that are loading, held or have outdated leases. Since 0.9.0, like the following. */
+  /** The names that are loading or held, or have outdated leases or workloads. Since 0.9.0, like the following. */
   names: Type.Optional(
     Type.Array(Type.Object({ path: PathSchema, row: RolloutRow }), { maxItems: rolloutLimits.reportedMax }),
   ),
@@ -68,6 +70,8 @@ export const SiteHealth = Type.Object({
       maxItems: rolloutLimits.reportedMax,
     }),
   ),
+  /** `names` lacks some whose workloads are not available. Since 0.10.0. */
+  hasMoreWorkloads: Type.Optional(Type.Boolean()),
 });
 export type SiteHealth = Static<typeof SiteHealth>;
 

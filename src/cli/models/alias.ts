@@ -7,6 +7,7 @@ import { versionLabel } from "../../base/models/model-label.ts";
 import {
   describeRejectedUses,
   describeRollbackWait,
+  describeWorkload,
   type RolloutStatus,
   versionText,
 } from "../../base/models/rollouts.ts";
@@ -52,7 +53,8 @@ export function addAlias({ program, signal }: Commands): void {
       "v12, acme/chat/v12, @COMMIT, a Hub tag, hf://org/name@TAG, or another alias such as @staging",
     )
     .option("--when-ready", "Switch only when the new version is READY wherever the current one is")
-    .option("--check", "Refuse a version that a policy would refuse, such as one with truncated weights")
+    .option("--check", "Also require weights, and read a published version's headers again")
+    .option("--force", "Accept an unfinished version, such as one with truncated or missing files")
     .option("--if-version <n>", "Fail unless the alias has this version number (0: it must not exist)")
     .run(signal, async (context, flags, word: string, version: string) => {
       const { path, target, ...commit } = await switchOf(context, word, version);
@@ -61,7 +63,7 @@ export function addAlias({ program, signal }: Commands): void {
         ...commit,
         ...(wanted === undefined ? {} : { ifVersion: parseCount(String(wanted), "--if-version") }),
         whenReady: flags["whenReady"] === true,
-        check: flags["check"] === true,
+        ...defined({ check: checkOf(flags) }),
         signal,
       });
       context.output.message(alias, sentence(alias));
@@ -81,8 +83,13 @@ export function addAlias({ program, signal }: Commands): void {
     .option("--to <version>", "Roll back to this version: v11, acme/chat/v11 or @COMMIT")
     .option("--now", "Switch immediately; reads go to the under store until the version is loaded")
     .option("--force", "Skip the check for truncated or missing files")
-    .option("--wait", "Wait until every site has switched; exit with 5 if one cannot")
+    .option("--wait", "Wait until every site and following workload has switched; exit with 5 if one cannot")
     .run(signal, rollBack);
+}
+
+function checkOf({ check, force }: Readonly<Record<string, unknown>>): boolean | undefined {
+  if (check === true && force === true) throw new HeadpondError("invalid", "give either --check or --force");
+  return force === true ? false : (check as boolean | undefined);
 }
 
 async function rollBack(context: Context, flags: Readonly<Record<string, unknown>>, word: string): Promise<number> {
@@ -112,7 +119,9 @@ async function rollBack(context: Context, flags: Readonly<Record<string, unknown
   const briefMs = status?.rows.some(({ site }) => site !== undefined) === true ? sitesWaitMs : 0;
   const [rollout] =
     status === undefined ? [] : await watchRollouts(context, path, describeRollbackWait, waits ? undefined : briefMs);
-  const isServed = rollout?.rows.some(({ isRejected }) => isRejected);
+  const isServed = rollout?.rows.some(
+    ({ isRejected, workloads = [] }) => isRejected || workloads.some(({ state }) => state !== "available"),
+  );
   output.result({ ...alias, ...defined({ rollout }) }, () => {
     for (const line of rollout === undefined ? [] : leftOver(rollout)) output.line(line);
     if (waits && isServed === false) output.line(`rolled back ${versionLabel(path)}`);
@@ -128,6 +137,11 @@ function leftOver(rollout: RolloutStatus): string[] {
   return [
     ...describeRejectedUses(rollout),
     ...lagging.map(({ site, state, reason = state }) => `site ${site}: ${reason}`),
+    ...rollout.rows.flatMap(({ site, workloads = [] }) =>
+      workloads.flatMap((each) =>
+        each.state === "available" ? [] : `${site === undefined ? "" : `site ${site}: `}${describeWorkload(each)}`,
+      ),
+    ),
   ];
 }
 

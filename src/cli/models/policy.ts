@@ -2,7 +2,7 @@
 
 import type { WorkerStatus } from "../../base/cluster.ts";
 import { defined } from "../../base/defined.ts";
-import { HeadpondError } from "../../base/errors.ts";
+import { HeadpondError, ignoring } from "../../base/errors.ts";
 import { versionLabel, withModelNames } from "../../base/models/model-label.ts";
 import { areasOf, parseSpread } from "../../base/models/placement.ts";
 import {
@@ -73,6 +73,7 @@ export function addPolicy({ program, signal }: Commands): void {
       "--wave <sites:gate...>",
       "Sites that switch before the rest, in order, each with approval or a pause: canary:approve eu,us:30m",
     )
+    .option("--auto-abort", "Abort a rollout when a workload that follows the alias misses its progress deadline")
     .option("--plan", "Print the plan without setting the policy")
     .option("--yes", "Confirm a policy that matches every model or frees data now")
     .run(signal, async (context, flags, name: string) => {
@@ -84,6 +85,7 @@ export function addPolicy({ program, signal }: Commands): void {
         const warning = emptySelectionWarning(policy.to, workers);
         if (warning !== undefined) context.output.note(warning);
       }
+      for (const change of plan.changes ?? []) context.output.note(change);
       if (flags["plan"] === true) {
         context.output.result(plan, () => {
           showPlan(context, plan);
@@ -113,6 +115,9 @@ export function addPolicy({ program, signal }: Commands): void {
       ) {
         context.output.note("the options for sites were ignored: they need release 0.8.0 on the masters");
       }
+      if (policy.autoAbort === true && stored.autoAbort === undefined) {
+        context.output.note("--auto-abort was ignored: it needs release 0.10.0 on the masters");
+      }
       context.output.result(stored, () => {
         showPlan(context, plan);
         context.output.line(`policy ${name} is set`);
@@ -126,7 +131,15 @@ export function addPolicy({ program, signal }: Commands): void {
   leaf(group, "rm", "Remove a policy; its models stay cached", "headpond policy rm chat")
     .argument("<name>", "Name of the policy")
     .run(signal, async (context, _flags, name: string) => {
-      await context.client().policies.remove(name, { signal });
+      const { policies, rollouts } = context.client();
+      await policies.remove(name, { signal });
+      // The list of all names may predate the removal, but that of one name is made for the request.
+      const all = (await rollouts.list({ signal }).catch(ignoring("unsupported"))) ?? [];
+      for (const { path } of all.filter(({ wave }) => wave !== undefined)) {
+        const [{ cause, reason = "" } = {}] = await rollouts.list({ path, signal });
+        if (cause === "no-policy" && reason.startsWith(`policy ${name} `))
+          context.output.note(`the rollout of ${versionLabel(path)} stays in its wave, because ${reason}`);
+      }
       context.output.message({ removed: name }, `removed policy ${name}`);
     });
 }
@@ -166,6 +179,7 @@ async function policyOf(
     ),
     ...(flags["owner"] === undefined ? {} : { owner: String(flags["owner"]) }),
     ...siteFieldsOf(flags),
+    ...(flags["autoAbort"] === true ? { autoAbort: true } : {}),
   };
   return { policy, isEverything: patterns.some((pattern) => pattern.isEverything) };
 }
@@ -236,6 +250,7 @@ function alsoOf({
   siteTo,
   waitForSitesMs,
   waves,
+  autoAbort,
 }: Policy): string {
   const also = [
     ...(owner === undefined ? [] : [owner === homeOwner ? "from home" : `owned by ${owner}`]),
@@ -243,6 +258,7 @@ function alsoOf({
     ...(siteTo === undefined ? [] : [`at sites to ${siteTo}`]),
     ...(waitForSitesMs === undefined ? [] : [`waits for sites (silent: ${formatDuration(waitForSitesMs)})`]),
     ...(waves === undefined ? [] : [`waves ${waves.map(describeWave).join(" then ")}`]),
+    ...(autoAbort === true ? ["aborts by itself"] : []),
     ...(freeAfterMs === undefined ? [] : [`frees after ${formatDuration(freeAfterMs)}`]),
     ...(makeRoom === true ? ["makes room"] : []),
     ...(ttlMs === undefined ? [] : [`for ${formatDuration(ttlMs)}`]),

@@ -4,7 +4,16 @@ import { defined } from "../../base/defined.ts";
 import { HeadpondError, partlyDone } from "../../base/errors.ts";
 import type { ModelVersion } from "../../base/models/aliases.ts";
 import { versionLabel } from "../../base/models/model-label.ts";
-import { describeUse, type RolloutRow, type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
+import {
+  describeAbort,
+  describeOverwrite,
+  describeState,
+  describeUse,
+  describeWorkload,
+  type RolloutRow,
+  type RolloutStatus,
+  versionText,
+} from "../../base/models/rollouts.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
 import { pathFor } from "../../client/models/name-paths.ts";
@@ -15,6 +24,8 @@ import { waitWithDeadline } from "../core/wait-deadline.ts";
 import { parseCount } from "../fs/list.ts";
 
 const checkMs = 200;
+/** How long `pause` gives the sites to confirm. */
+const confirmMs = 3000;
 const nameArgument = ["<name>", "Alias or main, e.g. acme/chat@prod"] as const;
 const versionOption = ["--if-next <version>", "Fail unless this version is being rolled out: v12 or a commit"] as const;
 
@@ -23,7 +34,7 @@ export function addRollout({ program, signal }: Commands): void {
   leaf(group, "status", "Show what each site serves and loads", "headpond rollout status acme/chat@prod --wait", {
     isDefault: true,
     details:
-      "With --wait, exit code 5 means that a rollout has failed, is paused, or is held after a restore. One that awaits promotion exits with 0.",
+      "With --wait, exit code 5 means that a rollout has failed, was aborted, is paused, or is held after a restore. One that awaits promotion exits with 0.",
   })
     .argument("[name]", "A model, or one of its names such as acme/chat@prod (default: all)")
     .option("--wait", "Wait until the rollout is complete or needs an operator")
@@ -37,7 +48,10 @@ export function addRollout({ program, signal }: Commands): void {
         throw new HeadpondError("not-found", `${versionLabel(path)} has no rollout: see \`headpond alias ls\``);
       }
       context.output.result(rollouts, () => showRollouts(context, rollouts));
-      return waits && rollouts.some(({ state }) => state !== "complete" && state !== "awaiting-promotion")
+      return waits &&
+        rollouts.some(
+          ({ state, aborted }) => aborted !== undefined || (state !== "complete" && state !== "awaiting-promotion"),
+        )
         ? partlyDone
         : 0;
     });
@@ -56,7 +70,11 @@ export function addRollout({ program, signal }: Commands): void {
       const wave = flags["ifWave"] === undefined ? undefined : parseCount(String(flags["ifWave"]), "--if-wave");
       const guards = defined({ version: flags["ifNext"] as string | undefined, wave });
       await context.client().rollouts.promote(path, { ...guards, full: flags["full"] === true, signal });
-      context.output.message({ promoted: path }, `promoted ${versionLabel(path)}`);
+      const [status] = await context.client().rollouts.list({ path, signal });
+      const isHeld =
+        status !== undefined && status.next !== undefined && ["paused", "restored", "failed"].includes(status.state);
+      const rest = isHeld ? `, but it does not move yet: ${describeState(status)}` : "";
+      context.output.message({ promoted: path }, `promoted ${versionLabel(path)}${rest}`);
     });
   leaf(group, "abort", "Reject the version that is being rolled out", "headpond rollout abort acme/chat@prod")
     .argument(...nameArgument)
@@ -66,14 +84,33 @@ export function addRollout({ program, signal }: Commands): void {
       await context
         .client()
         .rollouts.abort(path, { ...defined({ version: flags["ifNext"] as string | undefined }), signal });
-      context.output.message({ aborted: path }, `aborted the rollout of ${versionLabel(path)}`);
+      const [status] = await context.client().rollouts.list({ path, signal });
+      const rejected = status?.rejected.at(-1);
+      const rest = rejected === undefined ? "" : `, and rejected ${versionText(path, rejected)}`;
+      context.output.message({ aborted: path }, `aborted the rollout of ${versionLabel(path)}${rest}`);
     });
-  leaf(group, "pause", "Keep a name where it is; loads continue", "headpond rollout pause acme/chat@prod")
+  leaf(
+    group,
+    "pause",
+    "Keep a name where it is, also at the sites; loads continue",
+    "headpond rollout pause acme/chat@prod",
+  )
     .argument(...nameArgument)
     .run(signal, async (context, _flags, word: string) => {
       const path = await namePath(context, word);
       await context.client().rollouts.pause(path, { signal });
-      context.output.message({ paused: path }, `paused ${versionLabel(path)}`);
+      const unconfirmedIn = ({ rows }: RolloutStatus): string[] =>
+        rows.flatMap(({ site, maySwitch }) => (maySwitch === true ? (site ?? []) : []));
+      const rollouts = await watchRollouts(context, path, (rollout) => unconfirmedIn(rollout)[0], confirmMs);
+      const unconfirmed = rollouts.flatMap(unconfirmedIn);
+      context.output.message(
+        { paused: path, ...(unconfirmed.length > 0 && { unconfirmed }) },
+        `paused ${versionLabel(path)}`,
+      );
+      for (const site of unconfirmed)
+        context.output.note(
+          `site ${site} has not confirmed the pause, and may still switch: run \`headpond rollout pause\` there`,
+        );
     });
   leaf(
     group,
@@ -101,8 +138,8 @@ async function namePath(context: Context, word: string): Promise<Path> {
   return pathFor(model, model.revision === undefined ? "versions" : "alias");
 }
 
-function progressReason({ state, reason = state }: RolloutStatus): string | undefined {
-  return state === "progressing" ? reason : undefined;
+function progressReason(rollout: RolloutStatus): string | undefined {
+  return rollout.state === "progressing" ? (describeState(rollout) ?? rollout.state) : undefined;
 }
 
 /** Returns when no rollout has a reason to wait. With `forMs` it returns after that time at the latest, and prints nothing. */
@@ -138,6 +175,7 @@ export function progressOf(rollouts: readonly RolloutStatus[]): number[] {
     wave,
     pauseLeftMs,
     ...rows.map(({ bytesDone }) => bytesDone),
+    ...rows.flatMap(({ workloads = [] }) => workloads.map(({ readyPods }) => readyPods)),
   ]);
 }
 
@@ -146,6 +184,10 @@ function showRollouts({ output }: Context, rollouts: readonly RolloutStatus[]): 
   const text = (path: Path, version: ModelVersion | undefined): string => (version ? versionText(path, version) : "-");
   const loaded = ({ bytesDone, bytesTotal }: RolloutRow): string =>
     bytesTotal === 0 ? "-" : `${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`;
+  const pods = ({ workloads = [] }: RolloutRow): string => {
+    const total = (of: "readyPods" | "wantedPods"): number => workloads.reduce((sum, each) => sum + each[of], 0);
+    return workloads.length === 0 ? "-" : `${total("readyPods")} of ${total("wantedPods")}`;
+  };
   output.table(
     rows,
     [
@@ -158,17 +200,26 @@ function showRollouts({ output }: Context, rollouts: readonly RolloutStatus[]): 
       },
       { title: "NEXT", value: ({ path, next }) => text(path, next) },
       { title: "LOADED", value: loaded },
+      ...(rows.some(({ workloads }) => workloads !== undefined) ? [{ title: "PODS", value: pods }] : []),
     ],
     "there are no rollouts: see headpond policy set --help",
   );
-  for (const { path, state, reason = "", wave, waves, rows: own } of rollouts) {
+  for (const rollout of rollouts) {
+    const { path, state, wave, waves, aborted, isOverwritten, rows: own } = rollout;
+    const reason = describeState(rollout) ?? "";
     output.line(
       `${versionLabel(path)}: ${state}${wave === undefined ? "" : `, wave ${wave} of ${waves}`}${reason && `: ${reason}`}`,
     );
-    for (const { site, outdated, ...row } of own) {
+    if (aborted !== undefined) output.line(`  ${describeAbort(path, aborted)}`);
+    if (isOverwritten === true) output.line(`  ${describeOverwrite(rollout)}`);
+    for (const { site, outdated, workloads = [], ...row } of own) {
       const isNews =
         row.reason !== undefined && !reason.includes(row.reason) && row.state !== "loading" && row.state !== "waiting";
-      const notes = [...(isNews ? [row.reason] : []), ...outdated.map((use) => describeUse(path, use))];
+      const notes = [
+        ...(isNews ? [row.reason] : []),
+        ...workloads.map(describeWorkload).filter((text) => !reason.includes(text)),
+        ...outdated.map((use) => describeUse(path, use)),
+      ];
       for (const note of notes) output.line(`  ${site === undefined ? "" : `site ${site}: `}${note}`);
     }
   }

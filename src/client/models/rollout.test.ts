@@ -1,8 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { HeadpondError } from "../../base/errors.ts";
 import type { VersionStatus } from "../../base/models/policies.ts";
-import type { RolloutRow } from "../../base/models/rollouts.ts";
 import { nextVersionName } from "../../base/models/version-names.ts";
 import type { Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
@@ -43,18 +41,14 @@ test("an owner without an alias does not hold up the wait, but one with an alias
   assert.equal(rolloutOf(version, [moved, { ...stuck, policyAlias: "eval" }]).state, "blocked");
 });
 
-test("the row of an awaited site decides whether its alias has moved", () => {
-  const stateWith = (fields: Pick<RolloutRow, "state" | "serving">, isAwaited = true) => {
-    const report = { site: "eu", readyWorkers: 1, wantedWorkers: 1, aliases: [], ageMs: 0, isAwaited };
-    const moved = row({ state: "ready", readyMs: 1, aliases: ["prod"], sites: [{ ...report, state: "ready" }] });
-    const rows = [{ site: "eu", bytesDone: 0, bytesTotal: 0, isRejected: false, outdated: [], ...fields }];
-    const path = `${version.model}@prod` as Path;
-    return rolloutOf(version, [moved], [{ path, state: "progressing", serving: version, rejected: [], rows }]).state;
-  };
-  assert.equal(stateWith({ state: "loading" }), "running");
-  assert.equal(stateWith({ state: "held" }), "blocked");
-  assert.equal(stateWith({ state: "held" }, false), "done");
-  assert.equal(stateWith({ state: "current", serving: version }), "done");
+test("a version that its alias leads to is not rolled out while its rollout waits for workloads", () => {
+  const moved = { state: "ready", readyMs: 1 } as const;
+  const stateWith = (fields: Partial<VersionStatus>) =>
+    rolloutOf(version, [row({ ...moved, aliases: ["prod"], ...fields })]).state;
+  assert.equal(stateWith({ isFinishing: true, cause: "progress" }), "running");
+  assert.equal(stateWith({ isFinishing: true, cause: "workload" }), "blocked");
+  assert.equal(stateWith({ isRejected: true }), "blocked");
+  assert.equal(stateWith({ cause: "load" }), "done", "a worker that joined later does not count");
 });
 
 test("a temporary obstacle ends the wait only after ten uninterrupted seconds", async () => {
@@ -64,7 +58,6 @@ test("a temporary obstacle ends the wait only after ten uninterrupted seconds", 
     nowMs >= 9000 && nowMs < 10_000 ? row({ cause: "progress" }) : row({ cause: "no-workers", reason: "no worker" }),
   ];
   const options = { clock, signal: new AbortController().signal, onWaiting: () => {} };
-  const rollouts = { list: () => Promise.reject(new HeadpondError("unsupported", "a master of 0.8.2")) };
-  const rollout = await waitForRollout({ policies: { versions }, rollouts } as never, version, options);
+  const rollout = await waitForRollout({ policies: { versions } } as never, version, options);
   assert.deepEqual([rollout.state, nowMs], ["blocked", 20_000]);
 });

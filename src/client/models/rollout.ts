@@ -1,12 +1,6 @@
-/**
- * Waits until the policies of a model have rolled out one of its versions, or finds the reason why they will not.
- * The rows of `rollout status` say where a name stands, and the version reports why a version does not load.
- */
+/** Waits until the policies of a model have rolled out one of its versions, or finds the reason why they will not. */
 
-import { ignoring } from "../../base/errors.ts";
-import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import type { SiteRollout, VersionStatus } from "../../base/models/policies.ts";
-import { type RolloutRow, type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import type { Clock } from "../../io/clock.ts";
 import type { HeadpondClient } from "../client.ts";
@@ -37,18 +31,16 @@ const obstacleMs = 10_000;
 const lastingCauses: ReadonlySet<string> = new Set(["incomplete", "name", "held"]);
 
 export async function waitForRollout(
-  client: Pick<HeadpondClient, "policies" | "rollouts">,
+  client: Pick<HeadpondClient, "policies">,
   version: { readonly model: Path; readonly path: Path },
   { clock, signal, onWaiting }: RolloutOptions,
 ): Promise<Exclude<Rollout, { state: "running" }>> {
   let blockedMs: number | undefined;
   for (;;) {
-    // First, so that the reports of a version that is served are from after its load.
-    const names = await client.rollouts.list({ path: version.model, signal }).catch(ignoring("unsupported"));
     const rowsAt = (path: Path) => client.policies.versions({ path, olderMax: 0, signal });
     const recent = await rowsAt(version.model);
     const isRecent = recent.length === 0 || recent.some(({ path }) => path === version.path);
-    const rollout = rolloutOf(version, isRecent ? recent : [...(await rowsAt(version.path)), ...recent], names);
+    const rollout = rolloutOf(version, isRecent ? recent : [...(await rowsAt(version.path)), ...recent]);
     if (rollout.state === "done") return rollout;
     if (rollout.state === "blocked") {
       blockedMs ??= clock.monotonicMs();
@@ -63,7 +55,6 @@ export async function waitForRollout(
 export function rolloutOf(
   { model, path }: { readonly model: Path; readonly path: Path },
   versions: readonly VersionStatus[],
-  names: readonly RolloutStatus[] = [],
 ): Rollout {
   const governed = versions.filter(({ policy }) => policy !== undefined);
   const rows = governed.filter((row) => row.path === path);
@@ -74,10 +65,7 @@ export function rolloutOf(
   }
   const withAlias = rows.filter(({ policyAlias }) => policyAlias !== undefined);
   const awaited = withAlias.length > 0 ? withAlias : rows;
-  const open = awaited.flatMap((row) => {
-    const name = names.find((each) => row.policyAlias !== undefined && each.path === `${row.model}@${row.policyAlias}`);
-    return (name === undefined ? obstacleInReports(row, governed) : obstacleOfName(name, row, governed)) ?? [];
-  });
+  const open = awaited.flatMap((row) => obstacleOf(row, governed) ?? []);
   const aliases = [...new Set(awaited.flatMap(({ policyAlias }) => policyAlias ?? []))];
   const readyOn = [...new Set(awaited.flatMap((row) => row.readyOn))];
   const sites = awaited.flatMap((row) => row.sites ?? []);
@@ -85,40 +73,18 @@ export function rolloutOf(
   return open.find(({ state }) => state === "blocked") ?? open[0] ?? done;
 }
 
-/** Undefined once the name serves the version, here and at every awaited site. */
-function obstacleOfName(
-  { path, state, reason, serving, next, rejected, rows }: RolloutStatus,
-  version: VersionStatus,
-  versions: readonly VersionStatus[],
-): Rollout | undefined {
-  const isMeant = (other: ModelVersion | undefined): boolean => isSameVersion(other, version, version.model);
-  const rejection = rejected.find(isMeant);
-  if (rejection !== undefined)
+/** Undefined once the policy has rolled the version out, here and at every awaited site. */
+function obstacleOf(row: VersionStatus, versions: readonly VersionStatus[]): Rollout | undefined {
+  const { policyAlias, aliases, readyMs, isRejected, isFinishing, sites = [] } = row;
+  if (isRejected === true)
     return blocked(
       "held",
-      `${rejection.by} has rejected it: publish a newer version, or choose it with headpond alias set`,
+      `${row.reason ?? "it was rejected"}: publish a newer version, or choose it with headpond alias set`,
     );
-  if (isMeant(serving)) {
-    const awaited = version.sites?.filter(({ isAwaited }) => isAwaited) ?? [];
-    const behind = rows.filter(
-      (row) => awaited.some(({ site }) => site === row.site) && row.state !== "skipped" && !isMeant(row.serving),
-    );
-    // A site switches with its first copy, and is READY with its last.
-    return obstacleAtSites([...behind, ...awaited.filter((site) => site.state !== "ready")]);
-  }
-  const own = obstacleOfVersion(version, versions);
-  if (own.state === "blocked" || next === undefined || reason === undefined) return own;
-  const why = isMeant(next) ? reason : `it waits for the rollout of ${versionText(path, next)}: ${reason}`;
-  // A new version ends the hold of a restore, and replaces a rollout that has failed.
-  if (state === "paused" || (state === "restored" && isMeant(next))) return blocked("held", why);
-  return state === "awaiting-promotion" ? { state: "running", reason: why } : own;
-}
-
-/** For a policy without an alias, and for masters before 0.9.0. Undefined if the policy has rolled the version out. */
-function obstacleInReports(row: VersionStatus, versions: readonly VersionStatus[]): Rollout | undefined {
-  const { policyAlias, aliases, readyMs, sites = [] } = row;
   const hasAlias = (names: readonly string[]): boolean => policyAlias === undefined || names.includes(policyAlias);
-  if (policyAlias === undefined ? readyMs === undefined : !hasAlias(aliases)) return obstacleOfVersion(row, versions);
+  const hasMoved = policyAlias === undefined ? readyMs !== undefined : hasAlias(aliases);
+  if (!hasMoved || isFinishing === true) return obstacleOfVersion(row, versions);
+  // A site switches with its first copy, and is READY with its last.
   return obstacleAtSites(sites.filter((site) => site.isAwaited && (site.state !== "ready" || !hasAlias(site.aliases))));
 }
 
@@ -136,8 +102,8 @@ function obstacleOfVersion(row: VersionStatus, versions: readonly VersionStatus[
   return { state: "running", reason: reason ?? (state === "ready" ? "the alias is about to move" : `it is ${state}`) };
 }
 
-function obstacleAtSites(open: readonly (SiteRollout | RolloutRow)[]): Rollout | undefined {
-  const stuck = open.find(({ state }) => state === "blocked" || state === "held");
+function obstacleAtSites(open: readonly SiteRollout[]): Rollout | undefined {
+  const stuck = open.find(({ state }) => state === "blocked");
   const first = stuck ?? open[0];
   if (first === undefined) return undefined;
   const reason = `site ${first.site}: ${first.reason ?? (first.state === "ready" ? "the alias is about to move" : "it is loading")}`;

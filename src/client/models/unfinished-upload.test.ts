@@ -16,7 +16,8 @@ test("an unfinished upload is refused by path and by alias, and a finished one n
   const [path, alias] = ["/models/acme/cut/v1" as Path, "/models/acme/cut@prod" as Path];
   for (const name of ["model.onnx", "publish.incomplete"]) cluster.put(`${path}/${name}`, "x");
   await (await client.load(path)).done();
-  await client.aliases.set(alias, path);
+  await assert.rejects(client.aliases.set(alias, path), { code: "corrupt", message: /still uploading.*--force/ });
+  await client.aliases.set(alias, path, { check: false });
   for (const each of [path, alias])
     await assert.rejects(directories.find({ path: each }, undefined), /was interrupted/);
 

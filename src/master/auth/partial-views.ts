@@ -2,6 +2,7 @@
 
 import { redactProblems, redactStatus, redactText, redactUri } from "../../base/auth/redaction.ts";
 import type { ClusterStatus, MasterStatus } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { EgressStatement } from "../../base/egress/egress.ts";
 import type { FileStatus, MountInfo } from "../../base/file.ts";
 import type { JobStatus } from "../../base/jobs.ts";
@@ -9,7 +10,7 @@ import type { Alias, ModelVersion } from "../../base/models/aliases.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
 import type { LeaseStatus } from "../../base/models/leases.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
-import type { RolloutStatus } from "../../base/models/rollouts.ts";
+import type { Rejection, RolloutStatus } from "../../base/models/rollouts.ts";
 import type { ArchiveStatus } from "../../base/status/archives.ts";
 import type { NamedReader, Wait } from "../../base/status/waits.ts";
 import type { Requester } from "./access.ts";
@@ -119,23 +120,32 @@ export function shownAlias({ next, heldAt, history, ...alias }: Alias, requester
 }
 
 /** Undefined if the caller may not read the model, or a version that the name serves or loads anywhere. */
-export function shownRollout({ previous, ...rollout }: RolloutStatus, requester: Requester): RolloutStatus | undefined {
+export function shownRollout(
+  { previous, detail, aborted, ...rollout }: RolloutStatus,
+  requester: Requester,
+): RolloutStatus | undefined {
   const { series } = splitAlias(rollout.path);
   const isShown = (version: ModelVersion | undefined): boolean =>
     version === undefined || requester.may("read", version.path);
   if (!requester.may("read", series) || !rollout.rows.every(({ serving, next }) => isShown(serving) && isShown(next)))
     return undefined;
+  const isAdmin = requester.may("admin", series);
   const rows = rollout.rows.map((row) => {
     const outdated = row.outdated.filter(({ version }) => isShown(version));
-    return {
-      ...row,
-      outdated: requester.may("admin", series) ? outdated : outdated.map((use) => ({ ...use, holders: [] })),
-    };
+    if (isAdmin) return { ...row, outdated };
+    const workloads = row.workloads?.map(({ reason: _pod, ...workload }) => ({ ...workload, workload: "" }));
+    return { ...row, outdated: outdated.map((use) => ({ ...use, holders: [] })), ...defined({ workloads }) };
+  });
+  const shownRejection = ({ reason, ...rejection }: Rejection): Rejection => ({
+    ...rejection,
+    ...(isAdmin && defined({ reason })),
   });
   return {
     ...rollout,
     ...(previous && isShown(previous) && { previous }),
-    rejected: rollout.rejected.filter(isShown),
+    ...(isAdmin && defined({ detail })),
+    ...(aborted && isShown(aborted) && { aborted: shownRejection(aborted) }),
+    rejected: rollout.rejected.filter(isShown).map(shownRejection),
     rows,
   };
 }

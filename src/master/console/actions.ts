@@ -9,10 +9,11 @@ import { formatDollars } from "../../base/egress/price-input.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import type { JobId, WorkerId } from "../../base/ids.ts";
 import type { LoadPlan } from "../../base/jobs.ts";
-import { splitAlias } from "../../base/models/aliases.ts";
-import type { RolloutAction } from "../../base/models/rollouts.ts";
+import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
+import { type RolloutAction, versionText } from "../../base/models/rollouts.ts";
 import { parsePath } from "../../base/path.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
+import { isNewer } from "../rollout/holds.ts";
 import { duration, facts, sentence } from "./components.ts";
 import { address, type Content, html } from "./html.ts";
 import { parameter, type Visit, wholeParameter } from "./view.ts";
@@ -177,7 +178,7 @@ const rollback: Action = {
     const path = parsePath(parameter(query, "alias"));
     const { series } = splitAlias(path);
     const now = (await api.aliases({ path: series }, context)).aliases.find((each) => each.path === path);
-    const before = (await api.rollouts({ path }, context)).rollouts[0]?.previous;
+    const { previous: before, serving, rows = [] } = (await api.rollouts({ path }, context)).rollouts[0] ?? {};
     if (before === undefined) throw new HeadpondError("not-found", `${path} has no earlier version`);
     // Only a version that was overwritten in place is identified by its commit.
     const commit = before.path === series && before.commit !== undefined ? { commit: before.commit } : {};
@@ -185,8 +186,14 @@ const rollback: Action = {
     const ifVersion = query.has("ifVersion") ? wholeParameter(query, "ifVersion") : now?.version;
     if (query.has("to") && query.get("to") !== before.path)
       throw new HeadpondError("version-mismatch", `${path} has moved since this form was opened`);
+    const left = [serving, ...rows.map((row) => row.serving)].flatMap((each) =>
+      each === undefined || isSameVersion(each, before, series) || isNewer(before, each, series)
+        ? []
+        : versionText(path, each),
+    );
+    const rejects = left.length === 0 ? "" : ` Rejects ${[...new Set(left)].join(" and ")}: no policy returns to it.`;
     return {
-      effect: `Points ${path} back to ${before.path}${commit.commit === undefined ? "" : ` at ${commit.commit.slice(0, 12)}`}, as soon as that is READY wherever the current version is.`,
+      effect: `Points ${path} back to ${before.path}${commit.commit === undefined ? "" : ` at ${commit.commit.slice(0, 12)}`}, as soon as that is READY wherever the current version is.${rejects}`,
       command: ["rollback", path],
       bound: ifVersion === undefined ? { to: before.path } : { ifVersion: String(ifVersion) },
       run: async () => {
@@ -252,7 +259,12 @@ export const actions: ReadonlyMap<string, Action> = new Map(
     alias,
     rollback,
     promote: onRollout("Promote", "promote", "Approves the running wave of NAME, so that the next one switches."),
-    pause: onRollout("Pause", "pause", "Keeps policies from moving NAME. Loads continue."),
+    abort: onRollout(
+      "Abort",
+      "abort",
+      "Rejects the version that NAME is rolling out. The clusters that serve it go back.",
+    ),
+    pause: onRollout("Pause", "pause", "Keeps policies from moving NAME, here and at the sites. Loads continue."),
     resume: onRollout("Resume", "resume", "Lets policies move NAME again, and sites follow it."),
     budget,
     transfer,

@@ -1,9 +1,18 @@
 /** The rollouts view: for each name of a model, what every site serves and loads. */
 
-import { type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
+import { isSameVersion, type ModelVersion, splitAlias } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import { describeUse, type RolloutRow, type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
-import { formatBytes, formatCount } from "../../base/units.ts";
+import {
+  describeAbort,
+  describeOverwrite,
+  describeState,
+  describeUse,
+  describeWorkload,
+  type RolloutRow,
+  type RolloutStatus,
+  versionText,
+} from "../../base/models/rollouts.ts";
+import { formatBytes, formatCount, formatDuration } from "../../base/units.ts";
 import {
   actionLink,
   badge,
@@ -13,12 +22,13 @@ import {
   link,
   paged,
   quiet,
+  sentence,
   type Tone,
   table,
   withCode,
   worstFirst,
 } from "./components.ts";
-import type { Content } from "./html.ts";
+import { type Content, html } from "./html.ts";
 import { matches, type View, type Visit } from "./view.ts";
 
 const tones: Readonly<Record<RolloutStatus["state"] | RolloutRow["state"], Tone>> = {
@@ -55,12 +65,31 @@ export const rollouts: View = async (visit) => {
     subtitle: "The version that each name serves, here and at every site.",
     body: [
       card(formatCount(found.length, "name"), [empty(summary), pager], filterForm(visit, "Filter by name or state")),
-      ...rows.map((rollout) => card(modelLabel(rollout.path), rowTable(rollout), controls(visit, rollout))),
+      ...rows.map((rollout) =>
+        card(modelLabel(rollout.path), [summaryOf(rollout), rowTable(rollout)], controls(visit, rollout)),
+      ),
     ],
   };
 };
 
-function controls(visit: Visit, { path, state, wave, waves, next, pausedBy, previous }: RolloutStatus): Content {
+function summaryOf(rollout: RolloutStatus): Content {
+  const { path, startedMs, pauseLeftMs, aborted, isOverwritten } = rollout;
+  const sentences = [
+    describeState(rollout),
+    startedMs === undefined ? undefined : `it started at ${timeText(startedMs)}`,
+    pauseLeftMs === undefined ? undefined : `${formatDuration(pauseLeftMs)} of this wave are left`,
+    aborted && describeAbort(path, aborted),
+    isOverwritten === true ? describeOverwrite(rollout) : undefined,
+  ].filter((text) => text !== undefined);
+  return sentences.length > 0 && html`<p>${withCode(sentences.map(sentence).join(" "))}</p>`;
+}
+
+function timeText(timeMs: number): string {
+  return `${new Date(timeMs).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+}
+
+function controls(visit: Visit, rollout: RolloutStatus): Content {
+  const { path, state, wave, waves, serving, next, rollingOut, pausedBy, previous } = rollout;
   const status = [badge(state, tones[state]), wave !== undefined && quiet(`wave ${wave} of ${waves}`)];
   if (!visit.may("admin", splitAlias(path).series)) return status;
   const action = (name: string, text: string, guards = {}): Content =>
@@ -70,21 +99,28 @@ function controls(visit: Visit, { path, state, wave, waves, next, pausedBy, prev
     state === "awaiting-promotion" && action("promote", "Promote", { version: next?.commit, wave: String(wave) }),
     pausedBy !== undefined || state === "restored"
       ? action("resume", "Resume")
-      : next !== undefined && action("pause", "Pause"),
-    previous !== undefined && action("rollback", "Roll back"),
+      : (next ?? rollingOut) !== undefined && action("pause", "Pause"),
+    rollingOut !== undefined && action("abort", "Abort", { version: rollingOut.commit ?? rollingOut.path }),
+    // While a wave is ahead, a rollback would only do what an abort does.
+    previous !== undefined &&
+      !isSameVersion(previous, serving, splitAlias(path).series) &&
+      action("rollback", "Roll back"),
   ];
 }
 
 function rowTable({ path, rows }: RolloutStatus): Content {
   const version = (shown: ModelVersion | undefined): Content =>
     shown !== undefined && link("model", { path: shown.path }, versionText(path, shown));
-  const notes = ({ reason, outdated }: RolloutRow): Content =>
-    withCode([reason ?? [], outdated.map((use) => describeUse(path, use))].flat().join("; "));
+  const notes = ({ reason, outdated, workloads = [] }: RolloutRow): Content =>
+    withCode(
+      [reason ?? [], workloads.map(describeWorkload), outdated.map((use) => describeUse(path, use))].flat().join("; "),
+    );
   return table(
     `Sites of ${path}`,
     rows,
     [
       { title: "Site", cell: ({ site = "this cluster" }) => site },
+      { title: "Wave", isNumber: true, cell: ({ wave }) => wave !== undefined && String(wave) },
       { title: "State", cell: ({ state }) => badge(state, tones[state]) },
       {
         title: "Serving",
@@ -96,6 +132,11 @@ function rowTable({ path, rows }: RolloutStatus): Content {
         isNumber: true,
         cell: ({ bytesDone, bytesTotal }) =>
           bytesTotal > 0 && `${formatBytes(bytesDone)} of ${formatBytes(bytesTotal)}`,
+      },
+      { title: "Released", cell: ({ releasedMs }) => releasedMs !== undefined && timeText(releasedMs) },
+      {
+        title: "Approved",
+        cell: ({ approvedBy, approvedMs }) => approvedMs !== undefined && `${timeText(approvedMs)} by ${approvedBy}`,
       },
       { title: "Notes", cell: notes },
     ],

@@ -15,16 +15,14 @@ import type { ModelFinder } from "../models/model-finder.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
 import { entryKeys } from "../policies/home-mirror.ts";
-import { neededByRollout } from "../policies/name-store.ts";
-import type { Rule } from "../policies/policy-store.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
 import { teamOfPolicy } from "../quotas/team-policies.ts";
-import { isAmong } from "../rollout/state.ts";
+import type { Rule } from "../rollout/versions.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { type Buckets, bucketsOf, tagged, tagOf } from "./buckets.ts";
-import { type ModelAtHome, modelForSite } from "./model-for-site.ts";
+import { type ModelAtHome, modelForSite, offerOf } from "./model-for-site.ts";
 
 /** The longest pause after a snapshot. */
 const restMsMax = 3000;
@@ -44,7 +42,7 @@ type Snapshot = {
 
 export type DesiredStateDependencies = {
   readonly terms: Terms;
-  readonly rolloutController: Pick<RolloutController, "decide" | "policies" | "restore">;
+  readonly rollouts: Pick<Rollouts, "decider" | "policies" | "restore">;
   readonly aliases: Pick<AliasStore, "names">;
   readonly clusterId: string;
   readonly finder: Pick<ModelFinder, "select">;
@@ -77,10 +75,10 @@ export class DesiredState {
   async of(site: Site, format = 1): Promise<Buckets & { readonly isRestored: boolean }> {
     const snapshot = await this.#current();
     const rules = snapshot.rules.filter(({ policy }) => drivesSite(policy, site.name));
-    const isCurrent = format >= homeStateFormat;
+    const known = Math.min(format, homeStateFormat);
     const own = snapshot.singledOut.has(site.name) && site.name;
-    const key = JSON.stringify([site.paths, rules.map(({ policy }) => policy.name), own, isCurrent]);
-    const buckets = await getOrCreate(snapshot.projections, key, () => this.#project(snapshot, site, rules, isCurrent));
+    const key = JSON.stringify([site.paths, rules.map(({ policy }) => policy.name), own, known]);
+    const buckets = await getOrCreate(snapshot.projections, key, () => this.#project(snapshot, site, rules, known));
     return { ...buckets, isRestored: snapshot.epoch !== undefined };
   }
 
@@ -107,12 +105,8 @@ export class DesiredState {
   }
 
   async #take(): Promise<Snapshot> {
-    const { rolloutController, finder, versionDirectories, namespace, slices, closing } = this.#deps;
-    const [rules, names, { epoch }] = [
-      rolloutController.policies.rules(),
-      this.#deps.aliases.names.all(),
-      rolloutController.restore,
-    ];
+    const { rollouts, finder, versionDirectories, namespace, slices, closing } = this.#deps;
+    const [rules, names, { epoch }] = [rollouts.policies.rules(), this.#deps.aliases.names.all(), rollouts.restore];
     const models = new Map<Path, ModelAtHome>();
     const modelAt = (series: Path): ModelAtHome =>
       getOrCreate(models, series, () => ({ path: series, versions: new Map(), rollouts: [], names: [] }));
@@ -126,26 +120,11 @@ export class DesiredState {
         modelAt(mount.path).isFromHub = true;
     }
     await slices.forEach(
-      await rolloutController.decide(rules, closing),
-      ({ series, governing, versions, newest, held }) => {
-        const published = versions.slice(0, newest === undefined ? 0 : versions.indexOf(newest) + 1);
-        const rolledOut = published.findLast(
-          ({ publishedMs, ignored, rejectedBy }) => publishedMs !== undefined && !ignored && rejectedBy === undefined,
-        );
-        const ordered =
-          models.get(series)?.names.flatMap((state) => [state.serving ?? [], neededByRollout(state)].flat()) ?? [];
-        for (const version of versions) {
-          // A site that lacks an overwritten version could never get it.
-          const isRetained = version.isCurrent && version.publishedMs !== undefined && held.includes(version);
-          if (version === rolledOut || version.isAliased || isRetained || isAmong(ordered, version, series))
-            add(series, version);
-        }
-        if (governing === undefined || rolledOut === undefined) return;
-        modelAt(series).rollouts.push({
-          policy: governing.rule.policy,
-          path: rolledOut.path,
-          commit: rolledOut.commit,
-        });
+      await rollouts.decider.decide(closing, { rules }),
+      (decision) => {
+        const { versions, rollout } = offerOf(decision, models.get(decision.series)?.names ?? []);
+        for (const version of versions) add(decision.series, version);
+        if (rollout !== undefined) modelAt(decision.series).rollouts.push(rollout);
       },
       closing,
     );
@@ -167,7 +146,7 @@ export class DesiredState {
         if (mains.get(series) !== model.path) return;
         add(series, model);
         const isSinceRestore =
-          epoch !== undefined && model.files.some(({ modifiedMs }) => rolloutController.restore.isSince(modifiedMs));
+          epoch !== undefined && model.files.some(({ modifiedMs }) => rollouts.restore.isSince(modifiedMs));
         modelAt(series).main = { path: model.path, isSinceRestore };
       },
       closing,
@@ -180,7 +159,7 @@ export class DesiredState {
     { models, epoch }: Snapshot,
     { name: site, paths }: Site,
     rules: readonly Rule[],
-    isCurrent: boolean,
+    format: number,
   ): Promise<Buckets> {
     const isShared = ({ path }: { readonly path: Path }): boolean => paths.some((root) => isWithin(path, root));
     const entries: HomeEntry[] = [tagged({ key: entryKeys.paths, paths: [...paths] })];
@@ -192,7 +171,7 @@ export class DesiredState {
       entries.push(
         tagged({
           key: entryKeys.policy(policy.name),
-          ...(isCurrent && defined({ team: teamOfPolicy(policy) })),
+          ...(format >= 2 && defined({ team: teamOfPolicy(policy) })),
           policy: forSite(
             policy,
             own.map(({ text }) => text),
@@ -205,9 +184,10 @@ export class DesiredState {
     const visit = (atHome: ModelAtHome): void => {
       const model = isShared(atHome) ? modelForSite(atHome, audience) : undefined;
       if (model === undefined) return;
-      entries.push(
-        tagged({ key: entryKeys.model(model.path), model: { ...model, ...(isCurrent && { epoch: cluster }) } }),
-      );
+      // An older site would store the entry's tag without the fields that it does not know.
+      const { paused, ...rest } = model;
+      const shown = { ...rest, ...(format >= 2 && { epoch: cluster }), ...(format >= 3 && defined({ paused })) };
+      entries.push(tagged({ key: entryKeys.model(model.path), model: shown }));
     };
     await this.#deps.slices.forEach(models.values(), visit, this.#deps.closing);
     return bucketsOf(entries);
@@ -233,6 +213,7 @@ function forSite(policy: StoredPolicy, match: string[]): StoredPolicy {
     sites: _sites,
     waitForSitesMs: _ms,
     waves: _waves,
+    autoAbort: _abort,
     siteTo,
     ...rest
   } = policy;

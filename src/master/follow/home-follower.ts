@@ -252,8 +252,8 @@ export class HomeFollower {
         if (home !== undefined) {
           await this.#deps.settled();
           const beganMs = clock.monotonicMs();
-          const versions = await reporter.versions();
-          const progress = { pendingModels: this.#link.pending.size, ...reporter.rollouts() };
+          const { versions, progress: rollouts } = await reporter.rollouts(signal);
+          const progress = { pendingModels: this.#link.pending.size, ...rollouts };
           const [versionsTag, progressTag] = [tagOf(versions), tagOf(progress)];
           const costMs = clock.monotonicMs() - beganMs;
           const isDue = beganMs >= checkMs;

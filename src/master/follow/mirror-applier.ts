@@ -22,14 +22,16 @@ import type { Leadership } from "../leader/leadership.ts";
 import { homeCommitsAttribute, withHomeCommits } from "../models/commits.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
-import { entryKeys, type HomeMirror, mirroredName } from "../policies/home-mirror.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
+import { entryKeys, type HomeMirror } from "../policies/home-mirror.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
+import { mirroredName } from "../rollout/orders.ts";
+import { isDrivenByHome } from "../rollout/site-names.ts";
 import { pathOf, withoutVersion } from "../rollout/state.ts";
 import { ownContext } from "./own-context.ts";
 
 export type MirrorApplierDependencies = {
   readonly mirror: HomeMirror;
-  readonly rolloutController: Pick<RolloutController, "policies" | "versions" | "rollouts">;
+  readonly rollouts: Pick<Rollouts, "policies" | "versions">;
   readonly aliases: AliasStore;
   readonly refresh: Pick<StoreRefresh, "refresh">;
   readonly revisions: Pick<Revisions, "find">;
@@ -48,7 +50,7 @@ export class MirrorApplier {
 
   /** Applies what it can, then throws the first failure. */
   async applyPolicies(): Promise<void> {
-    const { mirror, rolloutController } = this.#deps;
+    const { mirror, rollouts } = this.#deps;
     const served = mirror.paths.filter((path) => mirror.covers(path));
     const isServed = (pattern: string): boolean => {
       const { base } = PathPattern.parse(pattern, rootPath);
@@ -61,18 +63,18 @@ export class MirrorApplier {
       )
       .filter(({ match }) => match.length > 0);
     const names = new Set(wanted.map(({ name }) => mirroredName(name)));
-    for (const { policy } of rolloutController.policies.rules()) {
-      if (policy.owner === homeOwner && !names.has(policy.name)) await rolloutController.policies.remove(policy.name);
+    for (const { policy } of rollouts.policies.rules()) {
+      if (policy.owner === homeOwner && !names.has(policy.name)) await rollouts.policies.remove(policy.name);
     }
     let failure: HeadpondError | undefined;
     for (const { name, version: _version, changedMs: _ms, changedBy, ...policy } of wanted) {
       const local = mirroredName(name);
       try {
-        const present = rolloutController.policies.get(local);
+        const present = rollouts.policies.get(local);
         if (present !== undefined && present.owner !== homeOwner) {
           throw new HeadpondError("already-exists", `this site has its own policy ${local}: rename it`);
         }
-        await rolloutController.policies.set(local, { ...policy, owner: homeOwner }, changedBy);
+        await rollouts.policies.set(local, { ...policy, owner: homeOwner }, changedBy);
       } catch (error) {
         failure ??= toHeadpondError(error);
       }
@@ -181,14 +183,14 @@ export class MirrorApplier {
 
   /** Once a policy drives `main`, it becomes a name like the others, and starts at what it has meant so far. */
   #mainOf(model: HomeModel): Omit<Alias, "version">[] {
-    const { rolloutController, leadership } = this.#deps;
+    const { rollouts, leadership } = this.#deps;
     const present = [this.#recordedMain(model) ?? [], model.main ?? []]
       .flat()
       .map((name) => joinPath(model.path, name))
       .find((path) => leadership.namespace.find(path) !== undefined);
-    if (present === undefined || !rolloutController.rollouts.site.isDriven(present))
+    if (present === undefined || !isDrivenByHome(present, rollouts.policies.rules()))
       return [model.mainAlias ?? []].flat();
-    const commit = rolloutController.versions.of(model.path).findLast(({ path }) => path === present)?.commit;
+    const commit = rollouts.versions.of(model.path).findLast(({ path }) => path === present)?.commit;
     return [
       {
         path: pathOf({ series: model.path, name: mainName }),
@@ -204,7 +206,7 @@ export class MirrorApplier {
 
   /** Lists the version at home now, unless the site knows its commit, and records it as published. */
   async #publish(model: HomeModel, { path, commit }: HomeVersion, signal: AbortSignal): Promise<void> {
-    const { rolloutController, refresh, revisions, leadership } = this.#deps;
+    const { rollouts, refresh, revisions, leadership } = this.#deps;
     const { namespace } = leadership;
     this.#requireServed(path);
     await this.#nameCommits(path, model);
@@ -220,7 +222,7 @@ export class MirrorApplier {
         throw new HeadpondError("version-mismatch", `commit ${commit} of ${path} is unavailable: ${why}`);
       }
     }
-    await rolloutController.versions.published(model.path, path, commit);
+    await rollouts.versions.published(model.path, path, commit);
   }
 
   /** Gives a directory the commits that it has at home, where they are not the digests of its files. */

@@ -5,10 +5,21 @@ import { type Alias, type ModelVersion, mainName } from "../../base/models/alias
 import type { HomeModel, HomeVersion } from "../../base/models/home-state.ts";
 import { drivesSite, type StoredPolicy } from "../../base/models/policies.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
-import { isUnnamed, rejectedBy, type StoredName } from "../policies/name-store.ts";
+import type { StoredName } from "../policies/name-store.ts";
+import type { Decision } from "../rollout/decisions.ts";
+import { wavesOf } from "../rollout/gates.ts";
 import { isNewer } from "../rollout/holds.ts";
 import { aliasForSite } from "../rollout/orders.ts";
-import { isAmong, isRestored, targetAt } from "../rollout/state.ts";
+import {
+  isAmong,
+  isRestored,
+  isUnnamed,
+  type NameState,
+  neededByRollout,
+  rejectedBy,
+  targetAt,
+} from "../rollout/state.ts";
+import type { Version } from "../rollout/versions.ts";
 
 export type ModelAtHome = {
   readonly path: Path;
@@ -28,6 +39,29 @@ export type Audience = {
   /** See `RestoreHold`. */
   readonly epoch: string | undefined;
 };
+
+/** The versions of a decision that sites must know, and the one that its policy has them load. */
+export function offerOf(
+  { series, governing, versions, newest, held }: Decision,
+  names: readonly NameState[],
+): { readonly versions: Version[]; readonly rollout: ModelAtHome["rollouts"][number] | undefined } {
+  const rolledOut = versions
+    .slice(0, newest === undefined ? 0 : versions.indexOf(newest) + 1)
+    .findLast(
+      ({ publishedMs, ignored, rejection }) => publishedMs !== undefined && !ignored && rejection === undefined,
+    );
+  const ordered = names.flatMap((state) => [state.serving ?? [], neededByRollout(state)].flat());
+  // A site that lacks an overwritten version could never get it.
+  const isRetained = (version: Version): boolean =>
+    version.isCurrent && version.publishedMs !== undefined && held.includes(version);
+  return {
+    versions: versions.filter(
+      (each) => each === rolledOut || each.isAliased || isRetained(each) || isAmong(ordered, each, series),
+    ),
+    rollout: governing &&
+      rolledOut && { policy: governing.rule.policy, path: rolledOut.path, commit: rolledOut.commit },
+  };
+}
 
 /** Undefined if there is nothing to tell the site. */
 export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel | undefined {
@@ -51,7 +85,16 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
   const [mainAlias] = names.filter(({ name }) => name === mainName).flatMap(shown);
   const main = mainAlias?.target.path ?? mainAt(model, site);
   if (policies.length + aliases.length === 0 && main === undefined && isFromHub !== true) return undefined;
-  const rejected = rejectedBy(names).flatMap((each) => (isShared(each) ? { ...each, by: "home" } : []));
+  // The reason may name the pods of another site.
+  const rejected = rejectedBy(names).flatMap(({ reason: _reason, ...each }) =>
+    isShared(each) ? { ...each, by: "home" } : [],
+  );
+  const paused = [
+    ...names.flatMap(({ name, pausedBy }) => (pausedBy === undefined ? [] : name)),
+    ...(mainAlias === undefined && limitsOfMain(model, site).some(({ pausedBy }) => pausedBy !== undefined)
+      ? [mainName]
+      : []),
+  ];
   return {
     path,
     versions: [...model.versions.values()].filter(isShared),
@@ -60,18 +103,25 @@ export function modelForSite(model: ModelAtHome, audience: Audience): HomeModel 
     ...(main !== undefined && parentPath(main) === path && { main: baseName(main) }),
     ...defined({ isFromHub, mainAlias }),
     ...(rejected.length > 0 && { rejected }),
+    ...(paused.length > 0 && { paused }),
     ...(epoch !== undefined && { held: heldNames(model, audience) }),
   };
 }
 
-/** `main` does not overtake an alias that waits for its wave, or whose policies leave the site out. */
-function mainAt({ path: series, main, names, rollouts }: ModelAtHome, site: string): Path | undefined {
+/** `main` does not overtake an alias that has waves, or whose policies leave the site out. */
+function limitsOfMain({ names, rollouts }: ModelAtHome, site: string): StoredName[] {
   const driving = rollouts.filter(({ policy }) => drivesSite(policy, site));
   const limiting = driving.length === 0 ? rollouts : driving.filter(({ policy }) => policy.waves !== undefined);
+  return names.filter(
+    ({ name, next }) => wavesOf(next).length > 0 || limiting.some(({ policy }) => policy.alias === name),
+  );
+}
+
+function mainAt(model: ModelAtHome, site: string): Path | undefined {
+  const { path: series, main, names } = model;
   let reached: ModelVersion | undefined = main;
-  for (const { policy } of limiting) {
-    const state = names.find(({ name }) => name === policy.alias);
-    const limit = state && targetAt(state, site);
+  for (const state of limitsOfMain(model, site)) {
+    const limit = targetAt(state, site);
     if (limit === undefined || reached === undefined || isAmong(rejectedBy(names), limit, series)) continue;
     if (parentPath(limit.path) === series && isNewer(reached, limit, series)) reached = limit;
   }

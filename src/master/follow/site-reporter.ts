@@ -2,9 +2,6 @@
 
 import { compareText } from "../../base/compare.ts";
 import { isSameVersion, splitAlias } from "../../base/models/aliases.ts";
-import { areasOf } from "../../base/models/placement.ts";
-import { homeOwner } from "../../base/models/policies.ts";
-import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { baseName, type Path, parentPath } from "../../base/path.ts";
 import { checkCluster, worstFindings } from "../../base/status/checks.ts";
 import {
@@ -19,12 +16,10 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { Handlers } from "../../rpc/server.ts";
 import type { Models } from "../models/models.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
-import type { Decision } from "../policies/decisions.ts";
-import { type HomeMirror, mirroredName } from "../policies/home-mirror.ts";
-import { NameRows } from "../policies/name-rows.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
+import type { HomeMirror } from "../policies/home-mirror.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
 import { neededByAlias } from "../policies/visited-versions.ts";
-import { pathOf } from "../rollout/state.ts";
+import { reportedRollouts, reportedVersions } from "../rollout/site-report.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { ownContext } from "./own-context.ts";
 
@@ -37,7 +32,7 @@ export type CheckedHealth = Omit<SiteHealth, "pendingModels" | "workers">;
 
 export type SiteReporterDependencies = {
   readonly mirror: HomeMirror;
-  readonly rolloutController: Pick<RolloutController, "reports" | "readiness" | "rollouts">;
+  readonly rollouts: Pick<Rollouts, "reports" | "readiness" | "decider">;
   readonly aliases: Pick<AliasStore, "all" | "byTarget">;
   readonly registry: Pick<WorkerRegistry, "serving" | "all">;
   readonly models: Pick<Models, "cached">;
@@ -56,19 +51,33 @@ export class SiteReporter {
   }
 
   get workerCount(): number {
-    return this.#deps.rolloutController.readiness.workers().length;
+    return this.#deps.rollouts.readiness.workers().length;
+  }
+
+  /** The parts of a report that rollouts depend on. Both are of one moment, and so cannot contradict each other. */
+  async rollouts(
+    signal: AbortSignal,
+  ): Promise<{ readonly versions: ReportedVersion[]; readonly progress: ReturnType<typeof reportedRollouts> }> {
+    const { rollouts, models } = this.#deps;
+    const cached = await models.cached();
+    const evaluation = rollouts.decider.evaluation(rollouts.reports.decisions);
+    const verdicts = await rollouts.decider.verdicts(evaluation, signal);
+    const driven = verdicts.flatMap(({ names, policies }) =>
+      policies.flatMap((policy) => reportedVersions(policy, names, evaluation.loads)),
+    );
+    // An alias of another model may lead to the version too.
+    for (const row of driven) row.aliases = [...new Set([...row.aliases, ...this.#aliasesOf(row)])].slice(0, listedMax);
+    return { versions: this.#versions(driven, cached), progress: reportedRollouts(verdicts, evaluation.loads) };
   }
 
   /** The versions that home's policies want, then the other models of home that are READY on a worker or needed. */
-  async versions(): Promise<ReportedVersion[]> {
-    const { rolloutController, models, mirror } = this.#deps;
-    const all = await models.cached();
-    const driven = rolloutController.reports.decisions.flatMap((decision) => this.#rowsOf(decision));
+  #versions(driven: readonly ReportedVersion[], all: Awaited<ReturnType<Models["cached"]>>): ReportedVersion[] {
+    const { rollouts, mirror } = this.#deps;
     const known = new Set(driven.map(({ path }) => path));
     const used = this.#usedPaths();
     const others = all.flatMap(({ path, commit, files, subsets }): ReportedVersion[] => {
       const parts = known.has(path) ? [] : [{ files }, ...subsets];
-      const readyWorkers = new Set(parts.flatMap((part) => rolloutController.readiness.readyOn(part))).size;
+      const readyWorkers = new Set(parts.flatMap((part) => rollouts.readiness.readyOn(part))).size;
       const isMain = mirror.model(parentPath(path) ?? path)?.main === baseName(path);
       const isUnused = !used.has(path) && !isMain && !files.some(({ pinned }) => pinned);
       if (known.has(path) || (readyWorkers === 0 && isUnused) || !mirror.covers(path)) return [];
@@ -103,36 +112,6 @@ export class SiteReporter {
       ...driven,
       ...others.sort((a, b) => Number(a.isUnused) - Number(b.isUnused) || compareText(a.path, b.path)),
     ].slice(0, versionsMax);
-  }
-
-  /** The details of what is not settled. The other names are in `versions`. */
-  rollouts(): Pick<SiteHealth, "names" | "loading"> {
-    const { rolloutController, registry } = this.#deps;
-    const { rollouts, reports } = rolloutController;
-    const loads = rollouts.loadsOf(reports.decisions);
-    const rows = new NameRows(rollouts, loads, registry);
-    const names = [...rollouts.namesOf(loads).values()]
-      .flatMap((all) =>
-        all.flatMap((state) =>
-          state.isFromHome === true ? { path: pathOf(state), row: rows.rowOf(rows.stepOf(state, all), all) } : [],
-        ),
-      )
-      .filter(({ row }) => row.state !== "current" || row.outdated.length > 0)
-      .sort((a, b) => Number(a.row.state === "current") - Number(b.row.state === "current"));
-    const loading = reports.decisions
-      .flatMap((decision) => {
-        const { governing, newest: version } = decision;
-        return governing?.rule.policy.owner === homeOwner && version !== undefined && version.readyMs === undefined
-          ? { decision, version }
-          : [];
-      })
-      .slice(0, rolloutLimits.reportedMax)
-      .map((view) => ({
-        path: view.version.path,
-        commit: view.version.commit,
-        ...rollouts.progress.bytesOf(loads.ofPolicy(view)),
-      }));
-    return { names: names.slice(0, rolloutLimits.reportedMax), loading };
   }
 
   async health(signal: AbortSignal): Promise<CheckedHealth> {
@@ -176,12 +155,12 @@ export class SiteReporter {
   }
 
   #usedPaths(): ReadonlySet<Path> {
-    const { aliases, rolloutController, registry } = this.#deps;
+    const { aliases, rollouts, registry } = this.#deps;
     const open = [...registry.all()].flatMap(({ formerLeases = [], leases = formerLeases, shown = [] }) => [
       ...leases,
       ...shown.filter(({ inUse }) => inUse),
     ]);
-    const held = rolloutController.reports.decisions.flatMap((decision) => decision.held);
+    const held = rollouts.reports.decisions.flatMap((decision) => decision.held);
     return new Set([...aliases.all().flatMap(neededByAlias), ...[...open, ...held].map(({ path }) => path)]);
   }
 
@@ -189,41 +168,6 @@ export class SiteReporter {
     if (this.#versionCount <= versionsMax) return [];
     const message = `it lists only ${versionsMax} of ${this.#versionCount} versions, and an alias that waits for one of the others never moves: let policies retain fewer`;
     return [{ code: "site", check: "report", state: "warning", message }];
-  }
-
-  #rowsOf(decision: Decision): ReportedVersion[] {
-    const { rolloutController, mirror } = this.#deps;
-    const { series, governing, latest, newest = latest, held } = decision;
-    if (governing?.rule.policy.owner !== homeOwner || newest === undefined) return [];
-    const model = mirror.model(series);
-    const policy = model?.policies.find(({ name }) => mirroredName(name) === governing.rule.policy.name)?.name;
-    if (model === undefined || policy === undefined) return [];
-    const { spread } = governing.rule;
-    const areas = spread === undefined ? [] : areasOf(spread, rolloutController.readiness.workers());
-    const wantedWorkers = areas.reduce((sum, { copies }) => sum + copies, 0);
-    const obstacles = rolloutController.reports.obstaclesOf(decision);
-    return [...new Set([newest, ...held, ...(latest?.rejectedBy === undefined ? [] : [latest])])].map((version) => {
-      const { path, commit } = version;
-      const ready = rolloutController.readiness.readyOn(version);
-      const readyWorkers = areas.reduce(
-        (sum, { workers, copies }) => sum + Math.min(copies, ready.filter((id) => workers.has(id)).length),
-        0,
-      );
-      const obstacle = obstacles.find((each) => each.version === version && each.cause !== "progress");
-      // Workers that joined after the rollout began do not hold it up.
-      const hasFinished = version.readyMs !== undefined && readyWorkers > 0 && obstacle === undefined;
-      const isRolledBack = version === latest && version.rejectedBy !== undefined;
-      const isReady =
-        !isRolledBack && (spread === undefined || hasFinished || (areas.length > 0 && readyWorkers === wantedWorkers));
-      const reason = isRolledBack
-        ? "it was rolled back at this site"
-        : areas.length === 0
-          ? `no running worker matches ${governing.rule.policy.to}`
-          : obstacle?.reason;
-      const state = isReady ? "ready" : reason === undefined ? "loading" : "blocked";
-      const row = { path, commit, policy, readyWorkers, wantedWorkers, aliases: this.#aliasesOf(version) };
-      return { ...row, state, ...(state === "blocked" && { reason: reportedText(reason ?? "") }) };
-    });
   }
 
   #aliasesOf(version: Pick<ReportedVersion, "path" | "commit">): string[] {

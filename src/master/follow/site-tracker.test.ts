@@ -25,13 +25,10 @@ const row: ReportedVersion = {
 };
 
 function waitOf(tracker: SiteTracker, commit = version.commit) {
-  const next = { to: { ...version, commit }, kind: "policy", by: "", sites: [site.name] } as const;
-  return passWaves(emptyName("/models/a" as Path, "prod"), next, {
-    ...policy,
-    nowMs: 0,
-    waves: [],
-    sites: tracker.rolloutsOf(next.to, policy),
-  }).wait;
+  const gates = { waves: [], waitForSitesMs: policy.waitForSitesMs ?? 0 };
+  const next = { to: { ...version, commit }, kind: "policy", by: "", sites: [site.name], gates } as const;
+  const sites = tracker.rolloutsOf(next.to, policy).map((each) => ({ ...each, isServing: false, workloads: [] }));
+  return passWaves(emptyName("/models/a" as Path, "prod"), next, { nowMs: 0, sites }).wait;
 }
 
 function start() {

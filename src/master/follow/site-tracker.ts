@@ -8,7 +8,7 @@ import { defined } from "../../base/defined.ts";
 import { isSameVersion, type ModelVersion, mainName } from "../../base/models/aliases.ts";
 import { snapshotOf } from "../../base/models/hub-layout.ts";
 import { drivesSite, type SiteRollout, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
-import type { RolloutRow } from "../../base/models/rollouts.ts";
+import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
 import { isVersionName } from "../../base/models/version-names.ts";
 import { baseName, isWithin, type Path, parentPath, rootPath } from "../../base/path.ts";
 import {
@@ -25,7 +25,7 @@ import type { Clock } from "../../io/clock.ts";
 import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { RequestOf } from "../../rpc/method.ts";
 import type { NameStore } from "../policies/name-store.ts";
-import type { SiteReport } from "../rollout/rows.ts";
+import type { SiteReport } from "../rollout/facts.ts";
 import { type NameState, pathOf, targetAt } from "../rollout/state.ts";
 import type { Terms } from "../state/term.ts";
 import type { Site } from "./desired-state.ts";
@@ -154,11 +154,11 @@ export class SiteTracker {
       const view = this.#stateOf(tracked);
       const row = tracked.versions.get(path)?.find((each) => each.commit === commit && each.policy === policy.name);
       const silence = describeSilence(view);
-      // A site that refuses to switch stops its wave, so that a newer version can replace this one.
+      // A site that refuses to switch, or cannot, stops its wave, so that a newer version can replace this one.
       const held = tracked.health?.names?.find(
         (each) =>
           each.path.endsWith(`@${policy.alias}`) &&
-          each.row.state === "held" &&
+          (each.row.state === "held" || (each.row.state === "blocked" && (row?.state ?? "loading") === "loading")) &&
           each.row.next?.path === path &&
           each.row.next.commit === commit,
       )?.row;
@@ -177,11 +177,11 @@ export class SiteTracker {
         site,
         state: silence === undefined ? state : "silent",
         readyWorkers: row?.readyWorkers ?? 0,
-        wantedWorkers: row?.wantedWorkers ?? 0,
+        wantedWorkers: row?.wantedWorkers ?? (held === undefined ? 0 : (tracked.health?.workers ?? 0)),
         aliases: [...new Set([...(row?.aliases ?? []), ...(isMain ? [mainName] : [])])],
         ageMs: view.ageMs,
         isAwaited: waitForSitesMs !== undefined && view.ageMs < waitForSitesMs && !isEmpty,
-        ...defined({ bytesDone, bytesTotal }),
+        ...defined({ bytesDone, bytesTotal, cause: held === undefined ? row?.cause : undefined }),
         ...(reason && { reason }),
       };
     });
@@ -203,7 +203,7 @@ export class SiteTracker {
   }
 
   /** What a site last said of one name. */
-  reportOf(site: string, name: NameState): Omit<SiteReport, "progress"> {
+  reportOf(site: string, name: NameState): SiteReport {
     const tracked = this.#of(site);
     const path = pathOf(name);
     const row = tracked.health?.names?.find((each) => each.path === path)?.row;
@@ -217,6 +217,8 @@ export class SiteTracker {
     return {
       site,
       silence: describeSilence(this.#stateOf(tracked)),
+      workers: tracked.health?.workers ?? 0,
+      isIncomplete: tracked.health?.hasMoreWorkloads === true,
       row,
       serving: row?.serving ?? (isThere ? wanted : tracked.served.get(path)),
     };
@@ -322,14 +324,18 @@ function modelOf(version: Path): Path {
 }
 
 function cleanRow(
-  { serving, next, outdated, ...row }: RolloutRow,
+  { state, bytesDone, bytesTotal, isRejected, reason, serving, next, outdated, workloads }: RolloutRow,
   isShared: (version: ModelVersion) => boolean,
 ): RolloutRow {
   const clean = (version: ModelVersion | undefined) =>
     version && isShared(version) ? withCleanTexts(version) : undefined;
   return {
-    ...withCleanTexts(row),
-    ...defined({ serving: clean(serving), next: clean(next) }),
+    state,
+    bytesDone,
+    bytesTotal,
+    isRejected,
+    ...defined({ reason: reason && reportedText(reason), serving: clean(serving), next: clean(next) }),
+    ...defined({ workloads: workloads?.slice(0, rolloutLimits.siteWorkloadsMax).map(withCleanTexts) }),
     outdated: outdated.flatMap((use) =>
       isShared(use.version)
         ? { ...use, version: withCleanTexts(use.version), holders: use.holders.map(reportedText) }

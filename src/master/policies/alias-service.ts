@@ -2,6 +2,7 @@
 
 import { HeadpondError, toHeadpondError } from "../../base/errors.ts";
 import { type Alias, isSameVersion, type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
 import type { Revision } from "../../base/models/model-status.ts";
 import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { isWithin, type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
@@ -10,17 +11,18 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { ModelFinder } from "../models/model-finder.ts";
 import type { Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import { choose, chooseUpload, goesBack, type Operator, remove } from "../rollout/commands.ts";
 import { isNewer } from "../rollout/holds.ts";
+import { latestOf, planOf } from "../rollout/plan.ts";
 import { pathOf } from "../rollout/state.ts";
 import { type AliasStore, absent } from "./alias-store.ts";
 import type { HomeMirror } from "./home-mirror.ts";
+import type { Rollouts } from "./make-rollouts.ts";
 import { aliasOf } from "./name-store.ts";
-import type { RolloutController } from "./rollout-controller.ts";
-import { latestOf } from "./rollout-driver.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -35,7 +37,8 @@ export type AliasServiceDependencies = {
   /** Resolves when workers have reported their caches. */
   readonly settled: () => Promise<void>;
   readonly access: Pick<Access, "policy" | "requesterOf" | "nameOf">;
-  readonly rolloutController: Pick<RolloutController, "loadsOf" | "defectOf" | "restore" | "rollouts">;
+  readonly rollouts: Pick<Rollouts, "decider" | "check" | "restore">;
+  readonly finder: Pick<ModelFinder, "holding">;
   readonly mirror: Pick<HomeMirror, "isOwnStore">;
   readonly files: Pick<TreeFiles, "follow">;
 };
@@ -63,26 +66,28 @@ export class AliasService {
   }
 
   async set(request: Request<"setAlias">, context: RequestContext): Promise<Reply<"setAlias">> {
-    const { aliases, rolloutController, leadership, mirror, access } = this.#deps;
+    const { aliases, rollouts, leadership, mirror, access } = this.#deps;
     const path = parsePath(request.path);
     const name = splitAlias(path);
     const { series } = name;
     const mayExist = name.name === mainName || aliases.get(path) !== undefined;
     const isAtSite = request.rollback === true && mayExist && aliases.isManaged(path);
     if (!isAtSite) aliases.requireOwn(path);
-    if (leadership.namespace.find(path) !== undefined) {
+    // A site of 0.9.0 may have listed the name at home before it had the alias.
+    if (!isAtSite && leadership.namespace.find(path) !== undefined) {
       throw new HeadpondError("already-exists", `${path} already exists: an alias would hide it`);
     }
     const to = await this.#version(series, request, context.signal);
     this.#requirePermission(to, context);
     // A site may be cut off, and its workers verify what they have.
-    if (request.check === true && !isAtSite) await this.#requireValid(path, to, context.signal);
-    const loads = await rolloutController.loadsOf(series, context.signal);
+    if (request.check !== false && !isAtSite)
+      await this.#requireValid(path, to, request.check === true, context.signal);
+    const loads = await rollouts.decider.loadsOf(series, context.signal);
     const driving = loads.driving(name);
     const operator = {
       by: access.nameOf(context),
       nowMs: leadership.proposer.nowMs(),
-      epoch: rolloutController.restore.epoch,
+      epoch: rollouts.restore.epoch,
     };
     if (name.name === mainName && driving.length === 0 && aliases.get(path) === undefined) {
       return this.#setLatestUpload(series, to, request.rollback === true, operator);
@@ -112,13 +117,13 @@ export class AliasService {
   }
 
   async remove(request: Request<"removeAlias">, signal: AbortSignal): Promise<Reply<"removeAlias">> {
-    const { aliases, rolloutController } = this.#deps;
+    const { aliases, rollouts } = this.#deps;
     const path = parsePath(request.path);
     if (aliases.get(path) === undefined) throw absent(path);
     aliases.requireOwn(path);
     const name = splitAlias(path);
-    const loads = await rolloutController.loadsOf(name.series, signal);
-    await aliases.names.change(name, (now) => remove(now, rolloutController.rollouts.planOf(now, loads)));
+    const loads = await rollouts.decider.loadsOf(name.series, signal);
+    await aliases.names.change(name, (now) => remove(now, planOf(now, loads)));
     return {};
   }
 
@@ -175,16 +180,35 @@ export class AliasService {
     return { path, commit: found.commit };
   }
 
-  async #requireValid(alias: Path, { path, commit }: ModelVersion, signal: AbortSignal): Promise<void> {
-    const { files, revisions, rolloutController, leadership } = this.#deps;
-    const remedy = "choose another version, or skip the check with headpond rollback --force";
+  /** Without `isThorough`, a commit that a policy has published is not read again, and only a defect that shows is refused. */
+  async #requireValid(
+    alias: Path,
+    { path, commit = "" }: ModelVersion,
+    isThorough: boolean,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { files, revisions, rollouts, finder, leadership } = this.#deps;
+    // A commit of the Hub or of a registry appears whole or not at all.
+    const isAtomic = snapshotOf(path) !== undefined || leadership.mountOf(path)?.root !== undefined;
+    if (!isThorough && (isAtomic || rollouts.check.isPublished({ path, commit }))) return;
+    const remedy = "choose another version, or skip the check with --force";
     let defect: string | undefined;
     try {
       // The last sync may predate the damage, even one of this same millisecond.
-      await files.follow(path, signal, { nowMs: leadership.proposer.nowMs() + 1, maxAgeMs: 0 });
+      await files
+        .follow(path, signal, { nowMs: leadership.proposer.nowMs() + 1, maxAgeMs: 0 })
+        .catch((error: unknown) => {
+          if (isThorough) throw error;
+        });
       // An alias follows the current content of a version's own directory.
-      const wanted = path === splitAlias(alias).series ? (commit ?? "main") : "main";
-      defect = await rolloutController.defectOf(alias, await revisions.find(path, wanted, signal), signal);
+      const found = await revisions.find(path, (path === splitAlias(alias).series && commit) || "main", signal);
+      const unfinished = found.current ? (await finder.holding(path))?.unfinished : undefined;
+      const model = { path, commit: found.commit, files: found.files.map(({ file }) => file), unfinished };
+      defect = await rollouts.check.defectOf(model, signal, {
+        isOverwritten: !found.current,
+        mayLackWeights: !isThorough,
+        mayBeUnreadable: !isThorough,
+      });
     } catch (thrown) {
       const error = toHeadpondError(thrown);
       if (error.code === "not-leader" || signal.aborted) throw thrown;

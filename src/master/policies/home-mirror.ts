@@ -1,29 +1,14 @@
 /**
- * A site's journaled copy of the state that its home wants. It limits home's policies to the versions that home has
- * published, and reserves the aliases in home's paths. It applies only to paths that a mount of home really serves, and
- * is empty in a cluster that is not a site.
+ * A site's journaled copy of the state that its home wants. It reserves the aliases in home's paths. It applies
+ * only to paths that a mount of home really serves, and is empty in a cluster that is not a site.
  */
 
 import type { MountInfo } from "../../base/file.ts";
 import { type HomeEntry, type HomeModel, homeStateLimits } from "../../base/models/home-state.ts";
-import { homeOwner } from "../../base/models/policies.ts";
 import { isWithin, type Path } from "../../base/path.ts";
-import { digestHex } from "../../io/hash/hash.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
 import { isClusterUri, parseClusterUri } from "../../under-store/cluster/uri.ts";
-import type { Line } from "./decisions.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
-
-const nameCharactersMax = 63;
-const digestCharacters = 12;
-
-/** The name at a site of a policy of home. */
-export function mirroredName(name: string): string {
-  const full = `home.${name}`;
-  if (full.length <= nameCharactersMax) return full;
-  const digest = digestHex("sha256", name).slice(0, digestCharacters);
-  return `${full.slice(0, nameCharactersMax - digestCharacters - 1)}_${digest}`;
-}
 
 export const entryKeys = {
   paths: "paths",
@@ -78,19 +63,6 @@ export class HomeMirror {
 
   model(series: Path): HomeModel | undefined {
     return this.covers(series) ? this.entries.get(entryKeys.model(series))?.model : undefined;
-  }
-
-  /** Home decides which models its policies govern, and which version is the newest. Other lines pass unchanged. */
-  restrict(line: Line): Line | undefined {
-    const policy = line.governing?.rule.policy;
-    if (policy?.owner !== homeOwner) return line;
-    const model = this.model(line.series);
-    const wanted = model?.policies.find(({ name }) => mirroredName(name) === policy.name);
-    if (wanted === undefined) return undefined;
-    const published = line.versions.filter(({ publishedMs }) => publishedMs !== undefined);
-    const newest = published.find(({ path, commit }) => path === wanted.path && commit === wanted.commit);
-    const versions = newest === undefined ? published : [...published.filter((each) => each !== newest), newest];
-    return { ...line, versions };
   }
 
   #isOfHome({ path, uri }: MountInfo): boolean {

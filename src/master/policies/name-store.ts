@@ -7,23 +7,21 @@
 import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
-import { type Alias, isSameVersion, type ModelVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
-import type { Rejection } from "../../base/models/rollouts.ts";
+import { type Alias, isSameVersion, mainName, splitAlias } from "../../base/models/aliases.ts";
 import { Mutex } from "../../base/mutex.ts";
 import type { Path } from "../../base/path.ts";
 import { eventsOf } from "../rollout/events.ts";
-import { emptyName, isAmong, type NameState, type Next, pathOf } from "../rollout/state.ts";
+import { emptyName, isAmong, isUnnamed, type Name, type NameState, type Next, pathOf } from "../rollout/state.ts";
 import type { Notices } from "../state/notices.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 export const aliasesMax = 10_000;
 const otherNamesMax = 200_000;
 
-export type Name = Pick<NameState, "series" | "name">;
 /** `version` counts the changes that `Alias` shows. */
 export type StoredName = NameState & { readonly version?: number };
 type AliasDocument = Alias & {
-  readonly rollout?: Pick<NameState, "next" | "rejected" | "sites" | "pausedBy" | "epoch">;
+  readonly rollout?: Pick<NameState, "next" | "finishing" | "rejected" | "sites" | "pausedBy" | "epoch">;
 };
 
 export type NameStoreParts = StoredDocumentsParts & {
@@ -123,12 +121,12 @@ export class NameStore {
   /** If both documents exist, the alias's counts. So the order of the two commands makes a move between them atomic. */
   async #write(state: StoredName): Promise<void> {
     const path = pathOf(state);
-    const { next, rejected, sites, pausedBy, epoch, serving } = state;
+    const { next, finishing, rejected, sites, pausedBy, epoch, serving } = state;
     const alias = isAlias(state) ? aliasOf(state) : undefined;
-    const isPlain = (next ?? pausedBy ?? epoch) === undefined && rejected.length + sites.length === 0;
+    const isPlain = (next ?? finishing ?? pausedBy ?? epoch) === undefined && rejected.length + sites.length === 0;
     if (alias !== undefined) {
       await this.#aliases.change(path, () =>
-        isPlain ? alias : { ...alias, rollout: { next, rejected, sites, pausedBy, epoch } },
+        isPlain ? alias : { ...alias, rollout: { next, finishing, rejected, sites, pausedBy, epoch } },
       );
     }
     await this.#others.change(path, () =>
@@ -169,30 +167,6 @@ export function aliasOf(state: StoredName): Alias | undefined {
   }));
 }
 
-/** The name under which a policy's rollouts are stored. */
-export function nameOfPolicy({ name, alias }: { readonly name: string; readonly alias?: string }): string {
-  return alias ?? `~${name}`;
-}
-
-export function isUnnamed({ name }: Name): boolean {
-  return name.startsWith("~");
-}
-
-/** The rejections of a model, from its names. */
-export function rejectedBy(names: readonly NameState[] = []): Rejection[] {
-  const all = names
-    .flatMap(({ rejected }) => rejected)
-    .map(({ homeEpoch: _epoch, returnTo: _to, ...rejection }) => rejection);
-  return [...new Map(all.map((each) => [`${each.commit} ${each.path}`, each])).values()].sort(
-    (a, b) => a.timeMs - b.timeMs,
-  );
-}
-
-/** The versions that a name is about to serve, or has a site serve. */
-export function neededByRollout({ next, sites }: NameState): ModelVersion[] {
-  return [next ?? [], sites].flat().map(({ to }) => to);
-}
-
 function isAlias(name: Name): boolean {
   return name.name !== mainName && !isUnnamed(name);
 }
@@ -201,6 +175,6 @@ function pendingOf({ next }: NameState): Alias["next"] {
   return next === undefined || next.kind === "policy" ? undefined : { ...next.to, by: next.by };
 }
 
-function textOf({ serving, next, rejected, sites, heldAt, pausedBy, epoch, isFromHome }: NameState): string {
-  return JSON.stringify([serving, next, rejected, sites, heldAt, pausedBy, epoch, isFromHome]);
+function textOf({ serving, next, finishing, rejected, sites, heldAt, pausedBy, epoch, isFromHome }: NameState): string {
+  return JSON.stringify([serving, next, finishing, rejected, sites, heldAt, pausedBy, epoch, isFromHome]);
 }

@@ -3,7 +3,7 @@
 import { compareText } from "../../base/compare.ts";
 import { compareVersionNames, positionOfVersion } from "../../base/models/version-names.ts";
 import { baseName, joinPath, type Path, parentPath } from "../../base/path.ts";
-import type { LongSeries } from "./model-lines.ts";
+import type { LongSeries } from "./policy-versions.ts";
 
 /** At most `limit` paths that follow `after`: by model, and each model's newest first. */
 export function olderVersions(

@@ -28,14 +28,19 @@ import { sizeOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { CopyTask } from "../replication/demand.ts";
 import type { ReplicationManager } from "../replication/replication-manager.ts";
-import { ownRow } from "../rollout/rows.ts";
+import { type Decision, decide } from "../rollout/decisions.ts";
+import { nameOf } from "../rollout/demand-names.ts";
+import { demandsOfPolicy, newFirst } from "../rollout/demands.ts";
+import type { Evaluation } from "../rollout/evaluation.ts";
+import type { Obstacle } from "../rollout/obstacles.ts";
+import { stageOf, type Version, wantedFiles } from "../rollout/versions.ts";
+import { meanings } from "../rollout/waits.ts";
 import type { AliasStore } from "./alias-store.ts";
-import { type Decision, decide, type Version, wantedFiles } from "./decisions.ts";
-import { nameOf } from "./demand-names.ts";
-import type { LongSeries } from "./model-lines.ts";
+import type { Rollouts } from "./make-rollouts.ts";
 import { olderVersions } from "./older-versions.ts";
+import { describeChanges } from "./policy-changes.ts";
 import { governing, ownedRules } from "./policy-store.ts";
-import type { RolloutController } from "./rollout-controller.ts";
+import type { LongSeries } from "./policy-versions.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -51,7 +56,7 @@ const problemsMax = 50;
 
 export type PolicyServiceDependencies = {
   readonly aliases: AliasStore;
-  readonly rolloutController: RolloutController;
+  readonly rollouts: Rollouts;
   readonly sites: {
     rolloutsOf(version: Version, policy: StoredPolicy): SiteRollout[];
     caches(site: string, version: Version): boolean;
@@ -75,17 +80,19 @@ export class PolicyService {
   }
 
   async list(signal: AbortSignal): Promise<Reply<"policies">> {
-    const { rolloutController, leadership } = this.#deps;
+    const { rollouts, leadership } = this.#deps;
     await leadership.barrier({});
-    const rules = rolloutController.policies.rules();
-    const decisions = await rolloutController.decide(rules, signal);
+    const rules = rollouts.policies.rules();
+    const decisions = await rollouts.decider.decide(signal, { rules });
+    const evaluation = rollouts.decider.evaluation(decisions);
+    await rollouts.decider.verdicts(evaluation, signal);
     return {
       policies: rules.map(({ policy }) => {
         const own = decisions.filter((decision) => decision.governing?.rule.policy.name === policy.name);
         return {
           ...policy,
           models: new Set(own.map(({ series }) => series)).size,
-          problems: this.#problemsOf(policy, own),
+          problems: this.#problemsOf(policy, own, evaluation),
         };
       }),
     };
@@ -93,7 +100,7 @@ export class PolicyService {
 
   async set(request: Request<"setPolicy">, context: RequestContext): Promise<Reply<"setPolicy">> {
     const { name, ifVersion, ...policy } = request;
-    const { policies } = this.#deps.rolloutController;
+    const { policies } = this.#deps.rollouts;
     this.#requirePermission(policies.get(name), context);
     requireOwn(policies.get(name));
     if (policy.owner === homeOwner) {
@@ -103,7 +110,7 @@ export class PolicyService {
   }
 
   async remove({ name }: Request<"removePolicy">, context: RequestContext): Promise<Reply<"removePolicy">> {
-    const { policies } = this.#deps.rolloutController;
+    const { policies } = this.#deps.rollouts;
     this.#requirePermission(policies.get(name), context);
     requireOwn(policies.get(name));
     if (await policies.remove(name)) return {};
@@ -116,8 +123,8 @@ export class PolicyService {
     { policy: given, without }: Request<"planPolicies">,
     context: RequestContext,
   ): Promise<Reply<"planPolicies">> {
-    const { rolloutController, replication, leadership } = this.#deps;
-    const { policies } = rolloutController;
+    const { rollouts, replication, leadership } = this.#deps;
+    const { policies } = rollouts;
     await leadership.barrier({});
     const { signal } = context;
     let rules = policies.rules().filter(({ policy }) => policy.name !== without && policy.name !== given?.name);
@@ -130,11 +137,15 @@ export class PolicyService {
       ];
     }
     // Include versions that were published but not yet listed.
-    for (const base of rolloutController.rootsOf(rules)) {
-      await rolloutController.poll(base, this.#deps.files.maxAgeMs(base), signal, rules).catch(ignoring("not-found"));
+    for (const base of rollouts.decider.rootsOf(rules)) {
+      await rollouts.decider.poll(base, this.#deps.files.maxAgeMs(base), signal, rules).catch(ignoring("not-found"));
     }
-    const decisions = await rolloutController.decide(rules, signal, { assumeValid: true });
-    const tasks = replication.plan(rolloutController.demandsOf(decisions));
+    const decisions = await rollouts.decider.decide(signal, { rules, assumeValid: true });
+    const evaluation = rollouts.decider.evaluation(decisions);
+    await rollouts.decider.verdicts(evaluation, signal);
+    const tasks = replication.plan(
+      newFirst(decisions.flatMap((decision) => demandsOfPolicy(decision, evaluation.loads))),
+    );
     const tasksOf = Map.groupBy(tasks, ({ demand }) => demand.name ?? "");
     const steps: PlannedStep[] = [];
     let priced = 0;
@@ -150,7 +161,7 @@ export class PolicyService {
         steps.push(isPriced ? await this.#priced(step, version.selection, signal) : step);
       }
     }
-    steps.push(...decisions.flatMap((decision) => this.#siteSteps(decision)), ...this.#nameSteps(decisions));
+    steps.push(...decisions.flatMap((decision) => this.#siteSteps(decision)), ...this.#nameSteps(evaluation));
     const sum = (kind: PlannedStep["kind"]): number =>
       steps.reduce((bytes, step) => bytes + (step.kind === kind ? step.bytes : 0), 0);
     const dollars = steps.flatMap((step) => step.dollars ?? []);
@@ -162,7 +173,7 @@ export class PolicyService {
     const problems = [
       ...(steps.length > stepsMax ? [{ code: "steps-cut", message: cut }] : []),
       ...counted.flatMap(({ policy, own }) =>
-        this.#problemsOf(policy, own).map((text) => ({
+        this.#problemsOf(policy, own, evaluation).map((text) => ({
           code: "policy",
           policy: policy.name,
           message: `${policy.name}: ${text}`,
@@ -184,12 +195,26 @@ export class PolicyService {
       ...(dollars.length === 0 ? {} : { dollars: dollars.reduce((total, each) => total + each, 0) }),
       problems: problems.map(({ message }) => message),
       problemCodes: problems.map(({ message: _, ...coded }) => coded),
+      ...(given !== undefined && { changes: this.#changesOf(given, context) }),
     };
+  }
+
+  #changesOf({ name, ...policy }: Policy & { readonly name: string }, context: RequestContext): string[] {
+    const { rollouts, aliases } = this.#deps;
+    const before = rollouts.policies.get(name);
+    if (before === undefined || this.#deniedPath(before, context) !== undefined) return [];
+    const models = new Set(
+      rollouts.reports.decisions.flatMap(({ series, governing: own }) =>
+        own?.rule.policy.name === name ? series : [],
+      ),
+    );
+    const names = aliases.names.all().filter((state) => state.name === before.alias && models.has(state.series));
+    return describeChanges(before, policy, names);
   }
 
   /** A page of the versions of the models at or below a path. The first has all that policies visit. */
   async versions(request: Request<"versions">, context: RequestContext): Promise<Reply<"versions">> {
-    const { rolloutController, leadership, access } = this.#deps;
+    const { rollouts, leadership, access } = this.#deps;
     const { signal } = context;
     await leadership.barrier({});
     const path = request.path === undefined ? rootPath : parsePath(request.path);
@@ -199,7 +224,7 @@ export class PolicyService {
       const mayRead = !access.policy.isOn || access.requesterOf(context).may("read", each.series);
       if (mayRead && isWithin(each.series, path)) long.push(each);
     };
-    const visited = await rolloutController.decide(rolloutController.policies.rules(), signal, {
+    const visited = await rollouts.decider.decide(signal, {
       within: path,
       onLongSeries,
     });
@@ -210,10 +235,12 @@ export class PolicyService {
     );
     const older: Decision[] = [];
     for (let i = 0; i < paths.length; i += listingsAtOnce) {
-      const some = paths.slice(i, i + listingsAtOnce).map((version) => rolloutController.unvisited(version, signal));
+      const some = paths.slice(i, i + listingsAtOnce).map((version) => rollouts.decider.unvisited(version, signal));
       older.push(...(await Promise.all(some)).flat());
     }
-    const obstaclesOf = (decision: Decision) => rolloutController.reports.obstaclesOf(decision);
+    const evaluation = rollouts.decider.evaluation(visited);
+    await rollouts.decider.verdicts(evaluation, signal);
+    const obstaclesOf = (decision: Decision) => evaluation.obstaclesOf(decision);
     const rows = [
       ...(after === undefined ? this.#rowsOf(visited, path, obstaclesOf) : []),
       ...this.#rowsOf(older, path, () => []),
@@ -225,9 +252,9 @@ export class PolicyService {
   #rowsOf(
     decisions: readonly Decision[],
     path: Path,
-    obstaclesOf: RolloutController["reports"]["obstaclesOf"],
+    obstaclesOf: (decision: Decision) => readonly Obstacle[],
   ): VersionStatus[] {
-    const { aliases, rolloutController } = this.#deps;
+    const { aliases, rollouts } = this.#deps;
     const named = aliases.byTarget(false);
     const keyOf = (version: Version): string => `${version.commit} ${version.path}`;
     const governed = new Set(
@@ -244,7 +271,7 @@ export class PolicyService {
           const reason =
             obstacle?.reason ??
             waits ??
-            (version.rejectedBy && `${version.rejectedBy} has rejected it`) ??
+            (version.rejection && `${version.rejection.by} has rejected it`) ??
             (version.isRollback === true ? "the next rollback returns to it" : undefined);
           const { name: policy, alias } = decision.governing?.rule.policy ?? {};
           const names = (named.get(version.path) ?? [])
@@ -261,14 +288,16 @@ export class PolicyService {
             state: stateOf(decision, version),
             isInStore: isCurrent && files.length > 0,
             ...defined({ publishedMs, readyMs }),
-            readyOn: rolloutController.readiness.readyOn(version),
+            readyOn: rollouts.readiness.readyOn(version),
             aliases: names,
             ...defined({ policy, reason }),
             ...(obstacle === undefined || alias === undefined || names.includes(alias) ? {} : { blocks: alias }),
             ...(obstacle === undefined ? {} : { cause: obstacle.cause }),
             ...defined({ policyAlias: alias }),
             ...(sites.length === 0 ? {} : { sites }),
-            ...(version.rejectedBy !== undefined && { isRejected: true }),
+            ...(version.rejection !== undefined && { isRejected: true }),
+            stage: stageOf(version),
+            ...(obstacle?.isFinishing === true && { isFinishing: true }),
           };
         });
     });
@@ -276,8 +305,8 @@ export class PolicyService {
 
   /** Adds each model's aliases and its governing policy, or else the first one with an owner. */
   labelled(models: readonly ModelStatus[], { onAnyMaster = false } = {}): ModelStatus[] {
-    const { aliases, rolloutController } = this.#deps;
-    const rules = rolloutController.policies.rules();
+    const { aliases, rollouts } = this.#deps;
+    const rules = rollouts.policies.rules();
     const named = aliases.byTarget(onAnyMaster);
     return models.map((model) => {
       const policy = (governing(model.path, rules)?.rule ?? ownedRules(model.path, rules)[0])?.policy.name;
@@ -294,7 +323,7 @@ export class PolicyService {
   }
 
   #stepOf({ decision, version, policy, tasks, leavesLater }: Considered): PlannedStep | undefined {
-    const { rolloutController } = this.#deps;
+    const { rollouts } = this.#deps;
     const { series: model, path, commit, waits } = version;
     const shared = { model, path, commit, policy };
     if (waits !== undefined) return { ...shared, kind: "wait", workers: [], bytes: 0, reason: waits };
@@ -303,7 +332,7 @@ export class PolicyService {
       const workers = [...new Set(tasks.flatMap((task) => task.workers))].sort();
       return { ...shared, kind: "load", workers, bytes: size * workers.length };
     }
-    const holding = rolloutController.readiness.readyOn(version);
+    const holding = rollouts.readiness.readyOn(version);
     if (holding.length === 0) return undefined;
     const held = { ...shared, workers: holding, bytes: size * holding.length };
     if (decision.leaving.includes(version)) return { ...held, kind: "free" };
@@ -315,18 +344,15 @@ export class PolicyService {
     return decision.held.includes(version) ? { ...held, kind: "hold" } : undefined;
   }
 
-  /** The aliases whose row in `rollout status` would wait for more than a load here. */
-  #nameSteps(decisions: readonly Decision[]): PlannedStep[] {
-    const { rollouts } = this.#deps.rolloutController;
-    const loads = rollouts.loadsOf(decisions);
-    return [...rollouts.namesOf(loads)].flatMap(([model, names]) =>
-      names.flatMap((name): PlannedStep[] => {
-        const policy = loads.driving(name)[0]?.governing?.rule.policy;
-        if (policy?.alias === undefined || name.serving === undefined) return [];
-        const { state, next, reason = "" } = ownRow(rollouts.evaluate(name, names, loads), () => false);
-        if (next === undefined || (state !== "held" && state !== "waiting")) return [];
-        const { path, commit = "" } = next;
-        return [{ kind: "wait", model, path, commit, policy: policy.name, workers: [], bytes: 0, reason }];
+  /** The aliases that would wait for more than a load here. */
+  #nameSteps(evaluation: Evaluation): PlannedStep[] {
+    return evaluation.models.flatMap((model) =>
+      evaluation.of(model).names.flatMap(({ state, wait }): PlannedStep[] => {
+        const policy = evaluation.loads.driving(state)[0]?.governing?.rule.policy;
+        if (policy?.alias === undefined || state.serving === undefined || wait === undefined) return [];
+        if (!["held", "waiting"].includes(meanings[wait.cause].row)) return [];
+        const { path, commit = "" } = wait.to;
+        return [{ kind: "wait", model, path, commit, policy: policy.name, workers: [], bytes: 0, reason: wait.reason }];
       }),
     );
   }
@@ -366,7 +392,7 @@ export class PolicyService {
     }
   }
 
-  #problemsOf(policy: StoredPolicy, decisions: readonly Decision[]): string[] {
+  #problemsOf(policy: StoredPolicy, decisions: readonly Decision[], evaluation: Evaluation): string[] {
     if (decisions.length === 0 && policy.owner === homeOwner) return [];
     if (decisions.length === 0) return ["it matches no model: patterns match paths and are case-sensitive"];
     const rivals = new Map<string, Set<string>>();
@@ -374,7 +400,7 @@ export class PolicyService {
       for (const rival of governing?.rivals ?? []) rivals.set(rival, (rivals.get(rival) ?? new Set()).add(series));
     }
     const blocked = decisions
-      .flatMap((decision) => this.#deps.rolloutController.reports.obstaclesOf(decision))
+      .flatMap((decision) => evaluation.obstaclesOf(decision))
       .filter(({ cause }) => cause !== "progress");
     return [
       ...Array.from(
@@ -382,12 +408,30 @@ export class PolicyService {
         ([rival, models]) =>
           `${rival} is equally specific for ${[...models].slice(0, 3).join(", ")}${models.size > 3 ? ` and ${models.size - 3} more` : ""}: ${policy.name} applies, because its name sorts first`,
       ),
-      ...(policy.sites ?? policy.waves?.flatMap(({ sites }) => sites) ?? [])
-        .filter((site) => !this.#deps.sites.views().some(({ name }) => name === site))
-        .map((site) => `no site named ${site} has joined, so nothing is loaded there and no alias waits for it`),
+      ...this.#unknownSites(policy),
       ...blocked.slice(0, problemsMax).map(({ version, reason }) => `${version.path}: ${reason}`),
       ...(blocked.length > problemsMax ? [`${blocked.length - problemsMax} more: see headpond models versions`] : []),
     ];
+  }
+
+  #unknownSites({ sites = [], waves = [] }: Policy): string[] {
+    const joined = this.#deps.sites.views().map(({ name }) => name);
+    const inWaves = waves.flatMap((wave) => wave.sites);
+    const known =
+      joined.length === 0
+        ? ""
+        : `; there ${joined.length === 1 ? "is" : "are"} ${joined.slice(0, problemsMax).join(", ")}`;
+    return [...new Set([...sites, ...inWaves])]
+      .filter((site) => !joined.includes(site))
+      .map((site) => {
+        const isAlone = waves.some(
+          (wave) => wave.sites.includes(site) && !wave.sites.some((each) => joined.includes(each)),
+        );
+        const effect = isAlone
+          ? "its wave tries nothing and always needs promotion"
+          : "nothing is loaded there and no alias waits for it";
+        return `no site named ${site} has joined, so ${effect}${known}`;
+      });
   }
 
   /** Changing a policy affects the models that it covered, so it requires permission on those too. */
@@ -400,10 +444,10 @@ export class PolicyService {
 
   /** A path of the policy that the caller may not administer; undefined if the caller may change the policy. */
   #deniedPath(policy: StoredPolicy, context: RequestContext): Path | undefined {
-    const { access, rolloutController } = this.#deps;
+    const { access, rollouts } = this.#deps;
     if (!access.policy.isOn) return undefined;
     const requester = access.requesterOf(context);
-    return rolloutController.policies.ruleOf(policy).patterns.find(({ base }) => !requester.may("admin", base))?.base;
+    return rollouts.policies.ruleOf(policy).patterns.find(({ base }) => !requester.may("admin", base))?.base;
   }
 
   /** The JSON API passes unknown fields on, so a team in the request is dropped. */
@@ -443,7 +487,7 @@ function bytesOf(version: Version): number {
 function stateOf({ latest, newest, candidate, held, wanted }: Decision, version: Version): VersionState {
   if (version.ignored !== undefined && version.isAliased) return "kept";
   const isQueued =
-    (version === candidate || version === latest) && version !== newest && version.rejectedBy === undefined;
+    (version === candidate || version === latest) && version !== newest && version.rejection === undefined;
   if (version.waits !== undefined || isQueued) return "waiting";
   if (version === newest) return version.readyMs === undefined ? "loading" : "ready";
   return held.includes(version) || wanted.includes(version) ? "kept" : "replaced";

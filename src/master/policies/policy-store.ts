@@ -3,29 +3,17 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { splitAlias } from "../../base/models/aliases.ts";
-import { parseSpread, type Spread } from "../../base/models/placement.ts";
+import { parseSpread } from "../../base/models/placement.ts";
 import type { Policy, StoredPolicy } from "../../base/models/policies.ts";
 import { drivesSite, waitForSitesMsMin } from "../../base/models/policies.ts";
 import { normalizePolicySelection } from "../../base/models/training-state.ts";
 import { type Path, rootPath } from "../../base/path.ts";
 import { PathPattern } from "../../base/path-pattern.ts";
 import { formatDuration } from "../../base/units.ts";
+import type { Governing, Rule } from "../rollout/versions.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 const policiesMax = 1000;
-
-/** A policy with its patterns and placement parsed. */
-export type Rule = {
-  readonly policy: StoredPolicy;
-  readonly patterns: readonly PathPattern[];
-  readonly spread: Spread | undefined;
-};
-
-export type Governing = {
-  readonly rule: Rule;
-  /** Other policies with equally specific patterns. */
-  readonly rivals: readonly string[];
-};
 
 export class PolicyStore {
   readonly #stored: StoredDocuments<StoredPolicy>;
@@ -72,6 +60,10 @@ export class PolicyStore {
       );
     }
     checkWaves(name, policy);
+    if (policy.autoAbort === true && policy.alias === undefined) {
+      const remedy = "add --alias prod, or --alias main";
+      throw new HeadpondError("invalid", `policy ${name} has --auto-abort, but moves no name: ${remedy}`);
+    }
     // Validates the alias name.
     if (policy.alias !== undefined) splitAlias(`/any@${policy.alias}` as Path);
     if (policy.owner !== undefined) {

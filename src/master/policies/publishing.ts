@@ -1,6 +1,6 @@
 /**
  * Detects when a version is published. Trainers upload file by file and do not signal the end. A version therefore
- * counts as published when its file names show nothing missing (uploads.ts), its contents show no defect
+ * counts as published when its file names show nothing missing (completeness.ts), its contents show no defect
  * (inspection.ts), and a second listing, shortly after the last change, finds the same files. To signal the end
  * explicitly, write the policy's `marker` file last. Only publications are journaled: a new leader repeats the checks.
  */
@@ -10,7 +10,7 @@ import { toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
-import { halfReplaced, missingFile, requirementsOf } from "../../base/models/uploads.ts";
+import { halfReplaced, requirementsOf } from "../../base/models/uploads.ts";
 import { type Path, relativePath } from "../../base/path.ts";
 import { Slots } from "../../base/slots.ts";
 import { formatDuration } from "../../base/units.ts";
@@ -20,11 +20,12 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import { commitFilesMax, type Revisions } from "../models/revisions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
+import { whyIncomplete } from "../rollout/completeness.ts";
+import { namesOf } from "../rollout/version-order.ts";
+import type { Rule } from "../rollout/versions.ts";
 import type { Notices } from "../state/notices.ts";
 import type { Terms } from "../state/term.ts";
-import type { Rule } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
-import { namesOf } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
 
 export type PublishingLimits = {
@@ -100,12 +101,9 @@ export class Publishing {
 
   /** The reason why the version is incomplete; undefined if it appears complete. */
   waits({ path, commit, files, unfinished }: Model, series: Path, rule: Rule | undefined): string | undefined {
-    const names = namesOf({ path, files });
-    const marker = rule?.policy.marker;
-    if (marker !== undefined && !names.includes(marker)) return `${marker} is not there yet`;
     const seen = this.#see(path, commit);
-    if (unfinished !== undefined) return unfinished;
-    const missing = missingFile(names) ?? seen.inspected?.defect;
+    const names = namesOf({ path, files });
+    const missing = whyIncomplete({ names, unfinished }, { marker: rule?.policy.marker }) ?? seen.inspected?.defect;
     if (missing !== undefined) return missing;
     const before =
       path === series ? this.#deps.versions.of(series).findLast((version) => version.path === path) : undefined;

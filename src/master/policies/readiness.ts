@@ -3,9 +3,9 @@
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";
 import type { PlacedWorker } from "../../base/models/placement.ts";
+import { type Version, wantedFiles } from "../rollout/versions.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
-import { type Version, wantedFiles } from "./decisions.ts";
 
 export type ReadinessDependencies = {
   readonly registry: Pick<WorkerRegistry, "live">;

@@ -15,13 +15,13 @@ import type { Namespace } from "../../namespace/namespace.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Models } from "../models/models.ts";
 import type { Model } from "../models/unit-scan.ts";
+import { namesOf } from "../rollout/version-order.ts";
 import { restAfter } from "../state/loop.ts";
 import type { Notices } from "../state/notices.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
-import { namesOf } from "./version-order.ts";
 
 const announcedMax = 100_000;
 const workersRecordedMax = 16;

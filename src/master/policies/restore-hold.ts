@@ -5,6 +5,7 @@
 
 import { isRestoredCluster } from "../../base/cluster-lineage.ts";
 import type { Clock } from "../../io/clock.ts";
+import type { RolloutFacts } from "../rollout/facts.ts";
 import { StoredDocuments, type StoredDocumentsParts } from "./stored-documents.ts";
 
 /** `sinceMs` is in cluster time, which continues from the backup, and so may lag `sinceWallMs`. */
@@ -48,8 +49,7 @@ export class RestoreHold {
 
   /** Undefined unless names are held. */
   get epoch(): string | undefined {
-    const hold = this.#hold();
-    return hold?.isOver === false ? hold.clusterId : undefined;
+    return this.current?.epoch;
   }
 
   /** For the times of a store or of another cluster. */
@@ -57,9 +57,12 @@ export class RestoreHold {
     return wallMs > (this.#hold()?.sinceWallMs ?? 0);
   }
 
-  /** For this cluster's own timestamps. */
-  isJournaledSince(timeMs: number): boolean {
-    return timeMs > (this.#hold()?.sinceMs ?? 0);
+  /** Undefined unless names are held. */
+  get current(): RolloutFacts["restore"] {
+    const hold = this.#hold();
+    return hold?.isOver === false
+      ? { epoch: hold.clusterId, sinceMs: hold.sinceMs, sinceWallMs: hold.sinceWallMs }
+      : undefined;
   }
 
   /** Journals what this leader found, once there is anything that the next one could take for a part of the backup. */

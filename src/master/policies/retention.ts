@@ -16,9 +16,10 @@ import type { Jobs } from "../jobs/jobs.ts";
 import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
+import type { Decision } from "../rollout/decisions.ts";
+import { type Version, wantedFiles } from "../rollout/versions.ts";
 import type { Terms } from "../state/term.ts";
 import type { BlockMap } from "../workers/block-map.ts";
-import { type Decision, wantedFiles } from "./decisions.ts";
 
 /** Interval for repeating a free order that had no effect, e.g. because the file was open. */
 const freeAgainMs = 60_000;
@@ -65,6 +66,11 @@ export class Retention {
   /** Whether the last `free` marked the content for removal from all workers. */
   isLeaving(id: FileVersionId): boolean {
     return this.#state().leaving.has(id);
+  }
+
+  wasJustFreed({ files }: Pick<Version, "files">): boolean {
+    const sinceMs = this.#deps.clock.monotonicMs() - freeAgainMs;
+    return files.some(({ id }) => (this.#state().freedMs.get(id) ?? sinceMs) > sinceMs);
   }
 
   /** A policy retains copies within its placement. An overwritten version cannot be loaded again, so all of its count. */

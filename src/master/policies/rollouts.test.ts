@@ -126,7 +126,7 @@ for (const mount of ["/models", "/m"]) {
       const damages: readonly (readonly [() => void, RegExp])[] = [
         [() => put("v1", { "model.safetensors": sound.subarray(0, 300) }), /model.safetensors is truncated.*--force/],
         [() => test.memory.remove("acme/chat/v1/tokenizer.json"), /has lost tokenizer.json/],
-        [() => test.memory.remove("acme/chat/v1/done"), /done is missing/],
+        [() => test.memory.remove("acme/chat/v1/done"), /done is not there/],
       ];
       for (const [damage, message] of damages) {
         damage();

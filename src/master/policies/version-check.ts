@@ -1,27 +1,47 @@
 /**
- * Checks a version that a user has chosen, as a policy checks a new one (publishing.ts). A version that was sound when it
- * was published may have been truncated or partly deleted in its store since.
+ * Checks a version that an operator has chosen or that `prune` would keep, as a policy checks a new one (publishing.ts).
+ * A version that was sound when it was published may have been truncated or partly deleted in its store since.
  */
 
+import { ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { Inspection } from "../../base/models/inspection.ts";
-import type { Revision } from "../../base/models/model-status.ts";
-import { missingFile, missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
-import type { Path } from "../../base/path.ts";
+import { seriesOf } from "../../base/models/model-roots.ts";
+import { missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
+import { isVersionName, mainAttribute, positionOfVersion, schemeOf } from "../../base/models/version-names.ts";
+import { baseName, joinPath, type Path, parentPath } from "../../base/path.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import type { DirectoryIndex } from "../models/directory-index.ts";
+import type { ModelFinder } from "../models/model-finder.ts";
+import type { TreeFiles } from "../models/tree-files.ts";
+import type { Model } from "../models/unit-scan.ts";
+import { type Expectations, whyIncomplete } from "../rollout/completeness.ts";
+import { namesOf } from "../rollout/version-order.ts";
+import type { AliasStore } from "./alias-store.ts";
+import { governing, type PolicyStore } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
-import { namesOf } from "./version-order.ts";
 import type { VersionStore } from "./version-store.ts";
+
+/** Earlier versions that are searched for a complete one to compare with. */
+const predecessorsMax = 4;
 
 export type VersionCheckDependencies = {
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly trees: Pick<RevisionTrees, "filesOf">;
-  readonly versions: Pick<VersionStore, "of">;
+  readonly versions: Pick<VersionStore, "of" | "find">;
+  readonly policies: Pick<PolicyStore, "rules">;
+  readonly aliases: Pick<AliasStore, "of">;
+  readonly namespace: Pick<Namespace, "find">;
+  readonly directories: Pick<DirectoryIndex, "of">;
+  readonly finder: Pick<ModelFinder, "version">;
+  readonly files: Pick<TreeFiles, "ensureListed">;
+  readonly hubRoot: Path | undefined;
 };
 
-export type CheckedVersion = {
-  readonly series: Path;
-  readonly revision: Revision;
-  /** The file that the model's policy requires. */
-  readonly marker: string | undefined;
+type CheckOptions = Pick<Expectations, "mayLackWeights"> & {
+  /** The store no longer has this commit. Workers verify their copies of it. */
+  readonly isOverwritten?: boolean;
+  /** Files that cannot be read count as sound, so that an outage of the store does not stop the caller. */
+  readonly mayBeUnreadable?: boolean;
 };
 
 export class VersionCheck {
@@ -31,28 +51,80 @@ export class VersionCheck {
     this.#deps = dependencies;
   }
 
-  /** Describes the first defect; undefined if there is none. Throws if a file cannot be read. */
-  async defectOf({ series, revision, marker }: CheckedVersion, signal: AbortSignal): Promise<string | undefined> {
-    const { path, current } = revision;
-    const files = revision.files.map(({ file }) => file);
-    const names = namesOf({ path, files });
-    if (marker !== undefined && !names.includes(marker)) return `${marker} is missing`;
-    const missing = missingFile(names);
-    // The store no longer has an overwritten version, and workers verify their copies.
-    if (missing !== undefined || !current) return missing;
-    const lost = missingRequirement(this.#publishedRequirements(series, path), names);
-    if (lost !== undefined) return `it has lost ${lost} since it was published`;
-    return this.#deps.inspection.defectOf(path, files, signal);
+  /** Whether a policy has checked this very commit. */
+  isPublished({ path, commit }: Pick<Model, "path" | "commit">): boolean {
+    return this.#deps.versions.find(seriesOf(path, this.#deps.hubRoot), path, commit) !== undefined;
   }
 
-  #publishedRequirements(series: Path, path: Path): readonly string[] {
-    const published = this.#deps.versions.of(series).findLast((version) => version.path === path);
-    if (published === undefined) return [];
+  /** Describes what the version's own file names show to be missing. Reads nothing. */
+  whyIncomplete(model: Model, expectations: Expectations = {}): string | undefined {
+    const marker = this.isPublished(model)
+      ? undefined
+      : governing(model.path, this.#deps.policies.rules())?.rule.policy.marker;
+    return whyIncomplete({ names: namesOf(model), unfinished: model.unfinished }, { marker, ...expectations });
+  }
+
+  /** Describes the first defect; undefined if there is none. Throws if a file cannot be read. */
+  async defectOf(
+    model: Model,
+    signal: AbortSignal,
+    { isOverwritten = false, mayBeUnreadable = false, ...expectations }: CheckOptions = {},
+  ): Promise<string | undefined> {
+    if (isOverwritten) return this.whyIncomplete(model, expectations);
+    const missing = this.whyIncomplete(model, {
+      ...expectations,
+      previous: await this.#previousOf(model.path, signal),
+    });
+    const inspect = () =>
+      this.#deps.inspection.defectOf(model.path, model.files, signal).catch((error: unknown) => {
+        if (!mayBeUnreadable || signal.aborted) throw error;
+        return undefined;
+      });
+    return missing ?? this.#lost(model) ?? inspect();
+  }
+
+  #lost(model: Model): string | undefined {
+    const { versions, trees, hubRoot } = this.#deps;
+    const { path } = model;
+    const published = versions.of(seriesOf(path, hubRoot)).findLast((version) => version.path === path);
+    if (published === undefined) return undefined;
     try {
-      return requirementsOf(namesOf({ path, files: this.#deps.trees.filesOf(path, published.commit) }));
-    } catch {
+      const required = requirementsOf(namesOf({ path, files: trees.filesOf(path, published.commit) }));
+      const lost = missingRequirement(required, namesOf(model));
+      return lost && `it has lost ${lost} since it was published`;
+    } catch (error) {
       // The commit is no longer stored, so there is nothing to compare.
-      return [];
+      if (isHeadpondError(error, "not-found")) return undefined;
+      throw error;
     }
+  }
+
+  /** The last complete version before a version directory. Undefined if the directory has been accepted as it is. */
+  async #previousOf(path: Path, signal: AbortSignal): Promise<Expectations["previous"]> {
+    const { directories, files, finder } = this.#deps;
+    const series = parentPath(path);
+    const name = baseName(path);
+    if (series === undefined || !isVersionName(name) || this.#isAccepted(series, path)) return undefined;
+    const names = (await directories.of(series)).versions.get(schemeOf(name)) ?? [];
+    const end = positionOfVersion(names, name);
+    let previous: Expectations["previous"];
+    for (const earlier of names.slice(Math.max(0, end - predecessorsMax), end)) {
+      await files.ensureListed(joinPath(series, earlier), signal).catch(ignoring("not-found"));
+      const model = await finder.version(series, earlier, signal);
+      if (model === undefined) continue;
+      const missing = this.whyIncomplete(model, this.#isAccepted(series, model.path) ? {} : { previous });
+      if (missing === undefined) previous = { name: earlier, required: requirementsOf(namesOf(model)) };
+    }
+    return previous;
+  }
+
+  /** Whether a policy has published the directory, a name has led to it, or `publish` has finished it. */
+  #isAccepted(series: Path, path: Path): boolean {
+    const { versions, aliases, namespace } = this.#deps;
+    return (
+      versions.of(series).some((each) => each.path === path) ||
+      aliases.of(series).some(({ history }) => history.some(({ to }) => to.path === path)) ||
+      namespace.find(series)?.attributes[mainAttribute] === baseName(path)
+    );
   }
 }

@@ -7,7 +7,7 @@ import { type Alias, splitAlias, versionBefore } from "../../base/models/aliases
 import { baseName, isWithin, joinPath, type Path, pathNames } from "../../base/path.ts";
 import type { Listing } from "../models/directory-index.ts";
 import { isNewer } from "../rollout/holds.ts";
-import type { Rule } from "./policy-store.ts";
+import type { Rule } from "../rollout/versions.ts";
 import { type PublishedVersion, readyMsFor } from "./version-store.ts";
 
 /** Visited besides the kept ones, so that a version that turns out to be unfit has a predecessor to fall back to. */

@@ -20,8 +20,8 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { formatBytes } from "../../base/units.ts";
-import type { Decision } from "../policies/decisions.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
+import type { Decision } from "../rollout/decisions.ts";
 import type { Claim, TeamSpace } from "../state/team-space.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
@@ -41,7 +41,7 @@ export type QuotasDependencies = TeamPinsDependencies & {
   readonly blockMap: BlockMap;
   /** The claims of the running loads. */
   readonly loads: () => Iterable<Claim>;
-  readonly rolloutController: () => Pick<RolloutController, "policies" | "decide">;
+  readonly rollouts: () => Pick<Rollouts, "policies" | "decider">;
 };
 
 export class Quotas implements TeamSpace {
@@ -64,10 +64,9 @@ export class Quotas implements TeamSpace {
   }
 
   async refresh(signal = new AbortController().signal): Promise<void> {
-    const { rolloutController } = this.#deps;
     const isNewTerm = this.#policies().claims === undefined;
     await this.pins.refresh({ isChanged: isNewTerm });
-    if (isNewTerm) await rolloutController().decide(rolloutController().policies.rules(), signal, { isBinding: true });
+    if (isNewTerm) await this.#deps.rollouts().decider.decide(signal, { isBinding: true });
   }
 
   checker(team: string | undefined, files: readonly SizedFile[]): (worker: WorkerId) => string | undefined {
@@ -174,12 +173,12 @@ export class Quotas implements TeamSpace {
   }
 
   #claims({ leases = true, policies = true } = {}): Claim[] {
-    const { registry, loads, rolloutController } = this.#deps;
+    const { registry, loads, rollouts } = this.#deps;
     const leased = (leases ? registry.serving() : []).flatMap(({ id, teamLeases = [] }) =>
       teamLeases.map((lease) => leaseClaim(id, lease)),
     );
     const retained = (policies ? (this.#policies().claims ?? []) : []).filter(({ policy }) =>
-      rolloutController().policies.get(policy),
+      rollouts().policies.get(policy),
     );
     return [...leased, ...retained, ...this.pins.claims, ...loads(), ...this.#reserved];
   }

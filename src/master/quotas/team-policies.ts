@@ -9,9 +9,10 @@ import type { WorkerId } from "../../base/ids.ts";
 import { getOrCreate } from "../../base/maps.ts";
 import { areasOf } from "../../base/models/placement.ts";
 import type { PolicyTeam, StoredPolicy } from "../../base/models/policies.ts";
-import { type Decision, type Version, wantedFiles } from "../policies/decisions.ts";
-import { nameOf } from "../policies/demand-names.ts";
 import { Readiness, type ReadinessDependencies } from "../policies/readiness.ts";
+import type { Decision } from "../rollout/decisions.ts";
+import { nameOf } from "../rollout/demand-names.ts";
+import { type Version, wantedFiles } from "../rollout/versions.ts";
 import type { Claim } from "../state/team-space.ts";
 import type { TeamUsage } from "./usage.ts";
 

@@ -47,15 +47,14 @@ export type PolicyPass = {
   readonly names: ReadonlySet<string>;
   /** The unmet demands, most important first. */
   readonly open: readonly PolicyDemand[];
-  /** Duration of the pass, excluding waits. */
-  readonly costMs: number;
 };
 
-/** Policies and aliases, as the replication manager drives them. */
+/** Policies and aliases, as the replication manager sees them. Their own loop decides what they demand. */
 export interface PolicyDemands {
-  evaluate(signal: AbortSignal): Promise<PolicyPass>;
-  /** The time until a pass is needed even if nothing changes. */
-  readonly dueInMs: number;
+  /** The last one of this term, if there has been any. */
+  readonly pass: PolicyPass | undefined;
+  /** Sets the only listener, which is called after each pass. */
+  onPass(listener: () => void): void;
   /** Directories to poll for new versions. */
   readonly roots: readonly Path[];
   poll(root: Path, maxAgeMs: number, signal: AbortSignal): Promise<void>;

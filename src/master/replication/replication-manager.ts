@@ -1,7 +1,7 @@
 /**
- * The leader's replication loop. Each pass collects demands (demand.ts) from drains, replica targets, `workers://`
- * files and policies, plans copies (copies.ts), and starts ordinary load jobs. It also cancels obsolete loads and
- * has surplus copies freed.
+ * The leader's replication loops. One collects demands (demand.ts) from drains, replica targets and `workers://` files,
+ * and has surplus copies freed. The other takes those of policies, so that no scan delays a rollout. Both plan copies
+ * (copies.ts), start ordinary load jobs, and cancel obsolete ones.
  *
  * Only complete files count as copies. Copies that fit on no worker are retried, and reported in `DrainStatus.problems`
  * and the log.
@@ -27,14 +27,23 @@ import type { RetainedVersions } from "../models/retained-versions.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { PinReconciler } from "../pins/reconciler.ts";
 import { baseFields } from "../state/job-document.ts";
-import { restAfter } from "../state/loop.ts";
+import { never } from "../state/loop.ts";
+import { PassPacing } from "../state/pass-pacing.ts";
 import type { Term, Terms } from "../state/term.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import { pollStores } from "../sync/store-polling.ts";
 import type { BlockMap } from "../workers/block-map.ts";
 import { isServing, type WorkerRegistry } from "../workers/worker-registry.ts";
 import { mergeByModel, planCopies, splitBySubsets, surplusCopies } from "./copies.ts";
-import { type CopyTask, type Demand, drainPriority, fileDemand, healPriority, type PolicyDemands } from "./demand.ts";
+import {
+  type CopyTask,
+  type Demand,
+  drainPriority,
+  fileDemand,
+  healPriority,
+  type PolicyDemands,
+  type PolicyPass,
+} from "./demand.ts";
 import type { Drains } from "./drain.ts";
 import type { UnderReplicated, WorkerStorageReplicas } from "./worker-storage-replicas.ts";
 import type { WriteTargets } from "./write-targets.ts";
@@ -117,11 +126,8 @@ class TermState {
   /** Paths with their own replica target. */
   targetRoots: readonly Path[] = [];
   hasChanged = true;
-  /** The last three passes. Their median ignores an outlier caused by a busy machine. */
-  costsMs: readonly number[] = [0, 0, 0];
-  restUntilMs = 0;
-  /** Time that this pass spent waiting for under stores and the journal. It does not count as cost. */
-  waitedMs = 0;
+  /** The pass of the policies whose loads were last planned. */
+  planned: PolicyPass | undefined;
   lostMs = 0;
   readonly jobs = new Map<JobId, StartedLoad>();
   /** Paths whose lack of space is already logged. */
@@ -134,6 +140,7 @@ export class ReplicationManager {
   readonly #deps: ReplicationManagerDependencies;
   readonly #limits: ReplicationLimits;
   readonly #starts: () => Starts;
+  readonly #pacing: () => { readonly copies: PassPacing; readonly policies: PassPacing };
   readonly #state: () => TermState;
 
   constructor(dependencies: ReplicationManagerDependencies) {
@@ -141,6 +148,8 @@ export class ReplicationManager {
     this.#deps = dependencies;
     this.#limits = { ...replicationLimits, ...dependencies.limits };
     this.#starts = dependencies.terms.local(() => newStarts(this.#limits));
+    const { clock } = dependencies;
+    this.#pacing = dependencies.terms.local(() => ({ copies: new PassPacing(clock), policies: new PassPacing(clock) }));
     dependencies.blockMap.onChange(() => {
       this.#noteChange();
     });
@@ -153,8 +162,26 @@ export class ReplicationManager {
     this.#state().lostMs = clock.monotonicMs();
     drains.load();
     registry.setDraining(drains.workers);
-    const options = { everyMs: intervalMs, dueInMs: () => this.#dueInMs(), after: orders.settled };
-    term.loop("replication", options, (signal) => this.#pass(signal));
+    const { copies, policies } = this.#pacing();
+    const every = (pacing: PassPacing, hasWork: () => boolean) => ({
+      everyMs: intervalMs,
+      dueInMs: () => pacing.restMs || (hasWork() ? 0 : never),
+      after: orders.settled,
+    });
+    term.loop(
+      "replication",
+      every(copies, () => this.#hasWork()),
+      (signal) => copies.measure(() => this.#pass(signal)),
+    );
+    const policyLoads = term.loop(
+      "policy-loads",
+      every(policies, () => this.#hasPolicyWork()),
+      () => policies.measure(() => this.#applyPolicies()),
+    );
+    demands.onPass(() => {
+      if (policies.restMs === 0) policyLoads.wake();
+      else term.notify();
+    });
     const currentRoots = (): Path[] => [...this.#state().targetRoots, ...demands.roots];
     // A replica target applies to every file below it.
     const refresh = (root: Path, maxAgeMs: number, signal: AbortSignal): Promise<unknown> =>
@@ -253,34 +280,37 @@ export class ReplicationManager {
     this.#deps.terms.current.notify();
   }
 
-  #dueInMs(): number {
-    const { clock, copiers, kept, demands, namespace } = this.#deps;
+  get #isHealing(): boolean {
+    const { healAfterMs, intervalMs } = this.#limits;
+    return this.#deps.clock.monotonicMs() - this.#state().lostMs <= healAfterMs + 2 * intervalMs;
+  }
+
+  #hasWork(): boolean {
+    const { copiers, kept, namespace } = this.#deps;
     const state = this.#state();
-    if (clock.monotonicMs() < state.restUntilMs) return state.restUntilMs - clock.monotonicMs();
-    const isHealing = clock.monotonicMs() - state.lostMs <= this.#limits.healAfterMs + 2 * this.#limits.intervalMs;
-    const hasWork =
+    return (
       state.hasChanged ||
       state.targetsVersion !== namespace.version ||
-      isHealing ||
+      this.#isHealing ||
       state.jobs.size + state.lacking.length + state.retryMs.size > 0 ||
       [...state.drainProgress.values()].some((worker) => worker.isFilled) ||
       copiers.isWaiting ||
-      kept.isWaiting;
-    return hasWork ? 0 : demands.dueInMs;
+      kept.isWaiting
+    );
+  }
+
+  /** An unmet demand may get a slot, space or its retry without another pass of the policies. */
+  #hasPolicyWork(): boolean {
+    const { pass } = this.#deps.demands;
+    const { planned, jobs } = this.#state();
+    return pass !== planned || jobs.size > 0 || (pass?.open.length ?? 0) > 0;
   }
 
   async #pass(signal: AbortSignal): Promise<void> {
-    const { clock } = this.#deps;
-    const state = this.#state();
-    const beganMs = clock.monotonicMs();
-    state.hasChanged = false;
-    state.waitedMs = 0;
+    this.#state().hasChanged = false;
     try {
       await this.#reconcile(signal);
     } finally {
-      state.costsMs = [...state.costsMs.slice(1), clock.monotonicMs() - beganMs - state.waitedMs];
-      const [, usualMs = 0] = state.costsMs.toSorted((a, b) => a - b);
-      state.restUntilMs = clock.monotonicMs() + restAfter(usualMs);
       // The directories to poll may have changed.
       this.#deps.terms.current.notify();
     }
@@ -289,7 +319,7 @@ export class ReplicationManager {
   async #reconcile(signal: AbortSignal): Promise<void> {
     const { copiers, drains, registry, hubRoot } = this.#deps;
     copiers.forgetLate();
-    await this.#reapLoads();
+    await this.#reapLoads(({ name }) => name === undefined);
     const isHealTime = this.isSteady;
     const isDraining = drains.workers.size > 0 || registry.leaving().length > 0;
     const kept = await this.#deps.kept.scan(isHealTime, isDraining, signal);
@@ -298,28 +328,31 @@ export class ReplicationManager {
     // Each group is planned after the previous one's loads have started, so that it counts their copies and space.
     const drainTasks = this.plan(await this.#asSelected(mergeByModel(draining, hubRoot)));
     this.#state().lacking = drainTasks.filter(({ lacking }) => lacking > 0);
-    await this.#startLoads(drainTasks);
+    await this.#startLoads(drainTasks, this.#pacing().copies);
     if (isHealTime) {
       const targets = this.#state().targets.map(({ file, min }) => fileDemand(file, min, healPriority));
-      await this.#startLoads(this.plan(mergeByModel([...targets, ...kept.map(({ demand }) => demand)], hubRoot)));
+      await this.#startLoads(
+        this.plan(mergeByModel([...targets, ...kept.map(({ demand }) => demand)], hubRoot)),
+        this.#pacing().copies,
+      );
+      this.#trim();
     }
-    await this.#applyPolicies(isHealTime, signal);
-    if (isHealTime) this.#trim();
   }
 
-  async #applyPolicies(isHealTime: boolean, signal: AbortSignal): Promise<void> {
-    const { demands: policies, jobs, clock, logger } = this.#deps;
-    const beganMs = clock.monotonicMs();
-    const { names, open, costMs } = await policies.evaluate(signal);
-    this.#state().waitedMs += clock.monotonicMs() - beganMs - costMs;
+  async #applyPolicies(): Promise<void> {
+    const { demands: policies, jobs, logger } = this.#deps;
+    await this.#reapLoads(({ name }) => name !== undefined);
     for (const { id, wish } of jobs.demanded()) {
-      if (names.has(wish)) continue;
+      if (policies.pass?.names.has(wish) !== false) continue;
       logger.info("cancelling a load that no policy or alias needs", { jobId: id, wish });
       await jobs.cancel(id);
     }
+    const { open = [] } = policies.pass ?? {};
+    const isHealTime = this.isSteady;
+    this.#state().planned = policies.pass;
     const tasks = this.plan(open.filter(({ isNew, isEverywhere = false }) => isNew || isEverywhere || isHealTime));
     policies.onShortage(tasks.filter(({ lacking }) => lacking > 0));
-    await this.#startLoads(tasks);
+    await this.#startLoads(tasks, this.#pacing().policies);
   }
 
   /**
@@ -441,7 +474,7 @@ export class ReplicationManager {
     });
   }
 
-  async #startLoads(tasks: readonly CopyTask[]): Promise<void> {
+  async #startLoads(tasks: readonly CopyTask[], pacing: PassPacing): Promise<void> {
     const { clock, files, logger } = this.#deps;
     for (const { path, bytes, lacking } of tasks) {
       if (lacking === 0) this.#state().loggedShortages.delete(path);
@@ -463,10 +496,9 @@ export class ReplicationManager {
       // A plan lists the under store, which may hang.
       const over = new AbortController();
       try {
-        await Promise.race([started, clock.sleep(this.#limits.planWaitMs, over.signal)]);
+        await pacing.excluding(() => Promise.race([started, clock.sleep(this.#limits.planWaitMs, over.signal)]));
       } finally {
         over.abort();
-        this.#state().waitedMs += clock.monotonicMs() - beganMs;
       }
     }
   }
@@ -499,9 +531,10 @@ export class ReplicationManager {
     }
   }
 
-  async #reapLoads(): Promise<void> {
+  /** Each loop reaps its own. */
+  async #reapLoads(isOwn: (load: StartedLoad) => boolean): Promise<void> {
     const { clock, jobs, logger, demands: policies } = this.#deps;
-    for (const [id, { keys, name, release }] of this.#state().jobs) {
+    for (const [id, { keys, name, release }] of [...this.#state().jobs].filter(([, load]) => isOwn(load))) {
       if (jobs.isOutdated(id)) {
         logger.info("cancelling a load whose files were replaced or removed", { jobId: id });
         await jobs.cancel(id);

@@ -1,77 +1,84 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { SiteRollout } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
 import { advance, type Facts } from "./advance.ts";
 import { choose } from "./commands.ts";
-import { emptyName, isRestored, switched } from "./state.ts";
+import type { Plan } from "./plan.ts";
+import type { SiteProgress } from "./site-progress.ts";
+import { emptyName, isRestored, type NameState, switched } from "./state.ts";
 import { passWaves } from "./waves.ts";
 
 const v1 = { path: "/chat/v1" as Path };
 const v2 = { path: "/chat/v2" as Path };
-const first = switched(emptyName("/chat" as Path, "prod"), v1, "policy chat", 0);
+const v3 = { path: "/chat/v3" as Path };
+const by = "policy chat";
+const first = switched(emptyName("/chat" as Path, "prod"), v1, by, 0);
+
+const facts: Facts = {
+  nowMs: 2,
+  epoch: undefined,
+  plan: undefined,
+  isPublishedSinceRestore: () => false,
+  isRejected: () => false,
+  exists: () => true,
+  isUsable: () => true,
+  placements: () => [],
+  loadWait: () => ({ cause: "loading", reason: "" }),
+  workloadsOn: () => [],
+};
+
+function planWith(fields: Partial<Plan>): Plan {
+  const none = { commitOf: () => undefined, needsRoom: () => false, atSites: () => [], sites: [], leftOut: [] };
+  return { ...none, by, newest: v3, fallback: v3, placement: "all", gates: { waves: [] }, ...fields };
+}
+
+function siteWith(fields: Partial<SiteProgress>): SiteProgress {
+  const counts = { readyWorkers: 1, wantedWorkers: 1, aliases: [], ageMs: 0, workloads: [] };
+  return { ...counts, site: "eu", state: "ready", isAwaited: true, isServing: true, ...fields };
+}
 
 test("a choice that had to be loaded first ends the hold of a restore", () => {
   const operator = { by: "admin", nowMs: 1, epoch: "restored" };
   const chosen = choose(first, { to: v2, isRollback: false, whenReady: true, heldAt: v2 }, operator);
-  const { state } = advance(chosen, {
-    ...operator,
-    plan: undefined,
-    isPublishedSinceRestore: () => false,
-    isRejected: () => false,
-    exists: () => true,
-    placements: () => [],
-    failure: () => undefined,
-  });
+  const { state } = advance(chosen, { ...facts, ...operator });
   assert.deepEqual([state.serving, isRestored(state, operator.epoch, "eu")], [v2, false]);
 });
 
-test("a wave's pause counts from when its site serves the version, and outlasts a short silence", () => {
+test("a wave's time counts only while its site reports that it serves the version", () => {
   let state = first;
-  const waitsAt = (nowMs: number, report: Pick<SiteRollout, "state"> & Partial<SiteRollout>): boolean => {
-    const site = { site: "eu", readyWorkers: 0, wantedWorkers: 1, aliases: [], ageMs: 0, isAwaited: true, ...report };
-    const next = state.next ?? { to: v2, kind: "policy", by: "policy chat", sites: ["eu"] };
-    const waves = [{ sites: ["eu"], pauseMs: 100 }];
-    const step = passWaves(state, next, { nowMs, waves, waitForSitesMs: undefined, sites: [site] });
+  const gates = { waves: [{ sites: ["eu"], pauseMs: 10_000 }] };
+  const causeAt = (seconds: number, report: Partial<SiteProgress>) => {
+    const next = state.next ?? { to: v2, kind: "policy", by, sites: ["eu"], gates };
+    const step = passWaves(state, next, { nowMs: seconds * 1000, sites: [siteWith(report)] });
     state = step.state;
-    return step.wait !== undefined;
+    return step.wait?.cause;
   };
-  assert.ok(waitsAt(0, { state: "blocked", wantedWorkers: 0, isAwaited: false }));
-  assert.ok(waitsAt(50, { state: "loading" }));
-  assert.ok(waitsAt(200, { state: "ready", aliases: ["prod"] }));
-  assert.ok(waitsAt(250, { state: "silent" }));
-  assert.ok(!waitsAt(300, { state: "ready", aliases: ["prod"] }));
+  const withoutWorkers = { state: "blocked", wantedWorkers: 0, isAwaited: false, isServing: false } as const;
+  assert.deepEqual([causeAt(0, withoutWorkers), causeAt(20, withoutWorkers)], ["promotion", "promotion"]);
+  assert.deepEqual([causeAt(21, {}), causeAt(27, {})], ["sites", "sites"]);
+  assert.equal(causeAt(40, { ageMs: 13_000 }), "sites", "an old report proves nothing");
+  assert.equal(causeAt(60, { state: "silent" }), "sites");
+  assert.deepEqual([causeAt(70, {}), causeAt(73, {}), causeAt(74, {})], ["sites", "sites", undefined]);
+});
+
+test("a rollout of 0.9.0 takes its waves from the policy once, and keeps its approvals", () => {
+  const waves = [{ sites: ["eu"] }, { sites: ["us"] }];
+  const next = { to: v3, kind: "policy", by, sites: ["eu", "us"], opened: 2, promoted: 1, servedMs: 1 } as const;
+  const stored: NameState = { ...first, next, sites: ["eu", "us"].map((site) => ({ site, to: v3 })) };
+  const atSites = () => [siteWith({}), siteWith({ site: "us" })];
+  const { state, wait } = advance(stored, { ...facts, plan: planWith({ gates: { waves }, atSites }) });
+  assert.deepEqual([wait?.cause, state.next?.approvals?.map(({ site }) => site)], ["promotion", ["eu"]]);
+  assert.equal(advance(state, { ...facts, plan: planWith({ atSites }) }).wait?.cause, "promotion");
 });
 
 test("a name leaves a deleted version although a wave awaits promotion, and the wave goes on", () => {
-  const v3 = { path: "/chat/v3" as Path };
-  const by = "policy chat";
   const inWave = { ...switched(first, v2, by, 1), next: { to: v3, kind: "policy", by, opened: 1 } } as const;
-  const facts: Facts = {
-    nowMs: 2,
-    epoch: undefined,
-    plan: {
-      by,
-      newest: v3,
-      fallback: v3,
-      commitOf: () => undefined,
-      placement: "all",
-      waves: [{ sites: ["eu"] }],
-      waitForSitesMs: undefined,
-      sites: [],
-      leftOut: ["us"],
-      atSites: () => [],
-    },
-    isPublishedSinceRestore: () => false,
-    isRejected: () => false,
-    exists: (version) => version !== v2,
-    placements: () => [],
-    failure: () => undefined,
-  };
-  const { state, wait } = advance(inWave, facts);
+  const plan = planWith({ gates: { waves: [{ sites: ["eu"] }] }, leftOut: ["us"] });
+  const lost: Facts = { ...facts, plan, exists: (version) => version !== v2 };
+  const { state, wait } = advance(inWave, lost);
   assert.deepEqual([state.serving, state.next?.to, wait?.cause], [v1, v3, "promotion"]);
   assert.deepEqual(state.sites, [{ site: "us", to: v2 }]);
-  assert.equal(advance({ ...inWave, pausedBy: "admin" }, facts).state.serving, v2);
-  assert.equal(advance(inWave, { ...facts, epoch: "restored" }).state.serving, v2);
-  assert.equal(advance(inWave, { ...facts, isRejected: (version) => version === v1 }).state.serving, v2);
+  assert.equal(advance({ ...inWave, pausedBy: "admin" }, lost).state.serving, v2);
+  assert.equal(advance(inWave, { ...lost, epoch: "restored" }).state.serving, v2);
+  assert.equal(advance(inWave, { ...lost, isRejected: (version) => version === v1 }).state.serving, v2);
 });

@@ -1,42 +1,29 @@
 /** Advances a name that this cluster decides: it finishes the running rollout, and then starts one for the newest version. */
 
 import { isSameVersion, type ModelVersion, mainName, versionsServed } from "../../base/models/aliases.ts";
-import type { SiteRollout } from "../../base/models/policies.ts";
-import type { Wave } from "../../base/models/rollouts.ts";
+import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
+import { abort, returnOf } from "./commands.ts";
+import { finishingWait } from "./finishing.ts";
+import { isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
 import { heldTarget, isNewer } from "./holds.ts";
+import type { Plan } from "./plan.ts";
 import {
+  type Finishing,
+  type Gates,
   isRestored,
   keepingSites,
   labelOf,
   type NameState,
   type Next,
-  type Step,
+  pathOf,
   switched,
   targetAt,
-  type Wait,
+  withoutFinishing,
   withoutNext,
 } from "./state.ts";
 import { hasLoaded, type Placement, withTargets } from "./targets.ts";
+import { isStuck, type LoadWait, pauseWait, restoreWait, type Step, type Wait } from "./waits.ts";
 import { passWaves } from "./waves.ts";
-
-/** What the policies that drive a name want. */
-export type Plan = {
-  readonly by: string;
-  /** The newest published version, even if it is rejected. Undefined while that is being checked. */
-  readonly newest: ModelVersion | undefined;
-  /** The newest that is not rejected. */
-  readonly fallback: ModelVersion | undefined;
-  /** The published commit that a version's directory has now. */
-  readonly commitOf: (version: ModelVersion) => string | undefined;
-  /** Changes when the policies choose other workers. */
-  readonly placement: string;
-  readonly waves: readonly Wave[];
-  readonly waitForSitesMs: number | undefined;
-  /** The joined sites that the policies drive, and those that they leave out. */
-  readonly sites: readonly string[];
-  readonly leftOut: readonly string[];
-  readonly atSites: (version: ModelVersion) => readonly SiteRollout[];
-};
 
 export type Facts = {
   readonly nowMs: number;
@@ -49,27 +36,58 @@ export type Facts = {
   readonly isRejected: (version: ModelVersion) => boolean;
   /** False if it was deleted or is damaged. */
   readonly exists: (version: ModelVersion) => boolean;
+  /** Whether the name could serve it again: it is not rejected, and its store or a worker has it. */
+  readonly isUsable: (version: ModelVersion) => boolean;
   /** Where it must be before the name switches. Undefined while that is unknown. */
   readonly placements: (next: Next) => readonly Placement[] | undefined;
-  /** Why it does not load. */
-  readonly failure: (next: Next) => string | undefined;
+  readonly loadWait: (next: Next) => LoadWait;
+  /** Those of this cluster, judged against a version. */
+  readonly workloadsOn: (version: ModelVersion) => readonly RolloutWorkload[];
 };
 
 export function advance(before: NameState, facts: Facts): Step {
-  const { plan, epoch } = facts;
-  let state = keepingSites(before, ({ to }) => !facts.isRejected(to));
-  if (state.next !== undefined && isWithdrawn(state, state.next, facts)) state = withoutNext(state);
-  if (plan !== undefined) state = returnIfLost(restartIfOverwritten(state, plan), plan, facts);
+  const previous = finish(before, facts);
+  const step = proceed(previous.state, previous.ending, facts);
+  const { state, ending } =
+    step.state.finishing === previous.state.finishing
+      ? { ...step, ending: previous.ending }
+      : finish(step.state, facts);
+  return { state, wait: step.wait, ending };
+}
+
+/** Ends the rollout that has already moved this cluster's name, or aborts it. */
+function finish(state: NameState, facts: Facts): Step {
+  const { finishing } = state;
+  const { plan, isUsable } = facts;
+  if (finishing === undefined) return { state };
+  if (plan === undefined || isRestored(state, facts.epoch)) return { state: withoutFinishing(state) };
+  const { to, gates } = finishing;
+  const ending = finishingWait(state, finishing, plan.atSites(to, gates), facts.workloadsOn(to));
+  if (ending === undefined) return { state: withoutFinishing(state) };
+  const canReturn = (): boolean => returnOf(state, finishing, isUsable) !== undefined;
+  return mustAbort(state, gates, ending) && canReturn()
+    ? aborted(state, finishing.by, ending, facts)
+    : { state, ending };
+}
+
+/** `ending`: what the previous rollout still waits for. */
+function proceed(before: NameState, ending: Wait | undefined, facts: Facts): Step {
+  const { plan, epoch, nowMs } = facts;
+  let state = withoutWithdrawn(
+    keepingSites(withFixedGates(before, facts), ({ to }) => !facts.isRejected(to)),
+    facts,
+  );
+  if (plan !== undefined) state = returnIfLost(restartIfOverwritten(state, plan, nowMs), plan, facts);
   const goal = plan && goalOf(state, plan, facts);
   const obstacle = goal && obstacleTo(state, goal, facts);
   const { next, series } = state;
   if (next !== undefined) {
-    const step = run(state, next, facts);
-    const isStuck = ["failed", "site-failed", "restored"].includes(step.wait?.cause ?? "");
+    const step = run(state, next, ending, facts);
     const isSuccessor = (other: ModelVersion | undefined): boolean =>
       goal !== undefined &&
       (other === undefined || !(isSameVersion(goal, other, series) || isNewer(other, goal, series)));
-    if (!isStuck || obstacle !== undefined || !isSuccessor(next.to) || !isSuccessor(next.heldAt)) return step;
+    if (!isStuck(step.wait) || obstacle !== undefined || !isSuccessor(next.to) || !isSuccessor(next.heldAt))
+      return step;
   }
   if (plan === undefined) return { state };
   if (obstacle !== undefined) return { state, wait: obstacle };
@@ -77,31 +95,59 @@ export function advance(before: NameState, facts: Facts): Step {
     const isFrozen = state.pausedBy !== undefined || isRestored(state, epoch) || plan.newest === undefined;
     return { state: isFrozen ? state : keepingSites(state, ({ site }) => plan.leftOut.includes(site)) };
   }
-  const started: Next = { to: goal, kind: "policy", by: plan.by, sites: plan.sites, epoch };
-  return run({ ...state, next: started }, started, facts);
+  // Otherwise versions that come faster than pods start would never be tried, and an abort could not know a good one.
+  if (next === undefined && ending?.cause === "workloads" && facts.exists(ending.to) && !facts.isRejected(ending.to)) {
+    const reason = `it waits for the workloads to take up ${versionText(pathOf(state), ending.to)}`;
+    return { state, wait: { to: goal, cause: "queued", reason } };
+  }
+  const gates = gatesFor(state, plan);
+  const started: Next = { to: goal, kind: "policy", by: plan.by, sites: plan.sites, gates, startedMs: nowMs, epoch };
+  return run({ ...state, next: started }, started, ending, facts);
 }
 
-function isWithdrawn({ series }: NameState, { to, kind }: Next, { plan, isRejected, exists }: Facts): boolean {
-  if (kind !== "policy") return kind === "home";
-  if (isRejected(to)) return true;
-  return plan === undefined || !exists(to) || (plan.newest !== undefined && isNewer(to, plan.newest, series));
+/** A first version has no predecessor to protect. */
+function gatesFor({ serving }: NameState, { gates }: Plan): Gates {
+  return serving === undefined ? { ...gates, waves: [] } : gates;
 }
 
-/** Promotions and pauses vouch for one commit. New content starts at the first wave, and the later waves go back. */
-function restartIfOverwritten(state: NameState, { waves: [first], commitOf, sites }: Plan): NameState {
-  if (first === undefined || state.next?.kind !== "policy") return state;
-  const { to, kind, by, epoch } = state.next;
+function withFixedGates(state: NameState, { plan, nowMs }: Facts): NameState {
+  if (state.next?.kind !== "policy") return state;
+  const next = withGates(state.next, plan && gatesFor(state, plan), nowMs);
+  return next === state.next ? state : { ...state, next };
+}
+
+/** A rollout with waves outlasts its policy, so that setting the policy again opens no gate. */
+function withoutWithdrawn(state: NameState, { plan, isRejected, exists }: Facts): NameState {
+  const { next, series } = state;
+  if (next === undefined || next.kind === "manual") return state;
+  const { to } = next;
+  const isOver = next.kind === "home" || isRejected(to) || !exists(to);
+  if (plan !== undefined)
+    return isOver || (plan.newest !== undefined && isNewer(to, plan.newest, series)) ? withoutNext(state) : state;
+  return isOver || wavesOf(next).length === 0 ? withoutNext(withoutTold(state, to)) : state;
+}
+
+function withoutTold(state: NameState, version: ModelVersion): NameState {
+  return keepingSites(state, ({ to }) => !isSameVersion(to, version, state.series));
+}
+
+/** Approvals and times vouch for one commit. New content starts at the first wave, and the later waves go back. */
+function restartIfOverwritten(state: NameState, { commitOf, sites }: Plan, startedMs: number): NameState {
+  const { next } = state;
+  const [first] = wavesOf(next);
+  if (first === undefined || next?.gates === undefined) return state;
+  const { to, kind, by, gates, epoch } = next;
   const commit = commitOf(to);
   if (commit === undefined || commit === to.commit) return state;
   const rest = keepingSites(state, (each) => each.to.path !== to.path || first.sites.includes(each.site));
-  return { ...rest, next: { to: { ...to, commit }, kind, by, sites, epoch } };
+  return { ...rest, next: { to: { ...to, commit }, kind, by, sites, gates, startedMs, epoch } };
 }
 
 /** Waves may take days, so a name whose version is gone returns to an earlier one while they go on. */
-function returnIfLost(state: NameState, { waves, by, leftOut }: Plan, facts: Facts): NameState {
+function returnIfLost(state: NameState, { by, leftOut }: Plan, facts: Facts): NameState {
   const { exists, isRejected, epoch, nowMs } = facts;
   const { serving, next, history, series } = state;
-  if (waves.length === 0 || next?.kind !== "policy" || serving === undefined || exists(serving)) return state;
+  if (next === undefined || wavesOf(next).length === 0 || serving === undefined || exists(serving)) return state;
   if (state.pausedBy !== undefined || isRestored(state, epoch) || !isNewer(next.to, serving, series)) return state;
   const to = versionsServed(history, series).findLast(
     (each) => isNewer(serving, each, series) && exists(each) && !isRejected(each),
@@ -114,7 +160,7 @@ function returnIfLost(state: NameState, { waves, by, leftOut }: Plan, facts: Fac
 /** The version that the policies would roll out now; undefined if the name should stay. */
 function goalOf(
   state: NameState,
-  { newest, fallback, waves }: Plan,
+  { newest, fallback, gates: { waves } }: Plan,
   { exists, isRejected }: Facts,
 ): ModelVersion | undefined {
   const { serving, series, name } = state;
@@ -140,47 +186,69 @@ function goalOf(
 function obstacleTo(state: NameState, to: ModelVersion, facts: Facts): Wait | undefined {
   if (isRestored(state, facts.epoch) && !facts.isPublishedSinceRestore(to)) return restoreWait(state, to);
   if (facts.exists(to)) return pauseWait(state, to);
-  return { to, cause: "failed", reason: `${to.path} was chosen by hand, and is no longer in the store: set the alias` };
-}
-
-export function restoreWait(state: NameState, to: ModelVersion): Wait {
-  const remedy = `publish a version, or run \`headpond rollout resume ${labelOf(state)}\``;
-  return { to, cause: "restored", reason: `the name is held since this cluster was restored: ${remedy}` };
-}
-
-export function pauseWait(state: NameState, to: ModelVersion): Wait | undefined {
-  if (state.pausedBy === undefined) return undefined;
   return {
     to,
-    cause: "paused",
-    reason: `${state.pausedBy} has paused it: run \`headpond rollout resume ${labelOf(state)}\``,
+    cause: "failed",
+    problem: "alias",
+    reason: `${to.path} was chosen by hand, and is no longer in the store: set the alias`,
   };
 }
 
-function run(before: NameState, running: Next, facts: Facts): Step {
+function run(before: NameState, running: Next, ending: Wait | undefined, facts: Facts): Step {
   const { plan, epoch, nowMs } = facts;
   const { to, kind } = running;
   if (isRestored(before, epoch) && running.epoch !== epoch) return { state: before, wait: restoreWait(before, to) };
-  const placements = facts.placements(running);
+  const placements = kind === "manual" || plan !== undefined ? facts.placements(running) : undefined;
   const next = placements === undefined ? running : withTargets(running, placements, plan?.placement ?? "");
   const state = next === running ? before : { ...before, next };
-  const pause = kind === "manual" ? undefined : pauseWait(state, to);
-  if (pause !== undefined) return { state, wait: pause };
-  if (placements?.every((each) => hasLoaded(each, next.targets)) !== true) {
-    return { state, wait: loadWait(to, facts.failure(next)) };
-  }
-  if (kind === "manual" || plan === undefined) {
+  const isLoaded = placements?.every((each) => hasLoaded(each, next.targets)) === true;
+  const loading = (now: NameState): Step => ({ state: now, wait: { to, ...facts.loadWait(next) } });
+  if (kind === "manual") {
+    if (!isLoaded) return loading(state);
     return { state: { ...switched(state, to, next.by, nowMs), heldAt: next.heldAt ?? plan?.newest, epoch } };
   }
-  // A first version has no predecessor to protect, and a return from a damaged one must not wait.
+  const pause = pauseWait(state, to);
+  if (pause !== undefined) return { state, wait: pause };
+  if (plan === undefined) return withoutPolicy(state, next, facts);
+  // Room is made only behind the last gate, so the waves cannot wait for a load that needs it.
+  const mayLoadLast = !isCleared(next) && (next.opened !== undefined || plan.needsRoom(to));
+  if (!isLoaded && !mayLoadLast) return loading(state);
+  // A return from a damaged version must not wait.
   const isForward = state.serving === undefined || !isNewer(state.serving, to, state.series);
-  const waves = state.serving === undefined ? [] : plan.waves;
-  const step = isForward ? passWaves(state, next, { ...plan, nowMs, waves, sites: plan.atSites(to) }) : { state };
-  return step.wait === undefined ? { state: finished(step.state, next, plan, facts) } : step;
+  const step =
+    isForward && next.isCleared !== true
+      ? passWaves(state, next, { nowMs, sites: plan.atSites(to, next.gates) })
+      : { state };
+  if (step.wait !== undefined)
+    return mustAbort(state, next.gates, step.wait) ? aborted(step.state, next.by, step.wait, facts) : step;
+  if (!isLoaded) return loading({ ...step.state, next: { ...(step.state.next ?? next), isCleared: true } });
+  const finishing = isForward ? finishingOf(state, next, ending) : undefined;
+  return { state: { ...finished(step.state, next, plan, facts), finishing } };
 }
 
-export function loadWait(to: ModelVersion, failure: string | undefined): Wait {
-  return { to, cause: failure === undefined ? "loading" : "failed", reason: failure ?? "it is being loaded" };
+function withoutPolicy(state: NameState, next: Next, { nowMs, epoch }: Facts): Step {
+  const { to, by } = next;
+  if (isFullyPromoted(next)) return { state: { ...switched(withoutTold(state, to), to, by, nowMs), epoch } };
+  const name = labelOf(state);
+  const remedy = `set it again, or run \`headpond rollout abort ${name}\` or \`headpond rollout promote ${name} --full\``;
+  return { state, wait: { to, cause: "no-policy", reason: `${by} no longer drives this name: ${remedy}` } };
+}
+
+/** An operator who has paused the name wants it left where it is. */
+function mustAbort({ pausedBy }: NameState, gates: Gates | undefined, wait: Wait): boolean {
+  return gates?.autoAbort === true && wait.hasMissedDeadline === true && pausedBy === undefined;
+}
+
+function aborted(state: NameState, by: string, wait: Wait, { isUsable, nowMs, epoch }: Facts): Step {
+  const reason = describeState(wait) ?? wait.reason;
+  return { state: abort(state, { version: wait.to, reason, isUsable }, { by, nowMs, epoch }) };
+}
+
+/** A version whose workloads never became available is no place to return to. */
+function finishingOf({ serving, finishing }: NameState, next: Next, ending: Wait | undefined): Finishing | undefined {
+  const { to, by, gates, sites = [], startedMs } = next;
+  const from = finishing !== undefined && ending?.hasMissedDeadline === true ? finishing.from : serving;
+  return gates && { to, from, by, gates, sites, startedMs };
 }
 
 function finished(state: NameState, { to, by }: Next, { leftOut }: Plan, facts: Facts): NameState {

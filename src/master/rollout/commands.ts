@@ -2,16 +2,19 @@
 
 import { HeadpondError } from "../../base/errors.ts";
 import { isSameVersion, type ModelVersion, versionsServed } from "../../base/models/aliases.ts";
-import { rolloutLimits } from "../../base/models/rollouts.ts";
-import type { Plan } from "./advance.ts";
+import { type Rejection, rolloutLimits } from "../../base/models/rollouts.ts";
+import { approveWaves, isFullyPromoted, wavesOf } from "./gates.ts";
 import { isNewer } from "./holds.ts";
+import type { Plan } from "./plan.ts";
 import {
+  type Finishing,
   isAmong,
   keepingSites,
   labelOf,
   type NameState,
   type Next,
   switched,
+  withoutFinishing,
   withoutNext,
   withoutVersion,
 } from "./state.ts";
@@ -42,7 +45,9 @@ export function choose(
   const inWaves = before.sites.map((each) => each.to).filter((each) => isAhead(before, each));
   const undone = [...(at < 0 ? (serving ? [serving] : []) : served.slice(at + 1)), ...inWaves];
   const rejecting = isRollback ? reject(before, undone, operator) : keepingSites(before, () => false);
-  const state = { ...accept(rejecting, to), epoch };
+  // Choosing the served version again vouches for its present files.
+  const confirmed = isThere && to.commit !== undefined && { serving: to };
+  const state = { ...withoutFinishing(accept(rejecting, to)), ...confirmed, epoch };
   if (isThere && next === undefined && before.epoch === epoch) return state;
   if (whenReady && serving !== undefined && !isThere) {
     const isRunning = next?.kind === "manual" && isSameVersion(next.to, to, series);
@@ -71,8 +76,8 @@ export function remove(state: NameState, plan: Plan | undefined): NameState {
   );
 }
 
-function gateOf({ pausedBy, sites }: NameState, { waves }: Plan): string | undefined {
-  if (waves.length > 0) return "its waves";
+function gateOf({ pausedBy, sites, next }: NameState, { gates }: Plan): string | undefined {
+  if (gates.waves.length + wavesOf(next).length > 0) return "its waves";
   if (sites.length > 0) return "its list of sites";
   return pausedBy === undefined ? undefined : "the pause";
 }
@@ -96,12 +101,17 @@ function isAhead({ next, serving, series }: NameState, version: ModelVersion): b
   return isSameVersion(next?.to, version, series) || (serving !== undefined && isNewer(version, serving, series));
 }
 
-function reject(state: NameState, versions: readonly ModelVersion[], { by, nowMs }: Operator): NameState {
+function reject(
+  state: NameState,
+  versions: readonly ModelVersion[],
+  { by, nowMs }: Operator,
+  why: Pick<Rejection, "isAbort" | "reason"> = {},
+): NameState {
   const { series } = state;
   const rejected = [...state.rejected];
   for (const version of versions) {
     const own = rejected.filter(({ homeEpoch }) => homeEpoch === undefined);
-    if (!isAmong(own, version, series)) rejected.push({ ...version, by, timeMs: nowMs });
+    if (!isAmong(own, version, series)) rejected.push({ ...version, by, timeMs: nowMs, ...why });
   }
   const rest = keepingSites(state, ({ to }) => !isAmong(versions, to, series));
   return { ...rest, rejected: rejected.slice(-rolloutLimits.rejectedMax) };
@@ -141,7 +151,7 @@ export function accept(state: NameState, version: ModelVersion): NameState {
 }
 
 /** Approves the running wave, or with `isFull` skips all waves. Throws `not-found` or `invalid`. */
-export function promote(state: NameState, isFull: boolean): NameState {
+export function promote(state: NameState, isFull: boolean, { by, nowMs }: Operator): NameState {
   const next = requireRollout(state);
   if (!isFull && next.opened === undefined) {
     throw new HeadpondError(
@@ -149,13 +159,44 @@ export function promote(state: NameState, isFull: boolean): NameState {
       `no wave of ${labelOf(state)} has begun: wait for it, or skip all waves with --full`,
     );
   }
-  const promoted = Math.max(next.promoted ?? 0, isFull ? rolloutLimits.wavesMax + 1 : (next.opened ?? 0));
-  return { ...state, next: { ...next, promoted } };
+  if (isFullyPromoted(next)) return state;
+  return { ...state, next: approveWaves(next, isFull ? rolloutLimits.wavesMax + 1 : (next.opened ?? 0), by, nowMs) };
 }
 
-/** Rejects the version that is being rolled out, or the `held` one whose rollout may not start. Throws `not-found`. */
-export function abort(state: NameState, operator: Operator, held?: ModelVersion): NameState {
-  return withoutNext(reject(state, [held ?? requireRollout(state).to], operator));
+export type Abort = {
+  /** The version of the running or finishing rollout, or one whose rollout may not start. */
+  readonly version: ModelVersion;
+  readonly reason?: string;
+  /** Whether the name could serve an earlier version again. */
+  readonly isUsable: (version: ModelVersion) => boolean;
+};
+
+/** Rejects a version. The clusters that already serve it go back. Throws `not-found` if they have nowhere to go. */
+export function abort(state: NameState, { version, reason, isUsable }: Abort, operator: Operator): NameState {
+  const { finishing, series, history, next } = state;
+  const why = { isAbort: true, ...(reason !== undefined && { reason }) };
+  if (finishing === undefined || !isSameVersion(finishing.to, version, series))
+    return isSameVersion(next?.to, version, series)
+      ? withoutNext(reject(state, [version], operator, why))
+      : reject(state, [version], operator, why);
+  const to = returnOf(state, finishing, isUsable);
+  if (to === undefined) {
+    const remedy = "publish a version, or choose one with `headpond rollback --to`";
+    throw new HeadpondError("not-found", `${labelOf(state)} has no earlier version to return to: ${remedy}`);
+  }
+  const served = versionsServed(history, series);
+  const undone = served.slice(served.findIndex((each) => isSameVersion(each, to, series)) + 1);
+  return { ...switched(reject(state, undone, operator, why), to, operator.by, operator.nowMs), next };
+}
+
+/** The version that an abort returns to: the last one whose workloads did not fail, or else one before that. */
+export function returnOf(
+  { history, series }: NameState,
+  { from }: Finishing,
+  isUsable: Abort["isUsable"],
+): ModelVersion | undefined {
+  const served = versionsServed(history, series);
+  return served.slice(0, served.findIndex((each) => isSameVersion(each, from, series)) + 1).findLast(isUsable);
 }
 
 export function pause(state: NameState, { by }: Operator): NameState {
@@ -169,8 +210,10 @@ export function resume(state: NameState, { epoch }: Operator): NameState {
 
 function requireRollout(state: NameState): Next {
   if (state.next !== undefined && state.next.kind !== "manual") return state.next;
-  throw new HeadpondError(
-    "not-found",
-    `no policy is rolling out a version of ${labelOf(state)}: see \`headpond rollout status\``,
-  );
+  throw noRollout(state);
+}
+
+export function noRollout(state: NameState): HeadpondError {
+  const found = state.finishing === undefined ? "no policy is rolling out a version" : "no wave is left in the rollout";
+  return new HeadpondError("not-found", `${found} of ${labelOf(state)}: see \`headpond rollout status\``);
 }

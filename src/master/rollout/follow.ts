@@ -2,12 +2,12 @@
 
 import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { type Rejection, rolloutLimits } from "../../base/models/rollouts.ts";
-import { loadWait, pauseWait, restoreWait } from "./advance.ts";
 import { goesBack } from "./commands.ts";
 import { isNewer } from "./holds.ts";
-import { isAmong, isRestored, labelOf, type NameState, type Next, type Step, switched, withoutNext } from "./state.ts";
+import { isAmong, isRestored, labelOf, type NameState, type Next, switched, withoutNext } from "./state.ts";
+import { type LoadWait, pauseWait, restoreWait, type Step } from "./waits.ts";
 
-/** Home's wish for one name at one site. */
+/** Home's order for one name at one site. */
 export type Order = {
   readonly to: ModelVersion;
   readonly by: string;
@@ -23,6 +23,8 @@ export type Order = {
   readonly epoch: string;
   /** `to` comes from a backup, and no operator has confirmed it. */
   readonly isRestored: boolean;
+  /** An operator has paused the name at home. */
+  readonly isPaused: boolean;
 };
 
 export type SiteFacts = {
@@ -41,7 +43,7 @@ export type SiteFacts = {
   readonly isDriven: () => boolean;
   /** A policy drives the name, but none of its workers is running. They may return with their caches. */
   readonly lacksWorkers: () => boolean;
-  readonly failure: (next: Next) => string | undefined;
+  readonly loadWait: (next: Next) => LoadWait;
 };
 
 export function follow(before: NameState, order: Order, facts: SiteFacts): Step {
@@ -70,6 +72,9 @@ export function follow(before: NameState, order: Order, facts: SiteFacts): Step 
   const isRollback = serving !== undefined && isRejected(serving) && goesBack(state, to);
   const pause = isRollback ? undefined : pauseWait(state, to);
   if (pause !== undefined) return { state: withoutNext(state), wait: pause };
+  // As at home, a pause stops neither an operator's choice nor a return.
+  if (order.isPaused && !order.isManual && serving !== undefined && !isRejected(serving) && !goesBack(state, to))
+    return { state: withoutNext(state), wait: { to, cause: "home-paused", reason: "it is paused at home" } };
   return approach(state, order, facts, isRejected);
 }
 
@@ -94,13 +99,13 @@ function approach(
     if (next.epoch !== epoch) return false;
     if (isSameVersion(next.to, to, series)) return true;
     const isOverruled = isRejected(next.to) || chosenMs > (next.chosenMs ?? 0) || isNewer(next.to, to, series);
-    return !isOverruled && (facts.isCached(next.to) || facts.failure(next) === undefined);
+    return !isOverruled && (facts.isCached(next.to) || facts.loadWait(next).cause !== "failed");
   };
   const next: Next =
     state.next !== undefined && continues(state.next) ? state.next : { to, kind: "home", by, chosenMs, epoch };
   if (facts.isListed(next.to) && facts.isCached(next.to))
     return follow(switched(state, next.to, next.by, facts.nowMs), order, facts);
-  return { state: next === state.next ? state : { ...state, next }, wait: loadWait(next.to, facts.failure(next)) };
+  return { state: next === state.next ? state : { ...state, next }, wait: { to: next.to, ...facts.loadWait(next) } };
 }
 
 /** Home's list replaces the copy of it. The site's own rejections stay, and so do those that home lost in a restore. */

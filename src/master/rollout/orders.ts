@@ -11,9 +11,13 @@ import {
   splitAlias,
 } from "../../base/models/aliases.ts";
 import { type HomeModel, homeStateLimits } from "../../base/models/home-state.ts";
+import { digestHex } from "../../io/hash/hash.ts";
 import type { Order } from "./follow.ts";
 import { isManual, isNewer } from "./holds.ts";
 import { isAmong, type NameState, pathOf, targetAt } from "./state.ts";
+
+const nameCharactersMax = 63;
+const digestCharacters = 12;
 
 /** Undefined while the name serves nothing. The names of home's users stay at home. */
 export function aliasForSite(state: NameState & { readonly version?: number }, site: string): Alias | undefined {
@@ -38,7 +42,8 @@ export function orderOf(
     rejected = [],
     held = [],
     epoch = "",
-  }: Pick<HomeModel, "aliases" | "mainAlias" | "rejected" | "held" | "epoch">,
+    paused = [],
+  }: Pick<HomeModel, "aliases" | "mainAlias" | "rejected" | "held" | "epoch" | "paused">,
 ): Order {
   const isHeld = (name: Alias["path"]): boolean => held.length > 0 && held.includes(splitAlias(name).name);
   const isChosen = (steps: Alias["history"]): boolean => steps.slice(-1).some(isManual);
@@ -54,6 +59,7 @@ export function orderOf(
     rejected,
     epoch,
     isRestored: isHeld(path),
+    isPaused: paused.length > 0 && paused.includes(splitAlias(path).name),
   };
 }
 
@@ -77,4 +83,12 @@ export function mainTarget(
   }
   const { path, commit } = furthest !== undefined && isNewer(atHome, furthest, series) ? furthest : atHome;
   return { path, ...(commit !== undefined && { commit }) };
+}
+
+/** The name at a site of a policy of home. */
+export function mirroredName(name: string): string {
+  const full = `home.${name}`;
+  if (full.length <= nameCharactersMax) return full;
+  const digest = digestHex("sha256", name).slice(0, digestCharacters);
+  return `${full.slice(0, nameCharactersMax - digestCharacters - 1)}_${digest}`;
 }

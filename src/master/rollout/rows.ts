@@ -1,69 +1,71 @@
-/** Turns the state of a name, and what its sites have reported, into the rows and the verdict that users see. */
+/** The rows of `rollout status`: this cluster's own, and one for each site from its last report. */
 
 import { defined } from "../../base/defined.ts";
 import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import type { SiteRollout } from "../../base/models/policies.ts";
-import type { RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import { type OutdatedUse, type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import type { Path } from "../../base/path.ts";
 import { reportedText } from "../../base/status/site-reports.ts";
-import { isAmong, type NameState, type Step, targetAt, type Wait } from "./state.ts";
+import type { SiteReport } from "./facts.ts";
+import { isNewer } from "./holds.ts";
+import type { NameLoads } from "./name-loads.ts";
+import { workloadsOn } from "./names.ts";
+import { makingRoom } from "./site-progress.ts";
+import { isAmong, type NameState, rejectedBy, targetAt } from "./state.ts";
+import { meanings, type Step } from "./waits.ts";
 
-const meanings: Readonly<Record<Wait["cause"], readonly [RolloutRow["state"], RolloutStatus["state"]]>> = {
-  loading: ["loading", "progressing"],
-  "no-workers": ["skipped", "complete"],
-  failed: ["blocked", "failed"],
-  sites: ["waiting", "progressing"],
-  "site-failed": ["waiting", "failed"],
-  promotion: ["waiting", "awaiting-promotion"],
-  paused: ["held", "paused"],
-  restored: ["held", "restored"],
-  rejected: ["held", "paused"],
-};
 const idle = { bytesDone: 0, bytesTotal: 0, outdated: [] };
 
 type IsRejected = (version: ModelVersion) => boolean;
 
-export function ownRow({ state: { serving, next }, wait }: Step, isRejected: IsRejected): RolloutRow {
+/** `names`: all of the model. */
+export function ownRow({ state, wait }: Step, names: readonly NameState[], loads: NameLoads): RolloutRow {
+  const { serving, next, series } = state;
+  const rejected = rejectedBy(names);
+  const isRejected = (version: ModelVersion): boolean => isAmong(rejected, version, series);
+  const { bytesDone, bytesTotal } = next === undefined ? idle : loads.facts.progressOf(loads.of(state, next));
+  const workloads = serving === undefined ? [] : workloadsOn(state, serving, loads);
   return {
-    ...idle,
-    state: wait === undefined ? (next === undefined ? "current" : "loading") : meanings[wait.cause][0],
+    state: wait === undefined ? (next === undefined ? "current" : "loading") : meanings[wait.cause].row,
+    bytesDone,
+    bytesTotal,
     isRejected: serving !== undefined && isRejected(serving),
+    outdated: outdatedUses(state, names, isRejected, loads),
     ...defined({ serving, next: next?.to ?? wait?.to, reason: wait && reportedText(wait.reason) }),
+    ...(workloads.length > 0 && { workloads }),
   };
 }
 
-/** What home knows of one name at one site. */
-export type SiteReport = {
-  readonly site: string;
-  /** Set if the report is old. */
-  readonly silence: string | undefined;
-  readonly serving: ModelVersion | undefined;
-  /** The site's own row, if it had something to say. */
-  readonly row: RolloutRow | undefined;
-  /** A version there. Undefined unless a policy of the name drives the site. */
-  readonly progress: (version: ModelVersion) => SiteRollout | undefined;
-};
-
-/** A report may predate home's last change, so home compares the versions itself. */
-export function siteRow(state: NameState, report: SiteReport, isRejected: IsRejected): RolloutRow {
-  const { site, silence, serving, row } = report;
+/**
+ * A report may predate home's last change, so home compares the versions itself. `progressOf` is undefined unless a
+ * policy of the name drives the site.
+ */
+export function siteRow(
+  state: NameState,
+  { site, silence, serving, row }: SiteReport,
+  progressOf: (version: ModelVersion) => SiteRollout | undefined,
+  isRejected: IsRejected,
+): RolloutRow {
   const wanted = targetAt(state, site);
   const isSame = (version: ModelVersion | undefined): boolean => isSameVersion(serving, version, state.series);
   const coming = [wanted, state.next?.to].find((version) => version !== undefined && !isSame(version));
-  const progress = coming && report.progress(coming);
+  const progress = coming && progressOf(coming);
   const isBehind = coming !== undefined && coming === wanted && (serving ?? progress) !== undefined;
+  const isStill = silence === undefined && (row?.state === "held" || row?.state === "waiting");
   const base = {
     ...idle,
     site,
     outdated: row?.outdated ?? [],
     isRejected: serving !== undefined && isRejected(serving),
-    ...defined({ serving }),
+    ...defined({ serving, workloads: row?.workloads }),
+    ...(isBehind && !isStill && { maySwitch: true }),
   };
   if (silence !== undefined)
     return { ...base, state: "silent", reason: `it ${silence}`, ...defined({ next: row?.next }) };
   if (progress?.state === "blocked" && progress.wantedWorkers === 0)
     return { ...base, state: "skipped", reason: "it has no workers" };
   if (row !== undefined && row.state !== "current")
-    return { ...row, site, isRejected: base.isRejected || row.isRejected };
+    return { ...base, ...row, site, isRejected: base.isRejected || row.isRejected };
   if (coming === undefined || (!isBehind && progress === undefined)) {
     const isLeftOut = ![state.serving, state.next?.to].some((each) => isSameVersion(each, wanted, state.series));
     return isLeftOut
@@ -72,30 +74,33 @@ export function siteRow(state: NameState, report: SiteReport, isRejected: IsReje
   }
   const { state: at, bytesDone = 0, bytesTotal = 0, reason } = progress ?? {};
   const loading = { ...base, next: coming, bytesDone, bytesTotal };
+  if (progress?.cause === makingRoom)
+    return { ...loading, state: "waiting", reason: "it makes room for it in its turn" };
   if (at === "blocked") return { ...loading, state: "blocked", ...defined({ reason }) };
   if (at === "ready" && !isBehind) return { ...loading, state: "waiting", reason: "it switches in its turn" };
   return { ...loading, state: "loading", reason: at === "loading" ? "it is being loaded" : "it has not switched yet" };
 }
 
-/** A silent site keeps a rollout from completing only while it may serve a rejected version. */
-export function verdictOf({ state, wait }: Step, rows: readonly RolloutRow[]): Pick<RolloutStatus, "state" | "reason"> {
-  if (wait !== undefined) return { state: meanings[wait.cause][1], reason: wait.reason };
-  if (state.pausedBy !== undefined) return { state: "paused", reason: `${state.pausedBy} has paused it` };
-  const open = rows.filter((row) =>
-    row.state === "silent" ? mayServeRejected(state, row) : row.state !== "current" && row.state !== "skipped",
+/** A lease does not say by which name it was taken, so a version that another name serves does not count as older. */
+function outdatedUses(
+  { series, serving, history }: NameState,
+  names: readonly NameState[],
+  isRejected: IsRejected,
+  { facts }: NameLoads,
+): OutdatedUse[] {
+  const leases = facts.leasesOf(series);
+  if (leases.length === 0 || serving === undefined) return [];
+  const served = [serving, ...names.flatMap((each) => each.serving ?? [])];
+  const isOlder = (version: ModelVersion): boolean =>
+    !isAmong(served, version, series) &&
+    (isNewer(serving, version, series) || history.some(({ from }) => isSameVersion(from, version, series)));
+  const uses = [...Map.groupBy(leases, ({ path, commit }) => `${commit} ${path}`).values()].flatMap(
+    (same): OutdatedUse[] => {
+      const version = { path: same[0]?.path as Path, commit: same[0]?.commit ?? "" };
+      if (!isRejected(version) && !isOlder(version)) return [];
+      const holders = same.slice(0, rolloutLimits.holdersMax).map(({ holder }) => holder);
+      return [{ version, isRejected: isRejected(version), leases: same.length, holders }];
+    },
   );
-  const first = open.find((row) => row.state === "blocked") ?? open.find((row) => row.state !== "held") ?? open[0];
-  if (first === undefined) return { state: "complete" };
-  const reason = `${first.site === undefined ? "" : `site ${first.site}: `}${first.reason ?? "it is being loaded"}`;
-  return { state: first.state === "blocked" ? "failed" : first.state === "held" ? "paused" : "progressing", reason };
-}
-
-/** A silent site may have finished its load. A new leader has no report of it at all, which counts until the name moves on. */
-function mayServeRejected(
-  { rejected, history, series }: NameState,
-  { isRejected, serving, next }: RolloutRow,
-): boolean {
-  if (serving !== undefined) return isRejected || isAmong(rejected, next, series);
-  const { from, timeMs = 0 } = history.at(-1) ?? {};
-  return isAmong(rejected, from, series) || rejected.some((each) => each.timeMs >= timeMs);
+  return uses.sort((a, b) => Number(b.isRejected) - Number(a.isRejected)).slice(0, rolloutLimits.holdersMax);
 }

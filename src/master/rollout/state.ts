@@ -1,18 +1,26 @@
-/**
- * The journaled state of one name of a model, and what all of its transitions share. This folder is the core of
- * rollouts (docs/reference/rollouts.md). It has no I/O and no clock: each transition takes a state and facts, and returns
- * the next state, or the same object if nothing changes. policies/rollout-driver.ts runs it, and so does the simulator.
- */
+/** The journaled state of one name of a model, and what all of its transitions share. */
 
 import { type AliasSwitch, isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
-import type { Rejection } from "../../base/models/rollouts.ts";
+import type { Rejection, Wave } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
 
 /** Switches remembered per name. */
 const historyMax = 50;
 
-/** A running rollout. */
+/** The terms of a rollout, copied from its policies at its start. Later edits apply to the next rollout. */
+export type Gates = {
+  readonly waves: readonly Wave[];
+  readonly waitForSitesMs?: number;
+  readonly autoAbort?: boolean;
+};
+
+export type Approval = { readonly site: string; readonly by: string; readonly timeMs: number };
+
+/** How long a wave has served a version: `countedMs`, and the time since `sinceMs` while it still does. */
+export type Trial = { readonly countedMs: number; readonly sinceMs?: number };
+
+/** A rollout that has not yet moved this cluster's name. */
 export type Next = {
   readonly to: ModelVersion;
   /** `home`: a site follows its home. */
@@ -22,17 +30,38 @@ export type Next = {
   readonly targets?: { readonly workers: readonly string[]; readonly placement: string };
   /** The sites that had joined at its start. */
   readonly sites?: readonly string[];
-  /** The number of waves that have been told to switch, and of those that an operator has promoted. */
+  /** `policy`: absent only if a leader of 0.9.0 has started it. */
+  readonly gates?: Gates;
+  readonly startedMs?: number;
+  /** The number of waves that have been told to switch, and when each was. */
   readonly opened?: number;
+  readonly openedMs?: readonly number[];
+  /** The sites whose wave an operator has approved. */
+  readonly approvals?: readonly Approval[];
+  /** The number of approved waves, which is all that a leader of 0.9.0 knows. Above `wavesMax` after `promote --full`. */
   readonly promoted?: number;
-  /** Since when the last opened wave serves it. */
+  /** When the last opened wave began to serve it. */
   readonly servedMs?: number | undefined;
+  readonly trial?: Trial | undefined;
+  /** It has passed all gates, and only waits for this cluster's own load. */
+  readonly isCleared?: boolean;
   /** `manual`: the hold that its switch sets. */
   readonly heldAt?: ModelVersion | undefined;
   /** `home`: the order's `chosenMs` at its start. */
   readonly chosenMs?: number;
   /** See `NameState`. `home`: the order's. */
   readonly epoch?: string | undefined;
+};
+
+/** A rollout that has moved this cluster's name, until its last site has switched and its workloads are available. */
+export type Finishing = {
+  readonly to: ModelVersion;
+  /** The version that an abort returns to. */
+  readonly from?: ModelVersion | undefined;
+  readonly by: string;
+  readonly gates: Gates;
+  readonly sites: readonly string[];
+  readonly startedMs?: number | undefined;
 };
 
 export type StoredRejection = Rejection & {
@@ -48,6 +77,8 @@ export type NameState = {
   readonly name: string;
   readonly serving?: ModelVersion | undefined;
   readonly next?: Next | undefined;
+  /** If present, `finishing.to` is `serving`. The next rollout may already be in its waves. */
+  readonly finishing?: Finishing | undefined;
   /** Rolled back under this name. They count for every name of the model. */
   readonly rejected: readonly StoredRejection[];
   /** At home: the sites that are to serve another version, because their wave is ahead or the policy leaves them out. */
@@ -61,29 +92,37 @@ export type NameState = {
   readonly isFromHome?: boolean | undefined;
 };
 
-/** Why a name does not move to `to`. */
-export type Wait = {
-  readonly to: ModelVersion;
-  readonly cause:
-    | "loading"
-    | "no-workers"
-    | "failed"
-    | "sites"
-    | "site-failed"
-    | "promotion"
-    | "paused"
-    | "restored"
-    | "rejected";
-  readonly reason: string;
-};
+export type Name = Pick<NameState, "series" | "name">;
 
-export type Step = { readonly state: NameState; readonly wait?: Wait | undefined };
+/** The name under which a policy's rollouts are stored. */
+export function nameOfPolicy({ name, alias }: { readonly name: string; readonly alias?: string }): string {
+  return alias ?? `~${name}`;
+}
+
+export function isUnnamed({ name }: Name): boolean {
+  return name.startsWith("~");
+}
+
+/** The rejections of a model, from its names. */
+export function rejectedBy(names: readonly NameState[] = []): Rejection[] {
+  const all = names
+    .flatMap(({ rejected }) => rejected)
+    .map(({ homeEpoch: _epoch, returnTo: _to, ...rejection }) => rejection);
+  return [...new Map(all.map((each) => [`${each.commit} ${each.path}`, each])).values()].sort(
+    (a, b) => a.timeMs - b.timeMs,
+  );
+}
+
+/** The versions that a name is about to serve, has a site serve, or returns to in an abort. */
+export function neededByRollout({ next, sites, finishing }: NameState): ModelVersion[] {
+  return [next?.to ?? [], sites.map(({ to }) => to), finishing?.from ?? []].flat();
+}
 
 export function emptyName(series: Path, name: string): NameState {
   return { series, name, rejected: [], sites: [], history: [] };
 }
 
-export function pathOf({ series, name }: Pick<NameState, "series" | "name">): Path {
+export function pathOf({ series, name }: Name): Path {
   return `${series}@${name}` as Path;
 }
 
@@ -101,11 +140,21 @@ export function switched(state: NameState, to: ModelVersion, by: string, timeMs:
   const { serving: from, history, series } = state;
   if (isSameVersion(from, to, series)) return withoutNext(state);
   const step = { timeMs, by, ...(from && { from }), to };
-  return { ...state, serving: to, next: undefined, history: [...history, step].slice(-historyMax) };
+  return {
+    ...state,
+    serving: to,
+    next: undefined,
+    finishing: undefined,
+    history: [...history, step].slice(-historyMax),
+  };
 }
 
 export function withoutNext(state: NameState): NameState {
   return state.next === undefined ? state : { ...state, next: undefined };
+}
+
+export function withoutFinishing(state: NameState): NameState {
+  return state.finishing === undefined ? state : { ...state, finishing: undefined };
 }
 
 export function keepingSites(state: NameState, keeps: (entry: NameState["sites"][number]) => boolean): NameState {

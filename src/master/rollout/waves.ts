@@ -1,102 +1,120 @@
-/** Takes a loaded version through the waves of sites, up to the point where home and the remaining sites may switch. */
+/** Takes a version through the waves of sites, up to the point where home and the remaining sites may switch. */
 
-import type { SiteRollout } from "../../base/models/policies.ts";
 import type { Wave } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
-import { labelOf, type NameState, type Next, type Step, type Wait } from "./state.ts";
+import { continued, interrupted, isApproved, isFullyPromoted, wavesOf } from "./gates.ts";
+import { hasSwitched, makingRoom, type SiteProgress, siteWait } from "./site-progress.ts";
+import { labelOf, type NameState, type Next } from "./state.ts";
+import { type Cause, isStuck, type Step } from "./waits.ts";
+import { workloadWait } from "./workloads.ts";
 
 export type WaveFacts = {
   readonly nowMs: number;
-  readonly waves: readonly Wave[];
-  /** If set, home switches only when the sites have the version. It skips those that are silent for this long. */
-  readonly waitForSitesMs: number | undefined;
   /** The version at each site that the policies drive. */
-  readonly sites: readonly SiteRollout[];
+  readonly sites: readonly SiteProgress[];
 };
 
 /** Without a wait in the result, the name may switch. */
 export function passWaves(before: NameState, started: Next, facts: WaveFacts): Step {
-  const { nowMs, waves } = facts;
-  let [state, next] = [before, started];
+  const waves = wavesOf(started);
+  if (isFullyPromoted(started) && waves.length > 0) return { state: before };
+  const sites = facts.sites.filter(({ site }) => started.sites?.includes(site) === true);
+  let state = before;
+  let next = started;
   const update = (changes: Partial<Next>): void => {
+    if (Object.entries(changes).every(([key, value]) => next[key as keyof Next] === value)) return;
     next = { ...next, ...changes };
     state = { ...state, next };
   };
-  const waiting = (wait: Omit<Wait, "to">): Step => ({ state, wait: { to: next.to, ...wait } });
-  const sites = facts.sites.filter(({ site }) => next.sites?.includes(site) === true);
-  const serves = ({ state: at, aliases }: SiteRollout): boolean => at === "ready" && aliases.includes(state.name);
-  // A full promotion is beyond the last wave.
-  if ((next.promoted ?? 0) > waves.length && waves.length > 0) return { state };
+  const waiting = (wait: Cause): Step => ({ state, wait: { to: next.to, ...wait } });
   for (;;) {
-    const { opened = 0, promoted = 0 } = next;
+    const { opened = 0, openedMs = [] } = next;
     const wave = waves[opened - 1];
     if (wave !== undefined) {
-      const passed = new Set(waves.slice(0, opened).flatMap((each) => each.sites));
-      const own = sites.filter(({ site }) => wave.sites.includes(site));
-      // The policy's waves may have been edited since the last one opened.
-      state = withSites(
-        state,
-        next,
-        sites.flatMap(({ site }) => (passed.has(site) ? site : [])),
-      );
-      const open = sites.filter((each) => passed.has(each.site) && each.isAwaited && !serves(each));
-      const wait = siteWait(`wave ${opened}`, open, facts);
-      // A site may have got its first worker, or its place in the wave, during the pause.
-      const isUntried = open.some((each) => each.state !== "silent" && !each.aliases.includes(state.name));
-      if ((wait?.cause === "site-failed" || isUntried) && next.servedMs !== undefined) update({ servedMs: undefined });
+      const names = new Set(waves.slice(0, opened).flatMap((each) => each.sites));
+      const released = sites.filter(({ site }) => names.has(site));
+      state = withSites(state, next, released);
+      const { changes, wait } = judgeWave(state, next, wave, released, facts.nowMs);
+      update(changes);
       if (wait !== undefined) return waiting(wait);
-      // Time proves nothing about a wave that is silent or misspelled.
-      const isTried = own.some(serves) || (own.length > 0 && own.every((each) => each.state !== "silent"));
-      if (isTried && next.servedMs === undefined) update({ servedMs: nowMs });
-      const about = `wave ${opened} (${wave.sites.join(", ")})`;
-      if (promoted < opened && (wave.pauseMs === undefined || !isTried)) {
-        const found = own.some(serves) ? `${about} serves it` : `no site of ${about} serves it`;
-        return waiting({
-          cause: "promotion",
-          reason: `${found}: continue with \`headpond rollout promote ${labelOf(state)}\``,
-        });
-      }
-      if (promoted < opened && nowMs < (next.servedMs ?? nowMs) + (wave.pauseMs ?? 0)) {
-        return waiting({ cause: "sites", reason: `${about} serves it for ${formatDuration(wave.pauseMs ?? 0)} first` });
-      }
     }
     if (opened >= waves.length) break;
-    update({ opened: opened + 1, servedMs: undefined });
+    const times = Array.from({ length: opened + 1 }, (_, i) => openedMs[i] ?? facts.nowMs);
+    update({ opened: opened + 1, openedMs: times, servedMs: undefined, trial: undefined });
   }
+  const { waitForSitesMs } = next.gates ?? {};
+  if (waitForSitesMs === undefined) return { state };
   const loading = sites.filter((each) => each.isAwaited && each.state !== "ready");
-  const wait = facts.waitForSitesMs === undefined ? undefined : siteWait("the alias", loading, facts);
+  // No gate is left, and such a site could never be READY beside the version that it serves.
+  state = withSites(
+    state,
+    next,
+    loading.filter(({ cause }) => cause === makingRoom),
+  );
+  const wait = siteWait("the alias", loading, waitForSitesMs);
   return wait === undefined ? { state } : waiting(wait);
 }
 
-/** Tells these sites to serve the next version. */
-function withSites(state: NameState, { to }: Next, sites: readonly string[]): NameState {
-  const isTold = (site: string): boolean =>
-    state.sites.some((each) => each.site === site && each.to.path === to.path && each.to.commit === to.commit);
-  if (sites.every(isTold)) return state;
-  const others = state.sites.filter(({ site }) => !sites.includes(site));
-  return { ...state, sites: [...others, ...Array.from(new Set(sites), (site) => ({ site, to }))] };
+/** `released`: the sites of this wave and of those before. Without a wait, the wave has succeeded. */
+function judgeWave(
+  state: NameState,
+  next: Next,
+  wave: Wave,
+  released: readonly SiteProgress[],
+  nowMs: number,
+): { readonly changes: Partial<Next>; readonly wait?: Cause } {
+  const subject = `wave ${next.opened}`;
+  const awaited = released.filter(({ isAwaited }) => isAwaited);
+  const open = awaited.filter((each) => !hasSwitched(each));
+  // A site that reads on demand is not awaited, but its pods are.
+  const atWorkloads = workloadWait(subject, released.filter(hasSwitched));
+  const atSites = siteWait(subject, open, next.gates?.waitForSitesMs);
+  const wait = isStuck(atWorkloads) ? atWorkloads : (atSites ?? atWorkloads);
+  if (wait !== undefined) {
+    // A site may have got its first worker during the wave, and then has yet to try the version.
+    const startsAgain = isStuck(wait) || open.some((each) => each.state !== "silent" && !each.isServing);
+    return {
+      wait,
+      changes: startsAgain ? { servedMs: undefined, trial: undefined } : { trial: interrupted(next.trial) },
+    };
+  }
+  const about = `${subject} (${wave.sites.join(", ")})`;
+  const remedy = `continue with \`headpond rollout promote ${labelOf(state)}\``;
+  const own = released.filter(({ site }) => wave.sites.includes(site));
+  const untried = whyUntried(about, own);
+  if (untried !== undefined) {
+    const changes = { trial: interrupted(next.trial) };
+    return isApproved(next, wave)
+      ? { changes }
+      : { changes, wait: { cause: "promotion", reason: `${untried}: ${remedy}` } };
+  }
+  const servedMs = next.servedMs ?? nowMs;
+  if (isApproved(next, wave)) return { changes: { servedMs } };
+  if (wave.pauseMs === undefined)
+    return { changes: { servedMs }, wait: { cause: "promotion", reason: `${about} serves it: ${remedy}` } };
+  const confirmedMs = nowMs - Math.max(...own.filter(hasSwitched).map(({ ageMs }) => ageMs));
+  const trial = continued(next.trial, wave.pauseMs, confirmedMs, nowMs);
+  const changes = { servedMs, trial };
+  if (trial.countedMs >= wave.pauseMs) return { changes };
+  return { changes, wait: { cause: "sites", reason: `${about} serves it for ${formatDuration(wave.pauseMs)} first` } };
 }
 
-function siteWait(
-  subject: string,
-  open: readonly SiteRollout[],
-  { waitForSitesMs }: WaveFacts,
-): Omit<Wait, "to"> | undefined {
-  const first = open.find(({ state }) => state === "blocked") ?? open[0];
-  if (first === undefined) return undefined;
-  const { site, state, readyWorkers, wantedWorkers, reason } = first;
-  const others = open.length > 1 ? ` and ${open.length - 1} more` : "";
-  const skipped =
-    waitForSitesMs === undefined ? "" : `, and is skipped after ${formatDuration(waitForSitesMs)} of silence`;
-  const why = {
-    silent: `it ${reason}${skipped}`,
-    absent: `it ${reason}`,
-    blocked: reason ?? "it is blocked",
-    loading: `READY on ${readyWorkers} of ${wantedWorkers} target workers`,
-    ready: "it has the version, and has not switched yet",
-  }[state];
-  return {
-    cause: state === "blocked" ? "site-failed" : "sites",
-    reason: `${subject} waits for site ${site}${others}: ${why}`,
-  };
+/** Time proves nothing about a wave in which nothing runs the version. */
+function whyUntried(about: string, own: readonly SiteProgress[]): string | undefined {
+  if (own.length === 0) return `no site of ${about} has joined and is driven by the policy`;
+  const serving = own.filter(hasSwitched);
+  if (serving.length === 0) return `no site of ${about} serves it`;
+  const workloads = serving.flatMap((each) => each.workloads);
+  const isScaledToZero = workloads.length > 0 && workloads.every(({ wantedPods }) => wantedPods === 0);
+  return isScaledToZero ? `the workloads of ${about} have no pods` : undefined;
+}
+
+/** Tells these sites to serve the next version. */
+function withSites(state: NameState, { to }: Next, released: readonly SiteProgress[]): NameState {
+  const sites = new Set(released.map(({ site }) => site));
+  const isTold = (site: string): boolean =>
+    state.sites.some((each) => each.site === site && each.to.path === to.path && each.to.commit === to.commit);
+  if ([...sites].every(isTold)) return state;
+  const others = state.sites.filter(({ site }) => !sites.has(site));
+  return { ...state, sites: [...others, ...Array.from(sites, (site) => ({ site, to }))] };
 }

@@ -39,9 +39,9 @@ import { AliasService } from "../policies/alias-service.ts";
 import { AliasStore } from "../policies/alias-store.ts";
 import { DeclaredSection } from "../policies/declared-section.ts";
 import type { HomeMirror } from "../policies/home-mirror.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
 import { PolicyService } from "../policies/policy-service.ts";
 import { RevisionTrees } from "../policies/revision-trees.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
 import type { SelectionStore } from "../policies/selection-store.ts";
 import { addQuotaMetrics, QuotaService } from "../quotas/quota-service.ts";
 import type { Quotas } from "../quotas/quotas.ts";
@@ -51,6 +51,7 @@ import type { StateParts } from "../state/make-state.ts";
 import type { WorkerParts } from "../workers/make-workers.ts";
 import type { WorkloadTable } from "../workloads/workload-table.ts";
 import { Activity } from "./activity.ts";
+import { AdapterBases } from "./adapter-bases.ts";
 import { aliased, pinnedReads } from "./alias-middleware.ts";
 import { requireMounted, withAwaitedMounts } from "./awaited-mounts-middleware.ts";
 import { BackupService } from "./backup.ts";
@@ -82,6 +83,7 @@ import { StatusService } from "./status.ts";
 import { StuckWrites, withStuckWrites } from "./stuck-writes.ts";
 import { markTruncated } from "./truncation-middleware.ts";
 import { UpgradeService } from "./upgrade.ts";
+import { VersionDependents } from "./version-dependents.ts";
 import { VersionLinks } from "./version-links.ts";
 import { VersionNeeds } from "./version-needs.ts";
 import { addWaitMetrics, Waits } from "./waits.ts";
@@ -106,7 +108,7 @@ export type Components = {
   readonly workloads: WorkloadTable;
   readonly forgotten: ForgottenWorkers;
   readonly quotas: Quotas;
-  readonly rolloutController: RolloutController;
+  readonly rollouts: Rollouts;
   readonly hooks: Hooks;
   readonly follow: Follow;
   readonly sites: Sites;
@@ -115,7 +117,7 @@ export type Components = {
 export function makeServices(context: MasterContext, parts: Components) {
   const { id, clusterId, namespace, nodeToken, issuers, recovery, storeNames, clock, logger, limits, lifecycle } =
     context;
-  const { orders, pins, pauses, originLimits, jobs, aliases, selections, rolloutController, hooks } = parts;
+  const { orders, pins, pauses, originLimits, jobs, aliases, selections, rollouts, hooks } = parts;
   const { terms, proposer, stores, events, clocks, secrets, secretKeys } = parts.state;
   const { leadership, sync, intents } = parts.leader;
   const { blockMap, registry, lists, known, lastHolders } = parts.workers;
@@ -269,24 +271,22 @@ export function makeServices(context: MasterContext, parts: Components) {
     siteRoutes: parts.sites.router,
     sites: parts.follow.tracker,
     aliases,
-    rolloutController,
+    rollouts,
     replication,
     jobs,
     files,
     leadership,
     access,
   });
-  const rollouts = new RolloutService({
+  const rolloutService = new RolloutService({
     aliases,
-    rolloutController,
-    sites: parts.follow.tracker,
+    rollouts,
     versionDirectories: parts.models.versionDirectories,
-    registry,
     leadership,
     access,
     slices: parts.state.slices,
   });
-  addRolloutStateMetrics(context.metrics, rollouts);
+  addRolloutStateMetrics(context.metrics, rolloutService);
   const { readLeases } = parts.state;
   const kubernetes = new KubernetesReports({
     clock,
@@ -306,7 +306,7 @@ export function makeServices(context: MasterContext, parts: Components) {
     registry,
     budgets,
     originLimits,
-    rollouts: rolloutController.reports,
+    rollouts: rollouts.reports,
     sites: parts.follow.tracker,
     home: () => parts.follow.follower.status,
     models,
@@ -327,24 +327,33 @@ export function makeServices(context: MasterContext, parts: Components) {
   });
   const health = () => mountHealth({ mounts: namespace.mounts(), registry, sync, originLimits, stores });
   addHealthMetrics(context, { terms, masters: () => members.statuses(), mounts: health, backups });
+  const links = new VersionLinks({ leadership, files: parts.models.files, stores });
+  const needs = new VersionNeeds({
+    recorded: parts.uses,
+    aliases,
+    rollouts,
+    versionDirectories,
+    registry,
+    known,
+    jobs,
+    sites: parts.follow.tracker,
+  });
+  const bases = new AdapterBases({
+    reader: rollouts.reader,
+    namespace,
+    versionDirectories,
+    hubRoot: context.hubRoot ?? hubRootDefault,
+  });
   const pruning = new Pruning({
     ...parts.models,
     leadership,
     aliases,
-    policies: rolloutController.policies,
-    inspection: rolloutController.inspection,
-    links: new VersionLinks({ leadership, files: parts.models.files, stores }),
+    check: rollouts.check,
+    links,
+    needs,
+    dependentsOf: (series, signal) =>
+      new VersionDependents(series, signal, { ...parts.models, needs, links, bases, slices: parts.state.slices }),
     begun: new BegunDeletions(parts.state, namespace),
-    needs: new VersionNeeds({
-      recorded: parts.uses,
-      aliases,
-      rolloutController,
-      versionDirectories,
-      registry,
-      known,
-      jobs,
-      sites: parts.follow.tracker,
-    }),
     hubRoot: context.hubRoot,
     onRemoved: () => housekeeping.removed(),
     logger,
@@ -397,15 +406,16 @@ export function makeServices(context: MasterContext, parts: Components) {
     quotas: new QuotaService({ quotas: parts.quotas, access, files, settled: () => orders.settled }),
     models,
     leases: new LeaseService({ registry, access, clock }),
-    rollouts,
+    rollouts: rolloutService,
     aliases: new AliasService({
+      finder: parts.models.finder,
       versionDirectories,
       aliases,
       leadership,
       revisions,
       access,
       settled: () => orders.settled,
-      rolloutController,
+      rollouts,
       mirror: parts.mirror,
       files,
     }),

@@ -6,10 +6,8 @@
 import { defined } from "../../base/defined.ts";
 import { errorFromDocument, HeadpondError, ignoring, isHeadpondError } from "../../base/errors.ts";
 import type { FileStatus } from "../../base/file.ts";
-import type { Inspection } from "../../base/models/inspection.ts";
 import { seriesOf } from "../../base/models/model-roots.ts";
 import { type OldVersion, pruneLimits, type VersionNeed } from "../../base/models/pruning.ts";
-import { missingFile } from "../../base/models/uploads.ts";
 import {
   compareVersionNames,
   isVersionName,
@@ -30,9 +28,10 @@ import { sizeOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
-import { governing, type PolicyStore } from "../policies/policy-store.ts";
-import { modifiedMsOf, namesOf } from "../policies/version-order.ts";
+import type { VersionCheck } from "../policies/version-check.ts";
+import { modifiedMsOf } from "../rollout/version-order.ts";
 import type { BegunDeletions } from "./begun-deletions.ts";
+import type { VersionDependents } from "./version-dependents.ts";
 import type { VersionLinks } from "./version-links.ts";
 import type { NeedOf, VersionNeeds } from "./version-needs.ts";
 
@@ -55,9 +54,9 @@ export type PruningDependencies = {
   readonly directories: DirectoryIndex;
   readonly finder: ModelFinder;
   readonly files: Pick<TreeFiles, "ensureListed" | "relist" | "known">;
-  readonly inspection: Pick<Inspection, "defectOf">;
-  readonly policies: Pick<PolicyStore, "rules">;
-  readonly aliases: Pick<AliasStore, "whileUnchanged">;
+  readonly check: VersionCheck;
+  readonly dependentsOf: (series: Path, signal: AbortSignal) => VersionDependents;
+  readonly aliases: Pick<AliasStore, "whileUnchanged" | "tag">;
   readonly needs: VersionNeeds;
   readonly links: VersionLinks;
   readonly begun: BegunDeletions;
@@ -90,7 +89,7 @@ export class Pruning {
     const rest = all.slice(all[from] === after ? from + 1 : from);
     const names = rest.slice(0, pruneLimits.plannedMax);
     const models = await this.#candidates(series, names, signal);
-    const needOf = await this.#needs(series, cuts, signal);
+    const { needOf } = await this.#needs(series, cuts, signal);
     const limitMs = leadership.proposer.nowMs() - (olderThanMs ?? Number.NEGATIVE_INFINITY);
     const versions = models.filter((model) => modifiedMsOf(model) <= limitMs).map((each) => rowOf(each, needOf(each)));
     return { versions, ...defined({ next: rest.length > names.length ? names.at(-1) : undefined }) };
@@ -105,12 +104,15 @@ export class Pruning {
     if (strange !== undefined) throw new HeadpondError("invalid", `${JSON.stringify(strange)} is not a version name`);
     const cuts = await this.#cuts(series, 1, signal);
     const models = await this.#candidates(series, [...new Set(request.versions)], signal);
-    const needOf = await this.#needs(series, cuts, signal);
+    const { needOf, dependents } = await this.#needs(series, cuts, signal);
+    let namesTag = "";
     const deleteOne = async (model: Model): Promise<OldVersion> => {
       const { path } = model;
       const isFirstAttempt = !begun.has(path);
       if (needOf(model) === undefined) await begun.add(path);
       const { need, intentId } = await aliases.whileUnchanged(async () => {
+        if (namesTag !== aliases.tag) await dependents.update();
+        namesTag = aliases.tag;
         const found = needOf(model);
         if (found !== undefined) return { need: found, intentId: undefined };
         // An earlier request may have begun this removal.
@@ -156,27 +158,32 @@ export class Pruning {
     throw new HeadpondError("invalid", `${series} has no version directories such as v2 or step-400: name one model`);
   }
 
-  async #needs(series: Path, cuts: ReadonlyMap<string, Cut>, signal: AbortSignal): Promise<NeedOf> {
-    const { needs, links, begun, leadership } = this.#deps;
+  async #needs(series: Path, cuts: ReadonlyMap<string, Cut>, signal: AbortSignal) {
+    const { needs, links, begun, leadership, check, dependentsOf } = this.#deps;
     const linkTo = await links.of(series, newestVersions(await this.#deps.directories.of(series), verifiedMax), signal);
     const otherNeed = await needs.of(series, signal);
-    return (model) => {
+    const dependents = dependentsOf(series, signal);
+    await dependents.search([...cuts.values()].flatMap(({ kept }) => kept));
+    const needOf: NeedOf = (model) => {
       const need = otherNeed(model);
       if (need !== undefined) return need;
       const link = linkTo(baseName(model.path));
       if (link !== undefined) return linkNeed(link);
+      const ofOthers = dependents.needOf(model.path);
+      if (ofOthers !== undefined) return ofOthers;
       const doubt = whyNotOld(model, cuts.get(schemeOf(baseName(model.path))));
       if (doubt !== undefined) return { kind: "newest", detail: doubt };
       const isRecent = leadership.proposer.nowMs() - modifiedMsOf(model) < uploadPauseMaxMs;
-      return isRecent && !begun.has(model.path) && !this.#hasAllFiles(model)
+      return isRecent && !begun.has(model.path) && check.whyIncomplete(model) !== undefined
         ? { kind: "upload", detail: "its upload may still be running" }
         : undefined;
     };
+    return { needOf, dependents };
   }
 
   /** Cuts each naming scheme before its newest `keep` complete versions. Leaves out schemes without older ones. */
   async #cuts(series: Path, keep: number, signal: AbortSignal): Promise<Map<string, Cut>> {
-    const { directories, inspection } = this.#deps;
+    const { directories, check } = this.#deps;
     const cuts = new Map<string, Cut>();
     for (const [scheme, names] of (await directories.of(series)).versions) {
       const kept: Model[] = [];
@@ -190,22 +197,14 @@ export class Pruning {
           verifies ? "relist" : "ensureListed",
           signal,
         );
-        const whole = models.filter((model) => this.#hasAllFiles(model)).reverse();
-        const defects = verifies
-          ? await Promise.all(whole.map(({ path, files }) => inspection.defectOf(path, files, signal)))
-          : [];
+        const whole = models.filter((model) => check.whyIncomplete(model) === undefined).reverse();
+        const defects = verifies ? await Promise.all(whole.map((model) => check.defectOf(model, signal))) : [];
         for (const [i, model] of whole.entries()) if (defects[i] === undefined) kept.push(model);
         end = from;
       }
       if (end > 0) cuts.set(scheme, { kept, old: names.slice(0, end) });
     }
     return cuts;
-  }
-
-  #hasAllFiles(model: Model): boolean {
-    const names = namesOf(model);
-    const marker = governing(model.path, this.#deps.policies.rules())?.rule.policy.marker;
-    return (model.unfinished ?? missingFile(names)) === undefined && (marker === undefined || names.includes(marker));
   }
 
   /** The versions with these names as the store has them now, and the remains of those that are partly deleted. */

@@ -1,6 +1,5 @@
 /** RPC handlers that show rollouts, with one row for each site and name, and that promote, pause, resume or abort them. */
 
-import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ModelVersion, mainName, mayHaveAlias, splitAlias } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
@@ -11,32 +10,25 @@ import type { MasterMethods } from "../../rpc/master-service.ts";
 import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
-import type { SiteTracker } from "../follow/site-tracker.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "../policies/alias-store.ts";
-import type { NameLoads } from "../policies/name-loads.ts";
-import { NameRows } from "../policies/name-rows.ts";
-import { isUnnamed, rejectedBy } from "../policies/name-store.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
-import { abort, type Operator, pause, previousOf, promote, resume } from "../rollout/commands.ts";
-import { siteRow, verdictOf } from "../rollout/rows.ts";
-import { emptyName, isAmong, type NameState, pathOf, type Step, type Wait } from "../rollout/state.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
+import { abort, noRollout, type Operator, pause, promote, resume } from "../rollout/commands.ts";
+import type { NameLoads } from "../rollout/name-loads.ts";
+import { isUsable, stepOf } from "../rollout/names.ts";
+import { emptyName, isUnnamed, type NameState, pathOf } from "../rollout/state.ts";
+import { abortable, positionOf, statusOf } from "../rollout/status.ts";
+import type { Step } from "../rollout/waits.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
-import type { WorkerRegistry } from "../workers/worker-registry.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
 
-/** These keep a rollout from starting. */
-const holdingCauses: ReadonlySet<Wait["cause"]> = new Set(["paused", "restored", "rejected"]);
-
 export type RolloutServiceDependencies = {
   readonly aliases: AliasStore;
-  readonly rolloutController: RolloutController;
-  readonly sites: Pick<SiteTracker, "sharing" | "reportOf">;
+  readonly rollouts: Pick<Rollouts, "decider" | "reports" | "restore">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
-  readonly registry: Pick<WorkerRegistry, "serving">;
   readonly leadership: Leadership;
   readonly access: Pick<Access, "nameOf">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
@@ -56,60 +48,70 @@ export class RolloutService {
   }
 
   async list(request: Request<"rollouts">, signal: AbortSignal): Promise<Reply<"rollouts">> {
-    const { rolloutController, registry, leadership, slices } = this.#deps;
+    const { rollouts, leadership, slices } = this.#deps;
     await leadership.barrier({});
-    const { within, name, loads, models } = await this.#find(parsePath(request.path ?? rootPath), signal);
-    const rows = new NameRows(rolloutController.rollouts, loads, registry);
+    const { within, name, evaluation, models } = await this.#find(parsePath(request.path ?? rootPath), signal);
+    const { loads } = evaluation;
     const all: RolloutStatus[] = [];
-    for (const [series, names] of models) {
+    for (const series of models) {
+      const { names } = evaluation.of(series);
+      const states = names.map(({ state }) => state);
       const shown = names.filter(
-        (state) => !isUnnamed(state) && (state.serving !== undefined || loads.driving(state).length > 0),
+        ({ state }) => !isUnnamed(state) && (state.serving !== undefined || loads.driving(state).length > 0),
       );
-      for (const state of shown) {
-        if ((name ?? state.name) === state.name)
-          all.push(this.#statusOf(rows.stepOf(state, names), names, loads, rows));
-      }
-      const hasOwnMain = (name ?? mainName) === mainName && !shown.some((state) => state.name === mainName);
-      if (hasOwnMain) all.push(...(await this.#latestUpload(series, names, loads, rows)));
+      for (const step of shown)
+        if ((name ?? step.state.name) === step.state.name) all.push(statusOf(step, states, loads));
+      const hasOwnMain = (name ?? mainName) === mainName && !shown.some(({ state }) => state.name === mainName);
+      if (hasOwnMain) all.push(...(await this.#latestUpload(series, states, loads)));
       await slices.pauseIfDue();
     }
-    const unsettled = all.filter((status) => status.state !== "complete" || rejectedCount(status) > 0);
+    const unsettled = all.filter(
+      (status) =>
+        status.state !== "complete" ||
+        rejectedCount(status) > 0 ||
+        status.aborted !== undefined ||
+        status.isOverwritten === true,
+    );
     if (within === rootPath) this.#unsettled = unsettled;
     return {
       rollouts: request.isUnsettled === true ? unsettled : all,
-      ...(rolloutController.restore.epoch !== undefined && { isRestored: true }),
+      ...(rollouts.restore.epoch !== undefined && { isRestored: true }),
     };
   }
 
   async change(request: Request<"changeRollout">, context: RequestContext): Promise<Reply<"changeRollout">> {
-    const { aliases, rolloutController, leadership, access } = this.#deps;
+    const { aliases, rollouts, leadership, access } = this.#deps;
     const { action, full = false } = request;
     const path = parsePath(request.path);
     const operator = {
       by: access.nameOf(context),
       nowMs: leadership.proposer.nowMs(),
-      epoch: rolloutController.restore.epoch,
+      epoch: rollouts.restore.epoch,
     };
     if (action === "resume" && !mayHaveAlias(baseName(path))) {
       await this.#endHolds(path, operator, context.signal);
       return {};
     }
     const name = splitAlias(path);
-    const { loads } = await this.#find(path, context.signal);
+    const { loads } = (await this.#find(path, context.signal)).evaluation;
     const isHeldMain = action === "resume" && name.name === mainName;
     if (aliases.get(path) === undefined && loads.driving(name).length === 0 && !isHeldMain) throw absent(path);
     if (action === "promote" || action === "abort") aliases.requireOwn(path);
-    const heldBack = (now: NameState): ModelVersion | undefined => {
-      const { wait } = rolloutController.rollouts.evaluate(now, aliases.names.of(name.series), loads);
-      return now.next === undefined && wait !== undefined && holdingCauses.has(wait.cause) ? wait.to : undefined;
-    };
+    const waitsOf = (now: NameState): Step => ({ ...stepOf(now, aliases.names.of(name.series), loads), state: now });
     const endsSiteRollback = action === "resume" && aliases.isManaged(path);
-    const refused = endsSiteRollback ? heldBack(aliases.names.get(name)) : undefined;
+    const before = aliases.names.get(name);
+    const [refused] = endsSiteRollback && before.next === undefined ? abortable(waitsOf(before)) : [];
     await aliases.names.change(name, (now) => {
-      const held = heldBack(now);
-      requireExpected(now, now.next?.to ?? held, request);
-      if (action === "promote") return promote(now, full);
-      if (action === "abort") return abort(now, operator, held);
+      const version = expectedVersion(waitsOf(now), request);
+      if (action === "promote") return promote(now, full, operator);
+      if (action === "abort") {
+        if (version === undefined) throw noRollout(now);
+        return abort(
+          now,
+          { version, isUsable: (each) => isUsable(each, now, aliases.names.of(name.series), loads) },
+          operator,
+        );
+      }
       const rejected = now.rejected.filter(({ homeEpoch }) => !endsSiteRollback || homeEpoch !== undefined);
       return { pause, resume }[action]({ ...now, rejected }, operator);
     });
@@ -120,11 +122,13 @@ export class RolloutService {
 
   /** Leaves pauses in place. */
   async #endHolds(path: Path, { epoch }: Operator, signal: AbortSignal): Promise<void> {
-    const { aliases, rolloutController } = this.#deps;
-    if (path === rootPath) return rolloutController.restore.end();
+    const { aliases, rollouts } = this.#deps;
+    if (path === rootPath) return rollouts.restore.end();
     if (epoch === undefined)
       throw new HeadpondError("invalid", `no restore holds ${path}: name the alias to resume, e.g. ${path}@prod`);
-    for (const [series, names] of (await this.#find(path, signal)).models) {
+    const { evaluation, models } = await this.#find(path, signal);
+    for (const series of models) {
+      const names = evaluation.of(series).names.map(({ state }) => state);
       for (const name of [...names.filter((each) => !isUnnamed(each)), { series, name: mainName }]) {
         await aliases.names.change(name, (now) => ({ ...now, epoch }));
       }
@@ -133,94 +137,50 @@ export class RolloutService {
 
   /** One model is decided afresh, so that a version which was just uploaded counts. */
   async #find(path: Path, signal: AbortSignal) {
-    const { rolloutController } = this.#deps;
+    const { rollouts } = this.#deps;
     const { series: within, name } = mayHaveAlias(baseName(path))
       ? splitAlias(path)
       : { series: path, name: undefined };
-    const fresh =
-      within === rootPath ? [] : await rolloutController.decide(rolloutController.policies.rules(), signal, { within });
+    const { decider, reports } = rollouts;
+    const fresh = within === rootPath ? [] : await decider.decide(signal, { within });
     const isFresh = (series: Path): boolean => within !== rootPath && isWithin(series, within);
-    const loads = rolloutController.rollouts.loadsOf([
+    const evaluation = decider.evaluation([
       ...fresh.filter(({ series }) => isFresh(series)),
-      ...rolloutController.reports.decisions.filter(({ series }) => !isFresh(series)),
+      ...reports.decisions.filter(({ series }) => !isFresh(series)),
     ]);
-    const models = new Map(
-      [...rolloutController.rollouts.namesOf(loads)].filter(([series]) =>
-        name === undefined ? isWithin(series, within) : series === within,
-      ),
+    const models = evaluation.models.filter((series) =>
+      name === undefined ? isWithin(series, within) : series === within,
     );
-    if (models.size === 0) models.set(within, []);
-    return { within, name, loads, models };
-  }
-
-  #statusOf(step: Step, names: readonly NameState[], loads: NameLoads, own: NameRows, isUpload = false): RolloutStatus {
-    const { rolloutController, sites, leadership } = this.#deps;
-    const { state, wait } = step;
-    const { series, serving, next, pausedBy } = state;
-    const rejected = rejectedBy(names);
-    const isRejected = (version: ModelVersion): boolean => isAmong(rejected, version, series);
-    const plan = rolloutController.rollouts.planOf(state, loads);
-    const atSites = sites.sharing(series).map((site) => {
-      const report = {
-        ...sites.reportOf(site, state),
-        progress: (version: ModelVersion) => plan?.atSites(version).find((each) => each.site === site),
-      };
-      // A site's `main` keeps pace with its policy, and need not be home's.
-      const isOwnPace = isUpload && report.serving !== undefined && !isRejected(report.serving);
-      return siteRow(isOwnPace ? { ...state, serving: report.serving } : state, report, isRejected);
-    });
-    const rows = [own.rowOf(step, names), ...atSites];
-    const { opened = 0, servedMs } = next ?? {};
-    const pauseMs = plan?.waves[opened - 1]?.pauseMs;
-    return {
-      path: pathOf(state),
-      ...verdictOf(step, rows),
-      ...defined({ serving, next: next?.to ?? wait?.to, previous: previousOf(state, isRejected), pausedBy }),
-      ...(opened > 0 && { wave: opened, waves: (plan?.waves.length ?? 0) + 1 }),
-      ...(pauseMs !== undefined &&
-        servedMs !== undefined && { pauseLeftMs: Math.max(0, servedMs + pauseMs - leadership.proposer.nowMs()) }),
-      rejected,
-      rows,
-    };
+    return { within, name, evaluation, models: models.length === 0 ? [within] : models };
   }
 
   /** The status of a `main` that no policy drives. Empty unless `headpond publish` has made one. */
-  async #latestUpload(
-    series: Path,
-    names: readonly NameState[],
-    loads: NameLoads,
-    rows: NameRows,
-  ): Promise<RolloutStatus[]> {
+  async #latestUpload(series: Path, names: readonly NameState[], loads: NameLoads): Promise<RolloutStatus[]> {
     const { versionDirectories } = this.#deps;
     const path = await versionDirectories.main(series);
     if (path === undefined) return [];
     const previous = await versionDirectories.main(series, [path]);
-    const status = this.#statusOf(
-      { state: { ...emptyName(series, mainName), serving: { path } } },
-      names,
-      loads,
-      rows,
-      true,
-    );
+    const status = statusOf({ state: { ...emptyName(series, mainName), serving: { path } } }, names, loads, true);
     return [{ ...status, ...(previous && { previous: { path: previous } }) }];
   }
 }
 
-function requireExpected(
-  state: NameState,
-  to: ModelVersion | undefined,
-  { version, wave }: Request<"changeRollout">,
-): void {
-  const { opened = 0 } = state.next ?? {};
+/** The version that a command is about. Throws `version-mismatch` if the request names another, or another wave. */
+function expectedVersion(step: Step, { action, version, wave }: Request<"changeRollout">): ModelVersion | undefined {
+  const { wave: running = 0 } = positionOf(step.state);
+  const candidates = abortable(step);
   const commit = version?.replace(/^@/, "").toLowerCase() ?? "";
-  const isNamed =
-    to !== undefined &&
-    ([to.path, modelLabel(to.path), baseName(to.path)].includes(version ?? "") ||
-      (commit.length >= 7 && to.commit?.startsWith(commit) === true));
-  if ((version === undefined || isNamed) && (wave ?? opened) === opened) return;
-  const path = pathOf(state);
+  const isNamed = (to: ModelVersion): boolean =>
+    version === undefined ||
+    [to.path, modelLabel(to.path), baseName(to.path)].includes(version) ||
+    (commit.length >= 7 && to.commit?.startsWith(commit) === true);
+  // An approval of the finishing rollout must not count for the next one.
+  const named = candidates.slice(0, action === "abort" ? undefined : 1).find(isNamed);
+  if ((version === undefined || named !== undefined) && (wave ?? running) === running) return named;
+  const path = pathOf(step.state);
+  const [to] = candidates;
   const found =
-    to === undefined ? "has no running rollout" : `is rolling out ${versionText(path, to)}, in wave ${opened}`;
+    to === undefined ? "has no running rollout" : `is rolling out ${versionText(path, to)}, in wave ${running}`;
   throw new HeadpondError("version-mismatch", `${modelLabel(path)} ${found}: nothing was changed`);
 }
 
@@ -240,6 +200,23 @@ export function addRolloutStateMetrics(metrics: Metrics, service: Pick<RolloutSe
           labels: { state },
           value: service.unsettled.filter((each) => each.state === state).length,
         })),
+  );
+  metrics.gaugeVector(
+    "headpond_master_rollout_workloads",
+    "Workloads that follow a name and are not available on its version, here and at sites, by state (leader only)",
+    ["state"],
+    () => {
+      const all = service.unsettled.flatMap(({ rows }) => rows.flatMap(({ workloads = [] }) => workloads));
+      return ["progressing", "paused", "failed", "unknown"].map((state) => ({
+        labels: { state },
+        value: all.filter((each) => each.state === state).length,
+      }));
+    },
+  );
+  metrics.gauge(
+    "headpond_master_rollouts_auto_aborted",
+    "Names whose last rollout a policy has aborted, because a workload missed its progress deadline (leader only)",
+    () => service.unsettled.filter(({ aborted }) => aborted?.reason !== undefined).length,
   );
   metrics.gauge(
     "headpond_master_rejected_versions_in_use",

@@ -40,7 +40,7 @@ export const featureLevels: readonly { readonly level: number; readonly release:
     { level: 11, release: "0.8.0", enables: "sites, savings from compression in the egress report" },
     { level: 12, release: "0.9.0", enables: "archives that finish a rotated checkpoint, oci:// mounts" },
     { level: 13, release: "0.9.0", enables: "journaled rollouts, waves, relays, new ids after a restore" },
-    { level: 14, release: "0.10.0", enables: "rollouts that remember their workloads after an election" },
+    { level: 14, release: "0.10.0", enables: "--auto-abort, rollouts that remember their workloads after an election" },
   ];
 
 /** Maximum nodes named in one message. */

@@ -1,6 +1,6 @@
 /**
  * Finds the versions of a model that a symbolic link leads to or through: links in a `file://` store, and links in the
- * namespace. It searches the model's whole directory and the entries beside it, but not other models.
+ * namespace. `of` searches the model's whole directory and the entries beside it, and `passedBy` one version of any model.
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -10,9 +10,11 @@ import { baseName, isWithin, joinPath, type Path, parentPath, relativePath } fro
 import { SingleFlight } from "../../base/single-flight.ts";
 import { entriesPassed, type LinkUse } from "../../base/symlinks.ts";
 import { untilAborted } from "../../base/until-aborted.ts";
+import { isWorkerStorage } from "../../base/worker-storage.ts";
 import { keyOf } from "../../namespace/registry.ts";
 import type { Leadership } from "../leader/leadership.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
+import type { Model } from "../models/unit-scan.ts";
 import { restAfter } from "../state/loop.ts";
 import type { UnderStores } from "../state/under-stores.ts";
 
@@ -23,6 +25,7 @@ type Links = ReadonlyMap<string, string>;
 const quickSearchMs = 250;
 /** With fewer versions, a search is always repeated. */
 const fewVersionsMax = 256;
+const searchedMax = 100_000;
 const pageRows = 200;
 
 export type VersionLinksDependencies = {
@@ -34,6 +37,8 @@ export type VersionLinksDependencies = {
 class TermState {
   readonly running = new SingleFlight<Path, Links>();
   readonly recent = new BoundedMap<Path, { readonly links: Links; readonly untilMs: number }>({ entriesMax: 16 });
+  /** By the model that is pruned and the commit that was searched. A link that changes gives another commit. */
+  readonly passed = new BoundedMap<string, readonly string[]>({ entriesMax: searchedMax });
 }
 
 export class VersionLinks {
@@ -50,6 +55,40 @@ export class VersionLinks {
     const all = await untilAborted(this.#whole(series), signal);
     const fresh = await this.#search(series, newest, signal);
     return (name: string): string | undefined => fresh.get(name) ?? all.get(name);
+  }
+
+  /** The entries of `series` without which a file of `model` would break. */
+  async passedBy(model: Model, series: Path, signal: AbortSignal): Promise<readonly string[]> {
+    const { leadership, stores, files } = this.#deps;
+    const { namespace } = leadership;
+    const [from, to] = [leadership.mountOf(model.path), leadership.mountOf(series)];
+    if (from === undefined || to === undefined) return [];
+    if (isWorkerStorage(from)) {
+      const links: FileStatus[] = [];
+      const collect = (status: FileStatus): void => void (status.linkTarget !== undefined && links.push(status));
+      await files.forEach(model.path, collect, signal).catch(ignoring("not-found"));
+      const passed = await Promise.all(
+        links.map(async ({ path, linkTarget = "" }) =>
+          // An absolute target begins with a client's mount point.
+          linkTarget.startsWith("/")
+            ? linkTarget.split("/").filter((_, i, names) => names[i - 1] === baseName(series))
+            : [...(await entriesPassed(series, path, async (at) => namespace.find(at as Path)?.linkTarget))],
+        ),
+      );
+      return passed.flat();
+    }
+    const target = await stores.of(to);
+    if (target.entriesPassed === undefined || !from.uri.startsWith("file:")) return [];
+    const key = `${series} ${model.commit} ${model.path}`;
+    const known = this.#state().passed.get(key);
+    if (known !== undefined) return known;
+    const source = await stores.of(from);
+    const paths = model.files.flatMap(({ key: file, mountId }) =>
+      mountId === from.id ? (source.localPath?.(file) ?? []) : [],
+    );
+    const entries = await target.entriesPassed(keyOf(to, series), paths, { signal });
+    this.#state().passed.set(key, entries);
+    return entries;
   }
 
   /** Outlives a request that times out, so that the next one finds the result. */

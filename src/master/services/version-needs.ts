@@ -3,17 +3,17 @@
 import { HeadpondError } from "../../base/errors.ts";
 import { splitAlias, versionBefore } from "../../base/models/aliases.ts";
 import type { VersionNeed } from "../../base/models/pruning.ts";
-import { isWithin, type Path } from "../../base/path.ts";
+import { isWithin, type Path, rootPath } from "../../base/path.ts";
 import { formatDuration } from "../../base/units.ts";
 import type { SiteTracker } from "../follow/site-tracker.ts";
 import type { Jobs } from "../jobs/jobs.ts";
 import type { Model } from "../models/unit-scan.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import type { AliasStore } from "../policies/alias-store.ts";
-import { neededByRollout } from "../policies/name-store.ts";
-import type { RolloutController } from "../policies/rollout-controller.ts";
+import type { Rollouts } from "../policies/make-rollouts.ts";
 import { neededByAlias } from "../policies/visited-versions.ts";
 import { previousOf } from "../rollout/commands.ts";
+import { neededByRollout } from "../rollout/state.ts";
 import type { KnownWorkers } from "../workers/known-workers.ts";
 import type { WorkerRegistry } from "../workers/worker-registry.ts";
 import { type RecordedUse, type RecordedUses, usedBySite } from "./recorded-uses.ts";
@@ -23,7 +23,7 @@ export type NeedOf = (version: Model) => VersionNeed | undefined;
 
 export type VersionNeedsDependencies = {
   readonly aliases: Pick<AliasStore, "all" | "names" | "isRejected">;
-  readonly rolloutController: Pick<RolloutController, "decide" | "policies">;
+  readonly rollouts: Pick<Rollouts, "decider" | "reports">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
   readonly registry: Pick<WorkerRegistry, "all">;
   readonly known: Pick<KnownWorkers, "unheard">;
@@ -41,10 +41,10 @@ export class VersionNeeds {
 
   /** Throws `unavailable` if the needs of a worker or a site are not known. */
   async of(series: Path, signal: AbortSignal): Promise<NeedOf> {
-    const { aliases, rolloutController, versionDirectories } = this.#deps;
+    const { aliases, rollouts, versionDirectories } = this.#deps;
     this.#requireReports(series);
     const main = await versionDirectories.main(series);
-    const decisions = await rolloutController.decide(rolloutController.policies.rules(), signal, { within: series });
+    const decisions = await rollouts.decider.decide(signal, { within: series });
     const kept = new Map(
       decisions.flatMap(({ governing, held, wanted, newest, candidate }) =>
         [...held, ...wanted, newest, candidate].map((version) => [version?.path, governing?.rule.policy.name] as const),
@@ -68,6 +68,28 @@ export class VersionNeeds {
       if (files.some(({ pinned }) => pinned)) return { kind: "pin", detail: "it is pinned" };
       return unfinished === undefined ? undefined : { kind: "upload", detail: unfinished };
     };
+  }
+
+  /** The versions of all models that are served, leased or kept, here or at a site. */
+  usedPaths(): Set<Path> {
+    const { aliases, rollouts, registry, recorded, sites } = this.#deps;
+    const onWorkers = [...registry.all()].flatMap(({ formerLeases = [], leases = formerLeases, shown = [] }) => [
+      ...leases,
+      ...shown.filter(({ inUse }) => inUse !== undefined),
+    ]);
+    const ofNames = aliases.names.all().flatMap((name) => [name.serving ?? [], neededByRollout(name)].flat());
+    const kept = rollouts.reports.decisions.flatMap(({ held, wanted, newest, latest }) =>
+      [held, wanted, newest ?? [], latest ?? []].flat(),
+    );
+    const atSites = sites
+      .views(rootPath)
+      .flatMap((site) => (site.health === undefined ? (recorded.ofSite(site.name)?.paths ?? []) : usedBySite(site)));
+    return new Set([
+      ...aliases.all().flatMap(neededByAlias),
+      ...[...onWorkers, ...ofNames, ...kept].map(({ path }) => path),
+      ...recorded.ofAbsentWorkers().flatMap(({ paths = [] }) => paths),
+      ...atSites,
+    ] as Path[]);
   }
 
   /** The alias may belong to another model. */

@@ -6,7 +6,7 @@ import { verifyingProblem } from "../../base/models/export-problems.ts";
 import type { ModelStatus } from "../../base/models/model-status.ts";
 import type { Path } from "../../base/path.ts";
 import { type LoadCause, loadCauses, readerCauses, type Wait, waitCauses } from "../../base/status/waits.ts";
-import { blockingCauses } from "../policies/obstacles.ts";
+import { blockingCauses } from "../rollout/waits.ts";
 import {
   idleModel,
   type LoadFacts,

@@ -2,6 +2,7 @@
 
 import { blockSizeBytesDefault } from "../../base/blocks.ts";
 import type { WorkerLimit } from "../../base/cluster.ts";
+import { defined } from "../../base/defined.ts";
 import type { BudgetStatus } from "../../base/egress/budget.ts";
 import { isErrorCode } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
@@ -21,7 +22,7 @@ import {
   waitLimits,
 } from "../../base/status/waits.ts";
 import { formatBytes, formatCount } from "../../base/units.ts";
-import type { Problem } from "../policies/obstacles.ts";
+import type { Problem } from "../rollout/obstacles.ts";
 
 export const waitCauseLimits = {
   /** A refusing budget is a worker's cause after this long without data. It may cover only other workers' links. */
@@ -123,6 +124,24 @@ export function explain(cause: Explained, detail: string | undefined): (typeof e
   return remedy === undefined ? explanations[cause] : ["it is too large for the cache", remedy];
 }
 
+const statusRemedy = "`headpond rollout status` names the workload and its pod.";
+
+/** The waits that are not about a load. Their reason says it all, unless a remedy is given here. */
+const rolloutRemedies: Partial<Record<NonNullable<Problem["wait"]>, string | undefined>> = {
+  queued: undefined,
+  sites: undefined,
+  promotion: undefined,
+  paused: undefined,
+  "home-paused": "Run `headpond rollout resume` at home.",
+  "no-policy": undefined,
+  restored: undefined,
+  rejected: "Publish a newer version, or choose this one with `headpond alias set`, which skips the waves.",
+  "site-failed": "Repair the site, or run `headpond rollout abort`.",
+  workloads: statusRemedy,
+  "workload-paused": statusRemedy,
+  "workload-failed": `${statusRemedy} Repair it, or run \`headpond rollout abort\`.`,
+};
+
 const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
   incomplete: "upload-incomplete",
   unreadable: "unreadable",
@@ -134,6 +153,7 @@ const obstacleCauses: Readonly<Record<Problem["cause"], Explained>> = {
   alias: "alias-error",
   held: "alias-held",
   site: "alias-error",
+  workload: "alias-error",
   progress: "queued",
 };
 
@@ -238,15 +258,15 @@ export function rolloutWait(
   load: Wait | undefined,
 ): Wait {
   const { path, publishedMs } = obstacle.version;
-  if (obstacle.isAtSite === true) {
-    const cause = obstacle.cause === "site" ? obstacleCauses.site : "queued";
-    const remedy = "Repair the site, or change the policy's --sites or --wait-for-sites.";
+  if (obstacle.wait !== undefined && obstacle.wait in rolloutRemedies) {
+    const { reason, cause, wait } = obstacle;
+    const message = `rollout of ${path}: ${reason}`;
     return {
       kind: "rollout",
       path,
-      cause,
-      message: `rollout of ${path}: ${obstacle.reason}`,
-      ...(cause !== "queued" && { remedy }),
+      cause: obstacleCauses[cause],
+      message,
+      ...defined({ remedy: rolloutRemedies[wait] }),
     };
   }
   const isChecking = obstacle.cause === "progress" && publishedMs === undefined;

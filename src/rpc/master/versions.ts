@@ -43,7 +43,10 @@ export const versionMethods = {
       ifVersion: Type.Optional(Count),
       /** Wait until the new version is READY wherever the current one is. */
       whenReady: Type.Optional(Type.Boolean()),
-      /** Fail with `corrupt` if a policy would refuse the version's files. Masters of 0.4.0 and earlier ignore it. */
+      /**
+       * By default an unfinished version fails with `corrupt`; masters before 0.10.0 accept it. `true` also requires
+       * weights, and reads a published version again. `false` skips the check.
+       */
       check: Type.Optional(Type.Boolean()),
       /** Reject what the alias has served since `target`. Default: if a policy drives it, and it moves back. Since 0.9.0. */
       rollback: Type.Optional(Type.Boolean()),

@@ -21,7 +21,7 @@ import { tunnelRoute } from "../../master/http/tunnels.ts";
 import { addHubMetrics } from "../../master/hub/monitor.ts";
 import { addMasterMetrics } from "../../master/metrics.ts";
 import { addPinMetrics } from "../../master/pins/make-pins.ts";
-import { addRolloutMetrics } from "../../master/policies/make-rollout-controller.ts";
+import { addRolloutMetrics } from "../../master/policies/make-rollouts.ts";
 import { addQuotaMetrics } from "../../master/quotas/quota-service.ts";
 import { addFindingMetrics } from "../../master/services/finding-metrics.ts";
 import { addHealthMetrics } from "../../master/services/health-metrics.ts";

@@ -1,9 +1,13 @@
-/** The rules of docs/reference/rollouts.md, judged from what operators did and what caches hold, not from the core's state. */
+/**
+ * The rules of docs/reference/rollouts.md. They are judged from what the operator has set, approved and been told, and from
+ * what each cluster serves and caches. None reads the core's state.
+ */
 
 import { getOrCreate } from "../../base/maps.ts";
 import type { Wave } from "../../base/models/rollouts.ts";
-import type { Order } from "../../master/rollout/follow.ts";
-import { numberOf, type SimulatedCluster } from "./rollout-cluster.ts";
+import { type SimulatedCluster, tickMs } from "./rollout-cluster.ts";
+import type { Home } from "./rollout-home.ts";
+import type { Site } from "./rollout-site.ts";
 
 export class Violation extends Error {}
 
@@ -18,134 +22,229 @@ export type HomeTruth = {
   /** While a restore holds the name: the last version that was published before it. */
   readonly heldUpTo: number | undefined;
   readonly isPaused: boolean;
+  /** The last version that was uploaded while the policy had no waves. */
+  readonly ungatedUpTo: number;
 };
 
-/** The rollout that home is running. */
-type Running = { readonly version: number; readonly workers: readonly string[]; readonly promoted: Set<number> };
-
-type SiteRestore = { readonly atMs: number; readonly published: number };
-
-type SiteStep = {
-  readonly from: number;
-  readonly to: number;
-  readonly isFromRejected: boolean;
-  /** The name is a `main` that follows home's uploads. */
-  readonly isUpload: boolean;
-  readonly order: Order;
+/** A rollout whose start the operator was told, with the waves that the policy had then. */
+type Rollout = {
+  readonly version: number;
+  readonly startedMs: number;
+  readonly waves: readonly Wave[];
+  /** By wave. */
+  readonly approved: boolean[];
+  readonly servedMs: number[];
 };
+
+/** Home cannot know sooner that a site has stopped serving. */
+const noticeMs = 10 * tickMs;
 
 export class RolloutOracle {
-  truth: HomeTruth = { restores: 0, rejected: new Set(), heldUpTo: undefined, isPaused: false };
-  running: Running | undefined;
-  readonly #waves: readonly Wave[];
+  truth: HomeTruth = { restores: 0, rejected: new Set(), heldUpTo: undefined, isPaused: false, ungatedUpTo: 0 };
+  readonly #sites: readonly Site[];
+  readonly #rollouts = new Map<number, Rollout[]>();
+  /** Versions that the operator has chosen by hand or promoted past all waves, and the first of the name. */
+  readonly #free = new Set<number>();
+  readonly #everRejected = new Set<number>();
+  /** Home's workers when each version was uploaded. */
+  readonly #workers = new Map<number, readonly string[]>();
+  /** By `SITE VERSION`: when the site last served it with a running worker. */
+  readonly #servedMs = new Map<string, number>();
   /** By site: its own rollbacks, and those that home has lost in a restore. */
   readonly #own = new Map<string, Set<number>>();
   readonly #lost = new Map<string, Set<number>>();
   readonly #heard = new Map<string, HomeTruth>();
-  /** By `SITE VERSION`: when the site first served it. */
-  readonly #servedMs = new Map<string, number>();
-  /** By site: what home has ever told it to serve. */
-  readonly #ordered = new Map<string, Set<number>>();
-  /** By `SITE` and `SITE main`: the restore of the site that holds the name. */
-  readonly #held = new Map<string, SiteRestore>();
+  /** By restored site: the last version and the number of moves at its restore. */
+  readonly #held = new Map<string, { readonly published: number; readonly moves: number }>();
+  /** Counts the operator's commands and the moves of home's name. */
+  #moves = 0;
 
-  constructor(waves: readonly Wave[]) {
-    this.#waves = waves;
+  constructor(sites: readonly Site[]) {
+    this.#sites = sites;
   }
 
-  /** An operator at home has rejected a version, chosen one, or both. */
-  decided(rejecting: number, chosen?: number): void {
-    const rejected = new Set([...this.truth.rejected, rejecting]);
-    rejected.delete(chosen ?? 0);
-    this.truth = { ...this.truth, rejected, ...(chosen !== undefined && { heldUpTo: undefined }) };
-    this.running = undefined;
+  started(version: number, waves: readonly Wave[], home: SimulatedCluster): void {
+    const rollout = {
+      version,
+      startedMs: home.world.nowMs,
+      waves,
+      approved: [],
+      servedMs: [],
+    };
+    if (home.serving === 0) this.#free.add(version);
+    getOrCreate(this.#rollouts, version, () => []).push(rollout);
+    this.#moves++;
+  }
+
+  /** `wave`: as the status showed it. Undefined for `--full`. */
+  approved(version: number, wave: number | undefined): void {
+    if (wave === undefined) this.#free.add(version);
+    else for (const { approved } of this.#rollouts.get(version) ?? []) approved[wave - 1] = true;
+  }
+
+  rejected(version: number): void {
+    this.#everRejected.add(version);
+    this.truth = { ...this.truth, rejected: new Set([...this.truth.rejected, version]) };
+    this.#moves++;
+  }
+
+  chose(version: number): void {
+    this.#free.add(version);
+    this.truth = {
+      ...this.truth,
+      rejected: new Set([...this.truth.rejected].filter((each) => each !== version)),
+      heldUpTo: undefined,
+    };
+    for (const lost of this.#lost.values()) lost.delete(version);
+    this.#moves++;
   }
 
   ownRollbacks(site: string): Set<number> {
     return getOrCreate(this.#own, site, () => new Set());
   }
 
-  heard(site: string, truth: HomeTruth, order: Order): void {
+  heard(site: string, truth: HomeTruth): void {
     const last = this.#heard.get(site);
     const lost = getOrCreate(this.#lost, site, () => new Set());
-    if (last !== undefined && last.restores !== truth.restores) for (const version of last.rejected) lost.add(version);
+    if (last !== undefined && last.restores !== truth.restores)
+      for (const version of last.rejected) if (!this.#free.has(version)) lost.add(version);
     // Once home has an opinion on a version again, that counts.
-    if (lost.size > 0) for (const version of [...order.chosen, ...order.rejected].map(numberOf)) lost.delete(version);
+    for (const version of truth.rejected) lost.delete(version);
     this.#heard.set(site, truth);
-    getOrCreate(this.#ordered, site, () => new Set()).add(numberOf(order.to));
   }
 
-  /** Home has moved its name, or that of a wave, without a command. A return from a deleted version needs no load. */
-  homeReleased(home: SimulatedCluster, to: number, isManual: boolean, isReturn: boolean): void {
+  /** Counts a tick for each wave of which a site serves its version. */
+  tick(nowMs: number): void {
+    for (const { name, serving, caches } of this.#sites)
+      if (caches.live.length > 0) this.#servedMs.set(`${name} ${serving}`, nowMs);
+    for (const [version, rollouts] of this.#rollouts) {
+      const serves = (site: string): boolean =>
+        nowMs - (this.#servedMs.get(`${site} ${version}`) ?? -Infinity) <= noticeMs;
+      for (const { waves, servedMs } of rollouts)
+        for (const [i, { sites }] of waves.entries()) if (sites.some(serves)) servedMs[i] = (servedMs[i] ?? 0) + tickMs;
+    }
+  }
+
+  uploaded(version: number, workers: readonly string[]): void {
+    this.#workers.set(version, workers);
+  }
+
+  allow(version: number): void {
+    this.#free.add(version);
+  }
+
+  isFree(version: number): boolean {
+    return this.#free.has(version);
+  }
+
+  /** Whether every gate before a cluster's wave was opened for a version. */
+  isOpen(cluster: string, version: number): boolean {
+    if (this.#free.has(version)) return true;
+    return (this.#rollouts.get(version) ?? []).some((rollout) =>
+      wavesBefore(rollout, cluster).every(
+        ({ pauseMs = Infinity }, i) => rollout.approved[i] === true || (rollout.servedMs[i] ?? -1) >= pauseMs,
+      ),
+    );
+  }
+
+  /** Home has moved its name without a command. `isChosen`: an earlier command has waited for the load. */
+  homeMoved(home: Home, from: number, to: number, isChosen: boolean): void {
     const { rejected, heldUpTo = 0, isPaused } = this.truth;
+    this.#moves++;
     check(!rejected.has(to), `rule 3: home returns to the rejected v${to}`);
-    check(to > heldUpTo, `rule 4: after a restore, home moves to v${to} by itself`);
-    check(isManual || !isPaused, `a paused rollout moves to v${to}`);
-    if (isReturn) return;
-    const ready = home.readyOn(to);
-    const targets = this.running?.version === to ? this.running.workers : [];
+    check(to > heldUpTo || rejected.has(from), `rule 4: after a restore, home moves to v${to} by itself`);
+    check(isChosen || !isPaused, `a paused rollout moves home to v${to}`);
+    this.truth = { ...this.truth, heldUpTo: undefined };
+    // A return needs no load.
+    if (to < from && !isChosen) return void this.#free.add(to);
+    this.#checkGates(home, from, to);
+    const ready = home.caches.readyOn(to);
+    const targets = this.#workers.get(to) ?? [];
+    // Once a version has been READY, the workers that had it may leave.
+    const hadTime = (this.#rollouts.get(to) ?? []).length !== 1 || this.#rollouts.get(to)?.[0]?.waves.length !== 0;
+    if (hadTime || isChosen || home.policy === undefined || this.truth.restores > 0) return;
     check(
-      ready.length > 0 && home.live.every((id) => ready.includes(id) || !targets.includes(id)),
+      home.caches.live.every((id) => ready.includes(id) || !targets.includes(id)),
       `home moves to v${to} before its targets have it`,
     );
   }
 
-  /** The wave with this index, or the rest, is told to switch. `awaited`: the sites that report and have workers. */
-  waveOpened(index: number, version: number, awaited: readonly string[], nowMs: number): void {
-    const wave = this.#waves[index - 1];
-    const promoted = this.running?.version === version ? this.running.promoted : undefined;
-    if (wave === undefined || promoted === undefined || promoted.has(Number.POSITIVE_INFINITY)) return;
-    const times = wave.sites
-      .filter((site) => awaited.includes(site))
-      .map((site) => this.#servedMs.get(`${site} ${version}`));
-    check(!times.includes(undefined), `wave ${index + 1} gets v${version} before wave ${index} serves it`);
-    const openedMs = this.#servedMs.get(`wave ${index - 1} ${version}`) ?? 0;
-    const hasWaited = wave.pauseMs !== undefined && nowMs >= openedMs + wave.pauseMs;
-    check(hasWaited || promoted.has(index), `wave ${index + 1} gets v${version} before the gate of wave ${index}`);
-  }
-
-  /** `who`: a site, or `wave INDEX` when that is told to switch. */
-  served(who: string, version: number, nowMs: number): void {
-    getOrCreate(this.#servedMs, `${who} ${version}`, () => nowMs);
-  }
-
   /** Returns a function that makes the oracle forget what the site has learned since. */
   backUpSite(site: string): () => void {
-    const [own, lost, heard] = [new Set(this.#own.get(site)), new Set(this.#lost.get(site)), this.#heard.get(site)];
+    const own = new Set(this.#own.get(site));
+    const lost = new Set(this.#lost.get(site));
+    const heard = this.#heard.get(site);
     return () => {
       this.#own.set(site, new Set(own));
-      this.#lost.set(site, new Set(lost));
+      this.#lost.set(site, new Set([...lost].filter((version) => !this.#free.has(version))));
       if (heard === undefined) this.#heard.delete(site);
       else this.#heard.set(site, heard);
     };
   }
 
-  holdSite(site: string, restore: SiteRestore): void {
-    this.#held.set(site, restore).set(`${site} main`, restore);
+  holdSite(site: string, published: number): void {
+    this.#held.set(site, { published, moves: this.#moves });
   }
 
   releaseSite(site: string): void {
     this.#held.delete(site);
   }
 
-  siteStepped(site: SimulatedCluster, { from, to, isFromRejected, isUpload, order }: SiteStep): void {
-    const { name } = site;
-    const { rejected, heldUpTo = 0 } = this.#heard.get(name) ?? this.truth;
+  /** `isUpload`: the name is a `main` that follows home's uploads. */
+  siteMoved(site: Site, from: number, to: number, isUpload: boolean): void {
+    const { name, caches } = site;
+    const { rejected, heldUpTo = 0, isPaused, ungatedUpTo } = this.#heard.get(name) ?? this.truth;
     const who = isUpload ? `${name} main` : name;
-    const { atMs = 0, published = 0 } = this.#held.get(who) ?? {};
-    if (isFromRejected || order.changedMs > atMs || numberOf(order.to) > published) this.#held.delete(who);
-    if (from === 0 || from === to) return;
-    check(!this.#held.has(who), `rule 4: after its own restore, ${who} moves to v${to} by itself`);
+    const isFromRejected = this.#everRejected.has(from) || this.ownRollbacks(name).has(from);
+    const held = this.#held.get(name);
     check(
-      site.hasOnDisk(to) || (isFromRejected && site.readyOn(from).length === 0),
+      held === undefined ||
+        isFromRejected ||
+        held.moves !== this.#moves ||
+        site.world.store.some((each) => each > held.published) ||
+        isUpload,
+      `rule 4: after its own restore, ${who} moves to v${to} by itself`,
+    );
+    const isLoaded = caches.hasOnDisk(to) || site.rule === undefined;
+    check(
+      isLoaded || (caches.readyOn(from).length === 0 && isFromRejected),
       `rule 1: ${who} leaves v${from} for v${to}, which it lacks`,
     );
-    const ordered = [...(this.#ordered.get(name) ?? [])];
-    const isItsTurn = isUpload ? this.#waves.length === 0 || to <= Math.max(from, ...ordered) : ordered.includes(to);
-    check(isItsTurn, `${who} serves v${to} before its turn`);
-    check(!rejected.has(to), `rule 3: ${who} moves to the rejected v${to}`);
+    check(!rejected.has(to) || this.#free.has(to), `rule 3: ${who} moves to the rejected v${to}`);
     check(this.#lost.get(name)?.has(to) !== true, `rule 3: a restore leads ${who} back to the rejected v${to}`);
     check(to > heldUpTo, `rule 4: after a restore, ${who} moves to v${to} by itself`);
     check(!this.ownRollbacks(name).has(to), `rule 6: home undoes the rollback of v${to} at ${who}`);
+    if (to < from) return;
+    if (!isUpload) {
+      check(
+        !isPaused || isFromRejected || this.#free.has(to),
+        `${who} moves to v${to} although home has paused the name`,
+      );
+      return this.#checkGates(site, from, to);
+    }
+    const isReached = [...this.#rollouts.keys(), ...this.#free].some((each) => each >= to && this.isOpen(name, each));
+    check(to <= ungatedUpTo || isReached, `${who} serves v${to} before its turn`);
   }
+
+  #checkGates({ name, world }: SimulatedCluster, from: number, to: number): void {
+    if (from === 0) return;
+    check(this.isOpen(name, to), `${name} serves v${to}, for which a gate before it was not opened`);
+    if (this.#free.has(to) || !world.crashing.has(to)) return;
+    const hasCrashedBefore = (rollout: Rollout): boolean =>
+      wavesBefore(rollout, name).some(({ sites }) =>
+        this.#sites.some(
+          (site) =>
+            sites.includes(site.name) && site.workload !== undefined && site.troubledMs + noticeMs < rollout.startedMs,
+        ),
+      );
+    check(
+      !(this.#rollouts.get(to) ?? []).every(hasCrashedBefore),
+      `${name} serves v${to}, whose pods crash in an earlier wave`,
+    );
+  }
+}
+
+function wavesBefore({ waves }: Rollout, cluster: string): readonly Wave[] {
+  const own = waves.findIndex(({ sites }) => sites.includes(cluster));
+  return own < 0 ? waves : waves.slice(0, own);
 }

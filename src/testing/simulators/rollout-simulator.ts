@@ -1,33 +1,35 @@
 /**
  * Runs the core of rollouts (master/rollout/) for a home and up to 15 sites, from a seed, in virtual time. A history has
- * three phases: faults and commands; a calm in which everything must converge; and a rush of versions and new nodes,
- * during which every name must still advance. Stores, links and caches are models, and so is the code that gathers facts.
+ * four phases: faults and commands; a calm in which everything must converge; a version that crashes its engines; and a
+ * rush of versions and new nodes, during which every name must still advance. Stores, links, caches and pods are models.
  */
 
 import { isHeadpondError } from "../../base/errors.ts";
-import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
-import type { SiteRollout, StoredPolicy } from "../../base/models/policies.ts";
-import type { Wave } from "../../base/models/rollouts.ts";
+import type { FileDescriptor } from "../../base/file.ts";
+import { mainName } from "../../base/models/aliases.ts";
+import type { StoredPolicy } from "../../base/models/policies.ts";
+import type { RolloutStatus, Wave } from "../../base/models/rollouts.ts";
 import { Random } from "../../base/random.ts";
-import * as projecting from "../../master/follow/model-for-site.ts";
-import * as advancing from "../../master/rollout/advance.ts";
-import * as commands from "../../master/rollout/commands.ts";
-import * as following from "../../master/rollout/follow.ts";
-import * as orders from "../../master/rollout/orders.ts";
-import * as rows from "../../master/rollout/rows.ts";
-import { isAmong, type NameState, targetAt } from "../../master/rollout/state.ts";
-import { numberOf, SimulatedCluster, series, versionOf } from "./rollout-cluster.ts";
+import { eventsOf } from "../../master/rollout/events.ts";
+import {
+  type Journal,
+  numberOf,
+  type SimulatedCluster,
+  type Surroundings,
+  series,
+  tickMs,
+  versionOf,
+} from "./rollout-cluster.ts";
+import { type RolloutCore, realCore } from "./rollout-core.ts";
+import { Home } from "./rollout-home.ts";
 import { check, type HomeTruth, RolloutOracle, Violation } from "./rollout-oracle.ts";
-import { type Message, type Report, Site } from "./rollout-site.ts";
+import { Site } from "./rollout-site.ts";
 
-const realCore = { ...advancing, ...commands, ...following, ...orders, ...projecting, ...rows };
-export type RolloutCore = typeof realCore;
-
-const tickMs = 1000;
-const faultTicks = 120;
+const faultTicks = 100;
 /** Enough for two rollouts through all waves on the slowest links. */
-const phaseTicksMax = 200;
-const silenceMs = 15 * tickMs;
+const phaseTicksMax = 400;
+/** The 30 s after which `doctor` must fail, and the delay of a report. */
+const stalledTicks = 12;
 
 export type RolloutHistory = {
   readonly ticks: number;
@@ -35,82 +37,114 @@ export type RolloutHistory = {
   readonly counts: Readonly<Record<string, number>>;
 };
 
-export function simulateRollouts(seed: number, core: RolloutCore = realCore): RolloutHistory {
-  return new World(seed, core).run();
+/** `trace` gets a line for each command, fault and tick. */
+export function simulateRollouts(
+  seed: number,
+  core: RolloutCore = realCore,
+  trace?: (line: string) => void,
+): RolloutHistory {
+  return new World(seed, core, trace).run();
 }
 
 class World {
-  readonly #core: RolloutCore;
   readonly #random: Random;
-  readonly #home: SimulatedCluster;
+  readonly #trace: ((line: string) => void) | undefined;
+  readonly #world: Surroundings;
+  readonly #home: Home;
   readonly #sites: readonly Site[];
-  readonly #leftOut: readonly string[];
-  readonly #waves: Wave[] = [];
-  readonly #waitForSitesMs: number | undefined;
-  /** Whether `main` follows the uploads, beside the alias of the policy. */
-  readonly #hasUploads: boolean;
+  readonly #driven: readonly Site[];
   readonly #oracle: RolloutOracle;
   readonly #counts: Record<string, number> = {};
-  /** The versions in the store, oldest first, and `CLUSTER VERSION` for each load that fails. */
-  readonly #store: number[] = [];
-  readonly #unloadable = new Set<string>();
+  /** Caches hold only one version, and the policy has `--make-room`. */
+  readonly #isTight: boolean;
   #published = 0;
-  #nowMs = 0;
-  #restore: { readonly epoch: string; readonly published: number } | undefined;
-  #backup: { readonly state: NameState; readonly truth: HomeTruth };
-  #verdict = "";
+  #backup: { readonly journal: Journal; readonly truth: HomeTruth };
+  /** As the operator last saw it. */
+  #status: RolloutStatus | undefined;
+  /** The last choice by hand that waits for its load. */
+  #chosen = 0;
+  #progress = { mark: "", ticks: 0 };
 
-  constructor(seed: number, core: RolloutCore) {
+  constructor(seed: number, core: RolloutCore, trace: ((line: string) => void) | undefined) {
+    this.#trace = trace;
     const random = new Random(seed);
-    this.#core = core;
     this.#random = random;
+    this.#world = { core, nowMs: 0, store: [], files: new Map(), crashing: new Set() };
     const alias = random.chance(0.25) ? mainName : "prod";
-    this.#hasUploads = alias !== mainName && random.chance(0.5);
-    const capacity = (): number => random.between(2, 3) + Number(this.#hasUploads);
-    this.#home = new SimulatedCluster("home", alias, random.between(2, 4), random.between(2, 3));
-    const length = random.between(1, random.chance(0.1) ? 15 : 4);
-    this.#sites = Array.from({ length }, (_, i) => new Site(`s${i}`, alias, random.between(1, 9), capacity()));
-    const names = this.#sites.map(({ name }) => name);
-    this.#leftOut = random.chance(0.25) ? names.splice(-1) : [];
-    while (names.length > 0 && this.#waves.length < 3 && random.chance(0.5)) {
-      const sites = names.splice(0, random.between(1, 2));
-      this.#waves.push(random.chance(0.5) ? { sites } : { sites, pauseMs: random.between(0, 8) * tickMs });
-    }
-    this.#waitForSitesMs = random.chance(0.4) ? silenceMs : undefined;
-    this.#oracle = new RolloutOracle(this.#waves);
-    this.#backup = { state: this.#home.state, truth: this.#oracle.truth };
+    this.#isTight = random.chance(0.15);
+    const hasUploads = alias !== mainName && !this.#isTight && random.chance(0.5);
+    const withWorkloads = random.chance(0.6);
+    const optionsOf = (name: string, loadTicks: number) => ({
+      name,
+      alias,
+      loadTicks,
+      capacity: this.#isTight && random.chance(0.7) ? 1 : 8,
+      hasWorkload: withWorkloads && random.chance(0.6),
+    });
+    const length = random.between(0, random.chance(0.05) ? 15 : 3);
+    this.#sites = Array.from({ length }, (_, i) => new Site(this.#world, optionsOf(`s${i}`, random.between(1, 9))));
+    this.#driven = random.chance(0.25) ? this.#sites.slice(0, -1) : this.#sites;
+    const sites = this.#sites.map(({ name }) => name);
+    this.#home = new Home(this.#world, { ...optionsOf("home", random.between(2, 4)), sites, hasUploads });
+    this.#oracle = new RolloutOracle(this.#sites);
+    this.#home.policy = this.#randomPolicy();
+    this.#backup = { journal: this.#home.journal, truth: this.#oracle.truth };
   }
 
   run(): RolloutHistory {
     let violation: string | undefined;
     try {
-      const events = Object.entries(this.#events()).filter(() => this.#random.chance(0.75));
+      const events = Object.entries(this.#events()).filter(() => this.#random.chance(0.6));
       for (let tick = 0; tick < faultTicks; tick++) {
-        if (this.#random.chance(0.15)) this.#publish();
+        if (this.#random.chance(0.1)) this.#publish();
         if (this.#random.chance(0.15)) this.#promote(false);
-        if (events.length > 0 && this.#random.chance(0.35)) this.#happen(...this.#random.pick(events));
+        if (events.length > 0 && this.#random.chance(0.3)) this.#happen(...this.#random.pick(events));
         this.#tick();
       }
       this.#converge();
+      this.#crash();
       this.#rush();
     } catch (error) {
       if (!(error instanceof Violation)) throw error;
-      violation = `at ${this.#nowMs / tickMs} s: ${error.message}`;
+      violation = `at ${this.#world.nowMs / 1000} s: ${error.message}`;
     }
-    return { ticks: this.#nowMs / tickMs, violation, counts: this.#counts };
+    return { ticks: this.#world.nowMs / tickMs, violation, counts: this.#counts };
   }
 
-  get #operator(): commands.Operator {
-    return { by: "operator", nowMs: this.#nowMs, epoch: this.#restore?.epoch };
-  }
-
-  get #driven(): Site[] {
-    return this.#sites.filter(({ name }) => !this.#leftOut.includes(name));
+  #randomPolicy(): StoredPolicy {
+    const random = this.#random;
+    const names = this.#driven.map(({ name }) => name);
+    const sites = [...names];
+    if (random.chance(0.3)) names.reverse();
+    const waves: Wave[] = [];
+    while (names.length > 0 && waves.length < 3 && random.chance(0.6)) {
+      const own = names.splice(0, random.between(1, 2));
+      waves.push(random.chance(0.5) ? { sites: own } : { sites: own, pauseMs: random.between(0, 20) * tickMs });
+    }
+    return {
+      ...{
+        name: "p",
+        match: [series],
+        to: "all",
+        alias: this.#home.alias,
+        sites,
+        version: 1,
+        changedMs: 0,
+        changedBy: "operator",
+      },
+      keep: this.#isTight ? 1 : random.between(1, 2),
+      makeRoom: this.#isTight,
+      autoAbort: random.chance(0.5),
+      ...(waves.length > 0 && { waves }),
+      ...(random.chance(0.4) && { waitForSitesMs: 12 * tickMs }),
+    };
   }
 
   #happen(name: string, event: () => unknown): void {
     try {
-      if (event() !== false) this.#counts[name] = (this.#counts[name] ?? 0) + 1;
+      if (event() === false) return;
+      this.#counts[name] = (this.#counts[name] ?? 0) + 1;
+      if (!name.endsWith("itches")) this.#trace?.(name === "edits" ? JSON.stringify(this.#home.policy) : name);
     } catch (error) {
       // A command that has nothing to act on.
       if (!isHeadpondError(error, "not-found", "invalid")) throw error;
@@ -119,364 +153,361 @@ class World {
 
   /** Each returns false if it did not apply. */
   #events(): Record<string, () => unknown> {
-    const [random, home, oracle, core] = [this.#random, this.#home, this.#oracle, this.#core];
-    const site = (): Site => random.pick(this.#sites);
-    const cluster = (): SimulatedCluster => (random.chance(0.4) ? home : site());
+    const random = this.#random;
+    const home = this.#home;
+    const oracle = this.#oracle;
+    const { core, store, crashing } = this.#world;
+    const cluster = (): SimulatedCluster =>
+      this.#sites.length === 0 || random.chance(0.4) ? home : this.#troubledSite();
+    const atSite = (event: (site: Site) => unknown) => (): unknown =>
+      this.#sites.length > 0 && event(this.#troubledSite());
     return {
-      failures: () => this.#unloadable.add(`${cluster().name} ${this.#publish()}`),
-      deletions: () => this.#store.splice(-random.between(1, 3), 1),
-      cuts: () => Object.assign(site(), { isCut: random.chance(0.5), down: [], up: [] }),
-      delays: () => Object.assign(site(), { delayTicks: random.between(0, 3) }),
-      outages: () => Object.assign(site(), { areWorkersLost: random.chance(0.5) }),
-      joins: () => cluster().addWorker(),
-      departures: (from = cluster()) => from.workers.delete(random.pick(from.live)),
-      elections: () => this.#elect(cluster()),
-      rollbacks: () =>
-        this.#choose(
-          core.previousOf(home.state, (each) => isRejectedAt(home, each)),
-          true,
-        ),
-      choices: () =>
-        this.#store.length > 0 && random.chance(0.4) && this.#choose(versionOf(random.pick(this.#store)), false),
-      aborts: () => {
-        const version = numberOf(home.state.next?.to);
-        home.state = core.abort(home.state, this.#operator);
-        oracle.decided(version);
-      },
+      failures: () => cluster().unloadable.add(this.#publish()),
+      crashes: () => crashing.add(this.#publish()),
+      deletions: () => store.splice(-random.between(1, 3), 1),
+      prunes: () => this.#prune(),
+      edits: () => (home.policy = this.#randomPolicy()),
+      // Without its policy, `main` is the latest upload by design.
+      removals: () => home.alias !== mainName && random.chance(0.5) && !(home.policy = undefined),
+      cuts: atSite((site) => Object.assign(site, { isCut: random.chance(0.5), down: [], up: [] })),
+      delays: atSite((site) => (site.delayTicks = random.between(0, 3))),
+      outages: atSite((site) => Object.assign(site.caches, { areDown: random.chance(0.5) })),
+      joins: () => cluster().caches.addWorker(),
+      departures: ({ caches } = cluster()) => caches.workers.delete(random.pick(caches.live)),
+      elections: () => cluster().elect(this.#world.nowMs + random.between(0, 2) * tickMs),
+      rollbacks: () => this.#choose(numberOf(this.#status?.previous), true),
+      choices: () => store.length > 0 && random.chance(0.4) && this.#choose(random.pick(store), false),
+      aborts: () => this.#abort(),
       fullPromotions: () => random.chance(0.3) && this.#promote(true),
       pauses: () => {
-        if (random.chance(0.7)) return this.#resume();
-        home.state = core.pause(home.state, this.#operator);
+        if (random.chance(0.5)) return this.#resume();
+        home.write(core.pause(home.state, home.operator));
         oracle.truth = { ...oracle.truth, isPaused: true };
       },
-      siteRollbacks: (at = site()) => {
-        const to = core.previousOf(at.state, (each) => isRejectedAt(at, each));
-        if (to === undefined || at.readyOn(numberOf(to)).length === 0) return false;
-        oracle.ownRollbacks(at.name).add(at.serving);
-        at.state = core.choose(
-          at.state,
-          { to, isRollback: true, whenReady: false, heldAt: undefined },
-          { ...this.#operator, epoch: at.restored?.epoch },
-        );
-        oracle.releaseSite(at.name);
-        return true;
+      siteRollbacks: atSite((site) => {
+        const to = site.status()?.previous;
+        if (to === undefined || site.caches.readyOn(numberOf(to)).length === 0) return false;
+        oracle.ownRollbacks(site.name).add(site.serving);
+        const choice = { to, isRollback: true, whenReady: false, heldAt: undefined };
+        site.write(core.choose(site.state, choice, { ...home.operator, epoch: site.restore?.epoch }));
+        return oracle.releaseSite(site.name);
+      }),
+      siteBackups: atSite((site) => {
+        const { journal, message } = site;
+        const revertOracle = oracle.backUpSite(site.name);
+        site.revert = () => {
+          Object.assign(site, { journal, message, down: [], up: [] });
+          revertOracle();
+        };
+      }),
+      siteRestores: atSite((site) => {
+        if (site.revert === undefined) return false;
+        site.revert();
+        site.restore = this.#restoreNow();
+        return oracle.holdSite(site.name, this.#published);
+      }),
+      backups: () => (this.#backup = { journal: home.journal, truth: oracle.truth }),
+      restores: () => {
+        if (!random.chance(0.4)) return false;
+        const { restores, ungatedUpTo } = oracle.truth;
+        oracle.truth = { ...this.#backup.truth, restores: restores + 1, heldUpTo: this.#published, ungatedUpTo };
+        Object.assign(home, { journal: this.#backup.journal, restore: this.#restoreNow() });
+        this.#status = undefined;
+        return home.elect(this.#world.nowMs);
       },
-      siteBackups: () => site().backUp(oracle),
-      siteRestores: (at = site()) => {
-        if (at.revert === undefined) return false;
-        at.revert();
-        at.restored = { epoch: `restore at ${this.#nowMs}`, atMs: this.#nowMs, published: this.#published };
-        return oracle.holdSite(at.name, at.restored);
-      },
-      backups: () => (this.#backup = { state: home.state, truth: oracle.truth }),
-      restores: () => random.chance(0.4) && this.#restoreHome(),
     };
   }
 
+  #troubledSite(): Site {
+    return Object.assign(this.#random.pick(this.#sites), { troubledMs: this.#world.nowMs });
+  }
+
+  #restoreNow(): SimulatedCluster["restore"] {
+    const { nowMs } = this.#world;
+    return { epoch: `restore at ${nowMs}`, sinceMs: nowMs, sinceWallMs: nowMs + 1 };
+  }
+
   #publish(): number {
-    this.#store.push(++this.#published);
+    const { store, files, nowMs } = this.#world;
+    const id = String(++this.#published);
+    // Uploads come before the other events of a tick, and the calm begins after the last.
+    const modifiedMs = nowMs + (nowMs >= faultTicks * tickMs ? 2 : 0);
+    files.set(this.#published, [{ id, path: `${series}/v${id}/model.safetensors`, modifiedMs } as FileDescriptor]);
+    store.push(this.#published);
+    this.#oracle.uploaded(this.#published, this.#home.caches.live);
     return this.#published;
   }
 
   #promote(isFull: boolean): void {
+    const home = this.#home;
+    const { rollingOut, wave } = home.status() ?? {};
     this.#happen("promotions", () => {
-      const wave = this.#home.state.next?.opened ?? 0;
-      this.#home.state = this.#core.promote(this.#home.state, isFull);
-      this.#oracle.running?.promoted.add(isFull ? Number.POSITIVE_INFINITY : wave);
+      home.write(this.#world.core.promote(home.state, isFull, home.operator));
+      this.#oracle.approved(numberOf(rollingOut), isFull ? undefined : wave);
     });
   }
 
   #resume(): void {
-    this.#home.state = this.#core.resume(this.#home.state, this.#operator);
+    this.#home.write(this.#world.core.resume(this.#home.state, this.#home.operator));
     this.#oracle.truth = { ...this.#oracle.truth, isPaused: false, heldUpTo: undefined };
   }
 
-  #choose(to: ModelVersion | undefined, isRollback: boolean): boolean {
+  #abort(): void {
+    const version = numberOf(this.#home.status()?.rollingOut);
+    const { serving } = this.#home;
+    this.#home.abort();
+    this.#oracle.rejected(version);
+    check(this.#home.serving !== version, `home still serves v${version} after its abort`);
+    if (this.#home.serving !== serving) this.#oracle.chose(this.#home.serving);
+  }
+
+  #choose(version: number, isRollback: boolean): boolean {
     const home = this.#home;
-    if (to === undefined || !this.#store.includes(numberOf(to))) return false;
-    const inWave = this.#driven
-      .map(({ name }) => numberOf(targetAt(home.state, name)))
-      .find((each) => each > home.serving);
-    this.#oracle.decided(isRollback ? (numberOf(to) === home.serving ? (inWave ?? 0) : home.serving) : 0, numberOf(to));
-    const choice = { to, isRollback, whenReady: this.#random.chance(0.5), heldAt: versionOf(this.#store.at(-1) ?? 0) };
-    home.state = this.#core.choose(home.state, choice, this.#operator);
+    const { core, store } = this.#world;
+    if (!store.includes(version)) return false;
+    if (isRollback && version !== home.serving) this.#oracle.rejected(home.serving);
+    // The sites that the policy leaves out follow a choice at once, and so reach the served version first.
+    this.#oracle.allow(home.serving);
+    this.#oracle.chose(version);
+    this.#chosen = version;
+    // With one version per cache, a choice can never be loaded beside the served one.
+    const whenReady = !this.#isTight && this.#random.chance(0.5);
+    const choice = { to: versionOf(version), isRollback, whenReady, heldAt: versionOf(store.at(-1) ?? 0) };
+    this.#notify(home.write(core.choose(home.state, choice, home.operator)));
     return true;
   }
 
-  #elect(cluster: SimulatedCluster): void {
-    cluster.elect(this.#nowMs + this.#random.between(0, 3) * tickMs);
-    if (cluster === this.#home)
-      for (const site of this.#sites) Object.assign(site, { report: undefined, reportedMs: cluster.electionEndMs });
+  #prune(): boolean {
+    const { store } = this.#world;
+    const pruned = this.#home.isLeading ? this.#home.prunable() : [];
+    for (const version of pruned) {
+      const user = [this.#home, ...this.#sites.filter((site) => this.#isInTouch(site))].find(
+        ({ serving }) => serving === version,
+      );
+      check(user === undefined, `prune deletes v${version}, which ${user?.name} serves`);
+      store.splice(store.indexOf(version), 1);
+    }
+    return pruned.length > 0;
   }
 
-  #restoreHome(): void {
-    const restores = this.#oracle.truth.restores + 1;
-    this.#home.state = this.#backup.state;
-    this.#restore = { epoch: `restore ${restores}`, published: this.#published };
-    this.#oracle.truth = { ...this.#backup.truth, restores, heldUpTo: this.#published };
-    this.#oracle.running = undefined;
-    this.#elect(this.#home);
+  /** Whether home has the site's latest report. */
+  #isInTouch({ isCut, delayTicks, troubledMs }: Site): boolean {
+    const quietMs = this.#world.nowMs - Math.max(troubledMs, this.#home.electionEndMs);
+    return !isCut && delayTicks === 0 && quietMs > 3 * tickMs;
   }
 
   /** Faults end, and a sound version is published. A restore or a site's rollback must not need more than that. */
   #converge(): void {
     const home = this.#home;
-    for (const cluster of [home, ...this.#sites]) if (cluster.workers.size === 0) cluster.addWorker();
-    for (const site of this.#sites) Object.assign(site, { isCut: false, areWorkersLost: false });
+    for (const { caches } of [home, ...this.#sites]) {
+      if (caches.workers.size === 0) caches.addWorker();
+      caches.areDown = false;
+    }
+    for (const site of this.#sites) site.isCut = false;
+    home.policy ??= this.#randomPolicy();
     if (this.#oracle.truth.isPaused) this.#resume();
     const version = this.#publish();
-    const lagging = (): SimulatedCluster | undefined =>
-      [home, ...this.#driven].find(({ serving }) => serving !== version) ??
-      this.#driven.find(({ main }) => this.#hasUploads && numberOf(main.serving) !== version);
-    const isDone = (): boolean => lagging() === undefined && (this.#verdict === "complete" || this.#leftOut.length > 0);
-    this.#runUntil(isDone, () => {});
-    check(
-      isDone(),
-      `no convergence on v${version}: ${this.#verdict}; ${lagging()?.name} serves v${lagging()?.serving}: ${lagging()?.wait?.reason}`,
+    this.#runUntil(
+      `no convergence on v${version}`,
+      () => this.#lagging(version),
+      () => {},
     );
+  }
+
+  #lagging(version: number): string | undefined {
+    const home = this.#home;
+    const cluster =
+      [home, ...this.#driven].find(
+        ({ serving, workload }) => serving !== version || (workload?.running ?? version) !== version,
+      ) ?? this.#driven.find(({ main }) => home.hasUploads && main !== version);
+    if (cluster !== undefined) return `${cluster.name} serves v${cluster.serving}`;
+    return this.#status?.state === "complete" || this.#driven.length < this.#sites.length
+      ? undefined
+      : "it is not complete";
+  }
+
+  /** With `--auto-abort`, and no command but approvals, a crashing version is rejected and all pods return. */
+  #crash(): void {
+    const home = this.#home;
+    if ([home, ...this.#driven].every(({ workload }) => workload === undefined)) return;
+    const good = home.serving;
+    home.policy = { ...this.#randomPolicy(), autoAbort: true };
+    const version = this.#publish();
+    this.#world.crashing.add(version);
+    const isOpen = () => (this.#oracle.truth.rejected.has(version) ? this.#lagging(good) : "it is not rejected");
+    this.#runUntil(`the crashing v${version} does not stop itself`, isOpen, () => this.#prune());
+    this.#counts["autoAborts"] = 1;
   }
 
   /** A version and a node in every tick, which is faster than any load. One site may have no workers at all. */
   #rush(): void {
-    const [home, start] = [this.#home, this.#published];
-    if (this.#random.chance(0.3)) this.#random.pick(this.#sites).workers.clear();
-    const running = this.#driven.filter(({ live }) => live.length > 0);
+    const home = this.#home;
+    const start = this.#published;
+    if (this.#sites.length > 0 && this.#random.chance(0.3)) this.#troubledSite().caches.workers.clear();
+    const running = this.#driven.filter(({ caches }) => caches.live.length > 0);
     const lagging = (): SimulatedCluster | undefined =>
       [home, ...running].find(({ serving }) => serving <= start) ??
-      running.find(({ main }) => this.#hasUploads && numberOf(main.serving) <= start);
+      running.find(({ main }) => home.hasUploads && main <= start);
     this.#runUntil(
-      () => lagging() === undefined,
+      `rule 2: a name never leaves v${start} while versions and nodes keep coming`,
+      () => lagging()?.name,
       () => {
         this.#publish();
-        home.addWorker();
-        if (home.workers.size > 8) home.workers.delete(home.live[1] as string);
+        home.caches.addWorker();
+        if (home.caches.workers.size > 8) home.caches.workers.delete(home.caches.live[1] as string);
       },
-    );
-    check(
-      lagging() === undefined,
-      `rule 2: ${lagging()?.name} never leaves v${start} while versions and nodes keep coming`,
     );
   }
 
-  #runUntil(isDone: () => boolean, eachTick: () => void): void {
-    for (let tick = 0; tick < phaseTicksMax && !isDone(); tick++) {
+  #runUntil(violation: string, whatIsOpen: () => string | undefined, eachTick: () => void): void {
+    for (let tick = 0; tick < phaseTicksMax && whatIsOpen() !== undefined; tick++) {
       eachTick();
-      if (this.#home.wait?.cause === "promotion") this.#promote(false);
+      if (this.#status?.state === "awaiting-promotion") this.#promote(false);
       this.#tick();
     }
+    check(whatIsOpen() === undefined, `${violation}: ${whatIsOpen()}; ${this.#status?.state}: ${this.#status?.reason}`);
   }
 
   #tick(): void {
-    this.#nowMs += tickMs;
     const home = this.#home;
-    const leads = home.electionEndMs <= this.#nowMs;
-    if (leads) this.#passAtHome();
-    home.load([home.serving, numberOf(home.state.next?.to)], (each) => this.#isLoadable(home, each));
+    const oracle = this.#oracle;
+    this.#world.nowMs += tickMs;
+    if (home.policy?.waves === undefined) oracle.truth = { ...oracle.truth, ungatedUpTo: this.#published };
+    home.work();
+    if (home.isLeading) this.#passAtHome();
     for (const site of this.#sites) {
-      if (site.electionEndMs > this.#nowMs) continue;
-      const isConnected = leads && !site.isCut;
-      if (isConnected) site.down.push(this.#messageTo(site));
-      while (site.down.length > site.delayTicks) site.message = site.down.shift();
-      this.#passAtSite(site);
-      site.load(site.wanted, (each) => !site.isCut && this.#isLoadable(site, each));
-      if (isConnected) site.up.push(this.#reportOf(site));
-      while (site.up.length > site.delayTicks)
-        Object.assign(site, { report: site.up.shift(), reportedMs: this.#nowMs });
+      site.work();
+      if (site.isCut || site.caches.live.length === 0) site.troubledMs = this.#world.nowMs;
+      if (site.isLeading) this.#passAtSite(site);
     }
-    if (leads) this.#checkStatus();
+    oracle.tick(this.#world.nowMs);
+    this.#trace?.(this.#describe());
+    if (home.isLeading) this.#checkStatus();
   }
 
-  #isLoadable({ name }: SimulatedCluster, version: number): boolean {
-    return this.#store.includes(version) && !this.#unloadable.has(`${name} ${version}`);
-  }
-
-  #failure(cluster: SimulatedCluster, version: ModelVersion): string | undefined {
-    return this.#isLoadable(cluster, numberOf(version)) ? undefined : "it cannot be read";
+  #describe(): string {
+    const clusters = [this.#home, ...this.#sites].map((cluster) => {
+      const { name, serving, state, caches } = cluster;
+      const main = numberOf(cluster.stateOf(mainName).serving);
+      const cached = [...new Set([...caches.workers.values()].flatMap((cache) => [...cache.keys()]))];
+      return `${name} ${serving}>${numberOf(state.next?.to)} main ${main} [${cached.join(" ")}]`;
+    });
+    return `${this.#world.nowMs / 1000} s, v${this.#published}: ${clusters.join(", ")}; ${this.#status?.state}: ${this.#status?.reason}`;
   }
 
   #passAtHome(): void {
     const home = this.#home;
-    const before = home.state;
-    const isRejected = (version: ModelVersion): boolean => isRejectedAt(home, version);
-    const last = (number: number | undefined): ModelVersion | undefined =>
-      number === undefined ? undefined : versionOf(number);
-    const { state, wait } = this.#core.advance(before, {
-      nowMs: this.#nowMs,
-      plan: {
-        by: "policy p",
-        newest: last(this.#store.at(-1)),
-        fallback: last(this.#store.findLast((each) => !isRejected(versionOf(each)))),
-        commitOf: ({ commit }) => commit,
-        placement: "all",
-        waves: this.#waves,
-        waitForSitesMs: this.#waitForSitesMs,
-        sites: this.#driven.map(({ name }) => name),
-        leftOut: this.#leftOut,
-        atSites: (version) => this.#driven.map((site) => this.#progressAt(site, version)),
+    home.pass(
+      (before, after) => {
+        this.#notify(eventsOf(before, after));
+        const from = numberOf(before.serving);
+        const to = numberOf(after.serving);
+        if (from === to || after.name !== home.alias) return;
+        // A rollout may start and end in one step.
+        if (before.next === undefined || numberOf(before.next.to) !== to)
+          this.#oracle.started(to, to < from ? [] : (home.policy?.waves ?? []), home);
+        this.#happen("switches", () =>
+          this.#oracle.homeMoved(home, from, to, to === this.#chosen || before.next?.by === "operator"),
+        );
       },
-      epoch: this.#restore?.epoch,
-      isPublishedSinceRestore: (version) => numberOf(version) > (this.#restore?.published ?? 0),
-      isRejected,
-      exists: (version) => this.#store.includes(numberOf(version)),
-      placements: ({ to }) => {
-        const { live } = home;
-        return [
-          {
-            areas: live.length === 0 ? [] : [{ workers: new Set(live), copies: live.length }],
-            ready: new Set(home.readyOn(numberOf(to))),
-          },
-        ];
-      },
-      failure: ({ to }) => this.#failure(home, to),
-    });
-    Object.assign(home, { state, wait });
-    if (state !== before) this.#judgeHome(before, state);
+      (version, newest) => this.#checkFreed(home, version, newest),
+    );
   }
 
-  #judgeHome(before: NameState, after: NameState): void {
-    const [home, oracle] = [this.#home, this.#oracle];
-    const [from, next] = [numberOf(before.serving), numberOf(after.next?.to)];
-    const isManual = before.next?.kind === "manual" && numberOf(before.next.to) === home.serving;
-    if (next > 0 && next !== numberOf(before.next?.to))
-      oracle.running = { version: next, workers: home.live, promoted: new Set() };
-    const awaited = this.#driven.flatMap((site) =>
-      this.#progressAt(site, versionOf(next)).isAwaited ? site.name : [],
-    );
-    const release = (wave: number, version: number): void => {
-      const wasServed = version < from && before.history.some(({ to }) => numberOf(to) === version);
-      oracle.homeReleased(home, version, isManual, wasServed && !this.#store.includes(from));
-      if (from > 0 && version > from && !isManual) oracle.waveOpened(wave, version, awaited, this.#nowMs);
-      oracle.served(`wave ${wave}`, version, this.#nowMs);
-    };
-    for (const { name } of this.#sites) {
-      const [was, is] = [targetAt(before, name), targetAt(after, name)];
-      if (numberOf(was) === numberOf(is)) continue;
-      check(
-        !oracle.truth.rejected.has(numberOf(is)),
-        `rule 3: home sends ${name} back to the rejected v${numberOf(is)}`,
-      );
-      const mayMove = was === undefined || isManual || isRejectedAt(home, was);
-      check(mayMove || !this.#leftOut.includes(name), `the policy moves ${name}, which it leaves out`);
-      if (numberOf(is) !== next) continue;
-      const wave = this.#waves.findIndex(({ sites }) => sites.includes(name));
-      check(wave >= 0, `${name} gets v${next} early, although it is in no wave`);
-      release(wave, next);
+  /** The operator learns of starts and of rejections as a webhook does. */
+  #notify(events: ReturnType<typeof eventsOf>): void {
+    for (const { event, version } of events) {
+      if (event === "started") this.#oracle.started(numberOf(version), this.#home.policy?.waves ?? [], this.#home);
+      if (event === "rejected") this.#oracle.rejected(numberOf(version));
     }
-    if (from === home.serving) return;
-    this.#happen("switches", () => release(this.#waves.length, home.serving));
-    oracle.truth = { ...oracle.truth, heldUpTo: undefined };
-    oracle.running = undefined;
-  }
-
-  #messageTo({ name: site }: Site): Message {
-    const { state } = this.#home;
-    const { epoch, published = 0 } = this.#restore ?? {};
-    const isLeftOut = this.#leftOut.includes(site);
-    const early = isLeftOut ? 0 : numberOf(state.next?.to ?? state.serving);
-    const policy = {
-      name: "p",
-      alias: state.name,
-      ...(this.#waves.length > 0 && { waves: this.#waves }),
-    } as StoredPolicy;
-    const upload =
-      this.#hasUploads && !isLeftOut
-        ? this.#store.findLast((each) => !isRejectedAt(this.#home, versionOf(each)))
-        : undefined;
-    const projected = this.#core.modelForSite(
-      {
-        path: series,
-        versions: new Map(),
-        rollouts: [{ policy, path: versionOf(early).path, commit: String(early) }],
-        names: [state],
-        ...(upload !== undefined && { main: { path: versionOf(upload).path, isSinceRestore: upload > published } }),
-      },
-      { site, isShared: () => true, policies: new Set(), epoch },
-    );
-    const model = projected && { ...projected, epoch: epoch ?? "" };
-    const alias = model?.mainAlias ?? model?.aliases[0];
-    return { model, order: model && alias && this.#core.orderOf(alias, model), early, truth: this.#oracle.truth };
   }
 
   #passAtSite(site: Site): void {
-    const [{ serving }, main] = [site, site.main.serving];
-    site.pass({
-      core: this.#core,
-      oracle: this.#oracle,
-      nowMs: this.#nowMs,
-      failure: ({ to }) => this.#failure(site, to),
-    });
-    this.#happen("siteSwitches", () => site.serving !== serving);
-    this.#happen("mainSwitches", () => site.main.serving !== main);
-  }
-
-  #reportOf(site: Site): Report {
-    const { early = 0 } = site.message ?? {};
-    const workers = site.live.length;
-    const isReady = site.readyOn(early).length > 0;
-    const isBlocked =
-      workers === 0 || isRejectedAt(site, versionOf(early)) || (!isReady && !this.#isLoadable(site, early));
-    const row = this.#core.ownRow(site, (each) => isRejectedAt(site, each));
-    const target = site.message?.order?.to;
-    check(numberOf(row.serving) === site.serving, `${site.name} reports a version that it does not serve`);
-    check(
-      target === undefined || (row.state === "current") === (numberOf(target) === site.serving),
-      `${site.name} wrongly reports that it is ${row.state}`,
+    const home = this.#home;
+    const isConnected = home.isLeading && !site.isCut;
+    if (isConnected) site.down.push({ ...home.messageTo(site.name), truth: this.#oracle.truth });
+    for (const message of site.down.splice(0, Math.max(0, site.down.length - site.delayTicks))) site.receive(message);
+    if (site.message !== undefined) this.#oracle.heard(site.name, site.message.truth);
+    const evaluation = site.pass(
+      (before, after) => {
+        const from = numberOf(before.serving);
+        const to = numberOf(after.serving);
+        if (from === to || to === 0) return;
+        const isUpload = after.name !== site.alias;
+        this.#happen(isUpload ? "mainSwitches" : "siteSwitches", () =>
+          this.#oracle.siteMoved(site, from, to, isUpload),
+        );
+        const isByPolicy =
+          to > from && !isUpload && site.message?.truth.rejected.has(from) !== true && !this.#oracle.isFree(to);
+        check(
+          this.#driven.includes(site) || !isByPolicy || this.#oracle.truth.restores > 0,
+          `the policy moves ${site.name}, which it leaves out`,
+        );
+      },
+      (version, newest) => this.#checkFreed(site, version, newest),
     );
-    const isHeld = row.state === "held" && numberOf(row.next) === early;
-    return { row, early, workers, state: isBlocked || isHeld ? "blocked" : isReady ? "ready" : "loading" };
+    if (isConnected) site.up.push(site.report(evaluation));
+    for (const report of site.up.splice(0, Math.max(0, site.up.length - site.delayTicks)))
+      home.receive(site.name, report);
   }
 
-  #isSilent({ report, reportedMs }: Site): boolean {
-    return report === undefined || this.#nowMs - reportedMs >= silenceMs / 3;
+  #checkFreed({ name, serving }: SimulatedCluster, version: number, newest: number): void {
+    if (version !== serving) return;
+    this.#happen("evictions", () => {});
+    check(
+      this.#oracle.isOpen(name, newest),
+      `${name} frees the served v${version} for v${newest}, which waits at a gate`,
+    );
   }
 
-  #progressAt(site: Site, version: ModelVersion): SiteRollout {
-    const { name, report, reportedMs } = site;
-    const ageMs = this.#nowMs - reportedMs;
-    return {
-      site: name,
-      state: this.#isSilent(site) ? "silent" : report?.early === numberOf(version) ? report.state : "absent",
-      readyWorkers: 0,
-      wantedWorkers: report?.workers ?? 0,
-      aliases: numberOf(report?.row.serving) === numberOf(version) ? [site.state.name] : [],
-      ageMs,
-      isAwaited: ageMs < silenceMs && report?.workers !== 0,
-    };
-  }
-
-  /** A row can be no newer than its site's report, but it must never be kinder. */
+  /** No false all-clear, and no silent wait. */
   #checkStatus(): void {
-    const [home, core] = [this.#home, this.#core];
-    const isRejected = (version: ModelVersion): boolean => isRejectedAt(home, version);
-    let isAnyBehind = home.state.next !== undefined;
-    const atSites = this.#sites.map((site) => {
-      const { name, report } = site;
-      const silence = this.#isSilent(site) ? "is silent" : undefined;
-      const progress = (version: ModelVersion) =>
-        this.#leftOut.includes(name) ? undefined : this.#progressAt(site, version);
-      const row = core.siteRow(
-        home.state,
-        { site: name, silence, serving: report?.row.serving, row: report?.row, progress },
-        isRejected,
-      );
-      const [serving, wanted] = [numberOf(report?.row.serving), numberOf(targetAt(home.state, name))];
-      const isBehind = serving > 0 && wanted > 0 && serving !== wanted;
+    const home = this.#home;
+    const status = home.status();
+    this.#status = status;
+    if (status === undefined) return;
+    const known = this.#driven.filter(
+      (site) => this.#isInTouch(site) && site.caches.live.length > 0 && site.serving > 0,
+    );
+    for (const { name, serving } of known) {
+      const row = status.rows.find(({ site }) => site === name);
       check(
-        row.state !== "current" || (!isBehind && silence === undefined),
-        `home calls ${name} current, which serves v${serving} instead of v${wanted}`,
+        numberOf(row?.serving) === serving,
+        `home says that ${name} serves v${numberOf(row?.serving)}, not v${serving}`,
       );
       check(
-        serving === 0 || row.isRejected || !this.#oracle.truth.rejected.has(serving),
+        row?.isRejected === true || !this.#oracle.truth.rejected.has(serving),
         `home hides that ${name} serves a rejected version`,
       );
-      isAnyBehind ||= isBehind && silence === undefined && report?.workers !== 0;
-      return row;
-    });
-    this.#verdict = core.verdictOf(home, [core.ownRow(home, isRejected), ...atSites]).state;
-    check(this.#verdict !== "complete" || !isAnyBehind, "a rollout is complete while a cluster is behind");
+    }
+    for (const { name, serving, workload } of status.state === "complete" && home.policy !== undefined
+      ? [home, ...known]
+      : []) {
+      check(
+        serving === home.serving,
+        `a rollout is complete while ${name} serves v${serving}: ${status.rows.find(({ site }) => site === name)?.reason}`,
+      );
+      check(
+        (workload?.running ?? serving) === serving,
+        `a rollout is complete while the pods of ${name} run v${workload?.running}`,
+      );
+    }
+    const all = [home, ...this.#sites];
+    const mark = JSON.stringify([
+      status.state,
+      status.next,
+      status.pauseLeftMs,
+      all.map(({ serving, caches }) => [serving, caches.progress]),
+    ]);
+    const isOpen = status.state === "progressing" || status.state === "failed";
+    const isStill = isOpen && mark === this.#progress.mark && !all.some(({ isStartingPods }) => isStartingPods);
+    this.#progress = { mark, ticks: isStill ? this.#progress.ticks + 1 : 0 };
+    const isQuiet = [home.electionEndMs, ...this.#sites.map(({ electionEndMs }) => electionEndMs)].every(
+      (ms) => ms + stalledTicks * tickMs < this.#world.nowMs,
+    );
+    if (this.#progress.ticks < stalledTicks || !isQuiet) return;
+    this.#happen("stalls", () =>
+      check(home.doctorFails(status), `doctor passes while a rollout makes no progress: ${status.reason}`),
+    );
   }
-}
-
-function isRejectedAt({ state }: SimulatedCluster, version: ModelVersion): boolean {
-  return isAmong(state.rejected, version, series);
 }

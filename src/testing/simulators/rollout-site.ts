@@ -1,108 +1,91 @@
-/** A site of the rollout simulator: its link to home, the policy's name, and a `main` that follows home's uploads. */
+/** A site of the rollout simulator: its link to home, and its copy of home's state. */
 
-import { type ModelVersion, mainName } from "../../base/models/aliases.ts";
+import assert from "node:assert/strict";
+import { mainName } from "../../base/models/aliases.ts";
 import type { HomeModel } from "../../base/models/home-state.ts";
-import type { SiteRollout } from "../../base/models/policies.ts";
-import type { RolloutRow } from "../../base/models/rollouts.ts";
-import type * as following from "../../master/rollout/follow.ts";
-import type * as orders from "../../master/rollout/orders.ts";
-import { emptyName, isAmong, type NameState, pathOf, withoutNext } from "../../master/rollout/state.ts";
-import { numberOf, SimulatedCluster, series, versionOf } from "./rollout-cluster.ts";
-import type { HomeTruth, RolloutOracle } from "./rollout-oracle.ts";
+import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
+import type { ReportedVersion, SiteHealth } from "../../base/status/site-reports.ts";
+import type { Evaluation } from "../../master/rollout/evaluation.ts";
+import { mirroredName } from "../../master/rollout/orders.ts";
+import type { Rule } from "../../master/rollout/versions.ts";
+import { numberOf, ruleOf, SimulatedCluster, series, versionOf } from "./rollout-cluster.ts";
+import type { HomeTruth } from "./rollout-oracle.ts";
 
 export type Message = {
   readonly model: HomeModel | undefined;
-  /** For the policy's name. */
-  readonly order: following.Order | undefined;
-  /** The version that the policy loads. */
-  readonly early: number;
+  readonly policy: StoredPolicy | undefined;
   readonly truth: HomeTruth;
 };
 
-export type Report = {
-  readonly row: RolloutRow;
-  readonly early: number;
-  readonly state: SiteRollout["state"];
-  readonly workers: number;
-};
+export type Report = { readonly health: SiteHealth; readonly versions: ReportedVersion[] };
 
-type Surroundings = Pick<following.SiteFacts, "nowMs" | "failure"> & {
-  readonly core: typeof following & typeof orders;
-  readonly oracle: RolloutOracle;
-};
+const noSites = { sharing: () => [], rolloutsOf: () => [], reportOf: () => assert.fail("a site has no sites") };
 
 export class Site extends SimulatedCluster {
   isCut = false;
   delayTicks = 0;
+  /** When the site or its link last had a fault. */
+  troubledMs = 0;
   /** In flight, oldest first. */
   down: Message[] = [];
   up: Report[] = [];
-  /** The site's journaled copy, and what home's leader remembers. */
+  /** The site's journaled copy. */
   message: Message | undefined;
-  report: Report | undefined;
-  reportedMs = 0;
-  main: NameState = emptyName(series, mainName);
-  /** Its last restore, and the last version that was published before it. */
-  restored: { readonly epoch: string; readonly atMs: number; readonly published: number } | undefined;
   /** Returns the journal to its last backup. */
   revert: (() => void) | undefined;
 
-  /** What its workers keep and load, most important first. */
-  get wanted(): number[] {
-    const { state, main, message } = this;
-    return [...[state.serving, main.serving, state.next?.to, main.next?.to].map(numberOf), message?.early ?? 0];
+  get rule(): Rule | undefined {
+    const { alias: _alias, waves: _waves, ...policy } = this.message?.policy ?? {};
+    return "name" in policy ? ruleOf({ ...policy, name: mirroredName(policy.name), owner: homeOwner }) : undefined;
   }
 
-  backUp(oracle: RolloutOracle): void {
-    const { state, main, message } = this;
-    const revertOracle = oracle.backUpSite(this.name);
-    this.revert = () => {
-      Object.assign(this, { state, main, message, down: [], up: [] });
-      revertOracle();
-    };
+  /** What a new reader of `main` gets. */
+  get main(): number {
+    return numberOf(this.stateOf(mainName).serving);
   }
 
-  pass(around: Surroundings): void {
-    const { core, oracle, nowMs } = around;
-    const { order, truth, model, early = 0 } = this.message ?? {};
-    if (order === undefined || truth === undefined || model === undefined) {
-      Object.assign(this, { state: withoutNext(this.state), main: withoutNext(this.main), wait: undefined });
-      return;
+  protected get listed(): number[] {
+    return [...this.journal.published.keys()].sort((a, b) => a - b);
+  }
+
+  protected get links() {
+    return { sites: noSites, home: { covers: () => true, model: () => this.message?.model } };
+  }
+
+  protected isReachable(version: number): boolean {
+    return !this.isCut && this.world.store.includes(version);
+  }
+
+  /** Lists home's versions and creates its names, as follow/mirror-applier.ts does. */
+  receive(message: Message): void {
+    this.message = message;
+    const { versions = [], aliases = [], mainAlias, main } = message.model ?? {};
+    for (const version of versions) this.publish(numberOf(version));
+    const upload = main !== undefined &&
+      this.rule !== undefined && { target: versionOf(Number(main.slice(1))), history: [] };
+    const names = [[this.alias, aliases[0]] as const, [mainName, mainAlias ?? upload] as const];
+    for (const [name, alias] of names) {
+      const now = this.stateOf(name);
+      if (alias && now.serving === undefined)
+        this.write({ ...now, serving: alias.target, history: alias.history, isFromHome: true });
     }
-    oracle.heard(this.name, truth, order);
-    Object.assign(this, { wait: undefined }, this.#follow(this.state, order, around));
-    oracle.served(this.name, this.serving, nowMs);
-    if (model.mainAlias !== undefined || model.main === undefined) return;
-    const reached = this.state.next?.to ?? versionOf(early);
-    const target = core.mainTarget(
-      this.main,
-      versionOf(Number(model.main.slice(1))),
-      [reached],
-      this.state.rejected,
-      model.held,
-    );
-    const mainOrder = core.orderOf({ path: pathOf(this.main), target, history: [] }, model);
-    this.main = this.#follow(this.main, mainOrder, around).state;
   }
 
-  #follow(before: NameState, order: following.Order, { core, oracle, nowMs, failure }: Surroundings) {
-    const { epoch, atMs = 0, published = 0 } = this.restored ?? {};
-    const isUpload = before === this.main;
-    const { rejected } = isUpload ? this.state : { rejected: [] };
-    const step = core.follow(before, order, {
-      nowMs,
-      rejected,
-      epoch,
-      isSinceRestore: ({ to, changedMs }) => changedMs > atMs || numberOf(to) > published,
-      isListed: () => true,
-      isCached: (version) => this.readyOn(numberOf(version)).length > 0,
-      isDriven: () => this.live.length > 0,
-      lacksWorkers: () => this.live.length === 0,
-      failure,
+  report(evaluation: Evaluation): Report {
+    const { core } = this.world;
+    const { loads } = evaluation;
+    const verdict = evaluation.of(series);
+    const driven = verdict.policies.flatMap((policy) => core.reportedVersions(policy, verdict.names, loads));
+    const others = verdict.names.flatMap(({ state: { serving } }): ReportedVersion[] => {
+      if (serving === undefined || driven.some(({ path }) => path === serving.path)) return [];
+      const aliases = verdict.names.flatMap(({ state }) => (state.serving?.path === serving.path ? state.name : []));
+      return [{ ...versionOf(numberOf(serving)), state: "ready", readyWorkers: 0, wantedWorkers: 0, aliases }];
     });
-    const isRejected = (version?: ModelVersion) => isAmong([...step.state.rejected, ...rejected], version, series);
-    const [from, to] = [numberOf(before.serving), numberOf(step.state.serving)];
-    oracle.siteStepped(this, { from, to, isFromRejected: isRejected(before.serving), isUpload, order });
-    return step;
+    const workers = this.caches.live.length;
+    const findings = workers === 0 ? [{ code: "workers", state: "problem", message: "no worker runs" } as const] : [];
+    return {
+      versions: [...driven, ...others],
+      health: { workers, pendingModels: 0, findings, waits: [], ...core.reportedRollouts([verdict], loads) },
+    };
   }
 }

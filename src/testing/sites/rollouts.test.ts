@@ -456,7 +456,7 @@ describe("sites that follow a home", () => {
     const { model, set } = await begin(t, "rejected", 2);
     await set("beta", "v2");
     await set("beta", "v1", true);
-    assert.match(await waitFor(model, "v2"), /^held: .* has rejected it/);
+    assert.match(await waitFor(model, "v2"), /^held: .* rejected this version/);
   });
 
   it("says in a plan what the alias would wait for", async (t) => {
@@ -469,7 +469,12 @@ describe("sites that follow a home", () => {
     put(`${model}/v2`);
     await shows("awaiting-promotion", "v1,v2,v1");
     assert.match(await waits(), /wave 1 \(eu\) serves it/);
-    assert.equal(await waits({ policy: { name: "planned", match: [model], to: "all", alias: "prod" } }), "");
+    const edit = { policy: { name: "planned", match: [model], to: "all", alias: "prod" } };
+    assert.match(await waits(edit), /wave 1 \(eu\) serves it/);
+    assert.deepEqual((await home.master.client.call(methods.planPolicies, edit)).changes, [
+      "this removes from the policy: --keep 2, the wave eu (approval)",
+      "the running rollout of v2 as acme/planned@prod keeps the waves that it started with: eu (approval)",
+    ]);
   });
 
   it("does not wait for a site whose workers do not match, which loads first only if it has cached the name", async (t) => {

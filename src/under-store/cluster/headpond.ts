@@ -19,7 +19,8 @@ import {
 } from "../../base/errors.ts";
 import type { FileDescriptor, FileStatus } from "../../base/file.ts";
 import { type ClusterId, fileVersionId } from "../../base/ids.ts";
-import { isWithin, type Path, parentPath, parsePath, rootPath } from "../../base/path.ts";
+import { mayHaveAlias } from "../../base/models/aliases.ts";
+import { isWithin, type Path, parentPath, parsePath, relativePath, rootPath } from "../../base/path.ts";
 import type { Place } from "../../base/place.ts";
 import type { Random } from "../../base/random.ts";
 import type { HeadpondClient } from "../../client/client.ts";
@@ -404,6 +405,7 @@ export class HeadpondUnderStore implements UnderStore {
   async #find(key: string, options: MasterCall): Promise<FileStatus | undefined> {
     try {
       const status = await this.#client.stat(this.#pathOf(key), options);
+      if (this.#isThroughAlias(key, status)) return undefined;
       return status.complete || status.kind === "directory" ? status : undefined;
     } catch (error) {
       if (!isHeadpondError(error, "not-found", "not-a-directory")) throw error;
@@ -417,8 +419,14 @@ export class HeadpondUnderStore implements UnderStore {
     for await (const row of this.#client.list(directory, options)) {
       // Listing a file returns the file itself.
       if (row.path === directory) throw new HeadpondError("not-a-directory", `${directory} is a file`);
+      if (this.#isThroughAlias(relativePath(directory, this.#root), row)) return;
       yield row;
     }
+  }
+
+  /** A site has its own aliases. Home's would skip the site's wave, and leave a directory of that name here. */
+  #isThroughAlias(key: string, { target }: FileStatus): boolean {
+    return this.#site !== undefined && target !== undefined && mayHaveAlias(key);
   }
 
   /** An unmounted remote path must not look like an empty directory, or sync would delete every local entry. */

@@ -1,9 +1,10 @@
 /** Finds the symbolic links of a `file://` store that would break if an entry of a directory were deleted. */
 
 import { errnoOf, isMissingFile, throwIfCancelled } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
 import { entriesPassed, type LinkUse } from "../../base/symlinks.ts";
 import type { Disk } from "../../io/disk/disk.ts";
-import type { LinkSearch } from "../under-store.ts";
+import type { CallOptions, LinkSearch } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
 import type { LocalRoot } from "./root.ts";
 
@@ -26,6 +27,23 @@ export async function findLinks(disk: Disk, root: LocalRoot, key: string, search
     await Promise.all(pending.splice(-listingsAtOnce).map(visit));
   }
   return uses;
+}
+
+export async function entriesPassedBy(
+  disk: Disk,
+  directory: string,
+  paths: readonly string[],
+  { signal }: CallOptions,
+): Promise<string[]> {
+  const targets = new Map<string, Promise<string | undefined>>();
+  const readLink = (path: string) =>
+    getOrCreate(targets, path, async () => disk.readLink?.(path).catch(ignoreOtherKinds));
+  const entries = new Set<string>();
+  for (const path of paths) {
+    throwIfCancelled(signal);
+    for (const entry of await entriesPassed(directory, path, readLink)) entries.add(entry);
+  }
+  return [...entries];
 }
 
 /** A path that this process may not search leads nowhere for Headpond's readers either. */

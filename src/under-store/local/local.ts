@@ -35,7 +35,7 @@ import {
   type WriteOptions,
 } from "../under-store.ts";
 import { ignoreAbsence } from "./errors.ts";
-import { findLinks } from "./links.ts";
+import { entriesPassedBy, findLinks } from "./links.ts";
 import { isTemporaryName, LocalListings } from "./listings.ts";
 import { LocalReads } from "./reads.ts";
 import type { LocalRootOptions } from "./root.ts";
@@ -239,6 +239,19 @@ export class LocalUnderStore implements UnderStore {
     checkKey(directoryKey);
     try {
       return await findLinks(this.#disk, this.#root, directoryKey, search);
+    } catch (error) {
+      throw this.#root.failure(error, directoryKey);
+    }
+  }
+
+  localPath(key: string): string {
+    return `${this.#root.path}/${key}`;
+  }
+
+  async entriesPassed(directoryKey: string, paths: readonly string[], options: CallOptions = {}): Promise<string[]> {
+    checkKey(directoryKey);
+    try {
+      return await entriesPassedBy(this.#disk, await this.#root.resolve(directoryKey), paths, options);
     } catch (error) {
       throw this.#root.failure(error, directoryKey);
     }

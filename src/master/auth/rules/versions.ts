@@ -91,7 +91,7 @@ export const versionRules: RulesOf<typeof versionMethods> = {
     workerCertificate: "deny",
     aliases: "ignore",
     view: (requester, { policy: { name } = { name: "" } }) => ({
-      show: ({ steps: all, models, problems, problemCodes = [] }) => {
+      show: ({ steps: all, models, problems, problemCodes = [], changes }) => {
         const steps = all.filter(({ path }) => requester.may("admin", path));
         const sum = (kind: string): number =>
           steps.reduce((bytes, step) => bytes + (step.kind === kind ? step.bytes : 0), 0);
@@ -104,6 +104,7 @@ export const versionRules: RulesOf<typeof versionMethods> = {
           ...(dollars.length === 0 ? {} : { dollars: dollars.reduce((total, each) => total + each, 0) }),
           problems: problems.filter((_, i) => problemCodes[i]?.policy === name),
           problemCodes: problemCodes.filter(({ policy }) => policy === name),
+          ...(changes !== undefined && { changes }),
         };
       },
     }),

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Policy } from "../../base/models/policies.ts";
 import type { Path } from "../../base/path.ts";
-import { decide, type Version } from "./decisions.ts";
-import type { Governing } from "./policy-store.ts";
+import { decide } from "./decisions.ts";
+import type { Governing, Version } from "./versions.ts";
 
 const series = "/m/chat" as Path;
 

@@ -3,13 +3,11 @@
  * versions whose names have no certain place in the order, and versions that lack files of the one before. Pure.
  */
 
-import { missingRequirement, requirementsOf } from "../../base/models/uploads.ts";
+import { requirementsOf } from "../../base/models/uploads.ts";
 import { compareVersionNames, isVersionName, schemeOf, versionOrder } from "../../base/models/version-names.ts";
 import { baseName, type Path, relativePath } from "../../base/path.ts";
-import type { Version } from "./decisions.ts";
-
-/** Marks a version as complete under any policy, by the convention of Hadoop and Spark. */
-const markerDefault = "_SUCCESS";
+import { whyIncomplete } from "./completeness.ts";
+import type { Version } from "./versions.ts";
 
 export type OrderContext = {
   /** The path that the model's alias points to. Its name decides which naming scheme counts. */
@@ -81,20 +79,17 @@ function place(sorted: readonly Version[], aliased: Path | undefined): readonly 
 }
 
 /** An alias that was set by hand, or a marker file, confirms that missing files were dropped on purpose. */
-function requireFiles(ordered: readonly Version[], { marker = markerDefault, required }: OrderContext): Version[] {
+function requireFiles(ordered: readonly Version[], { marker, required }: OrderContext): Version[] {
   const lastPublished = ordered.findLastIndex(({ publishedMs }) => publishedMs !== undefined);
   let before = ordered[lastPublished];
   return ordered.map((version, i) => {
     if (i <= lastPublished || version.waits !== undefined) return version;
-    const names = namesOf(version);
-    const wanted = before === undefined ? required : requirementsOf(namesOf(before));
-    const missing = version.isAliased || names.includes(marker) ? undefined : missingRequirement(wanted, names);
-    if (missing === undefined) {
-      before = version;
-      return version;
-    }
-    const previous = before !== undefined && isNamed(before) ? baseName(before.path) : "the previous version";
-    const remedy = `if that is intended, add a file named ${marker}`;
-    return { ...version, waits: `it lacks ${missing}, which ${previous} has: ${remedy}` };
+    const previous = {
+      name: before !== undefined && isNamed(before) ? baseName(before.path) : "the previous version",
+      required: before === undefined ? required : requirementsOf(namesOf(before)),
+    };
+    const waits = version.isAliased ? undefined : whyIncomplete({ names: namesOf(version) }, { marker, previous });
+    if (waits === undefined) before = version;
+    return waits === undefined ? version : { ...version, waits };
   });
 }

@@ -9,11 +9,10 @@ import { homeOwner } from "../../base/models/policies.ts";
 import type { FileSelection } from "../../base/models/selection-schema.ts";
 import type { Path } from "../../base/path.ts";
 import { subsetOf } from "../models/subsets.ts";
-import type { NameState, Next } from "../rollout/state.ts";
-import { type Decision, type Version, wantedFiles } from "./decisions.ts";
-import { type Name, nameOfPolicy } from "./name-store.ts";
-import type { Readiness } from "./readiness.ts";
-import type { SelectionStore } from "./selection-store.ts";
+import type { Decision } from "./decisions.ts";
+import type { RolloutFacts } from "./facts.ts";
+import { type Name, type NameState, type Next, nameOfPolicy } from "./state.ts";
+import { type Version, wantedFiles } from "./versions.ts";
 
 /** A version as one policy sees it. */
 export type View = { readonly decision: Decision; readonly version: Version };
@@ -24,18 +23,16 @@ export type NameLoad = View & {
   readonly areas: readonly Area[];
 };
 
-export type NameLoadsDependencies = { readonly selections: Pick<SelectionStore, "of">; readonly readiness: Readiness };
-
 export class NameLoads {
   readonly decisions: readonly Decision[];
-  readonly #deps: NameLoadsDependencies;
+  readonly facts: RolloutFacts;
   readonly #bySeries: ReadonlyMap<Path, readonly Decision[]>;
   #byPath: ReadonlyMap<Path, readonly View[]> | undefined;
   #workers: readonly PlacedWorker[] | undefined;
 
-  constructor(decisions: readonly Decision[], dependencies: NameLoadsDependencies) {
+  constructor(decisions: readonly Decision[], facts: RolloutFacts) {
     this.decisions = decisions;
-    this.#deps = dependencies;
+    this.facts = facts;
     this.#bySeries = Map.groupBy(decisions, ({ series }) => series);
   }
 
@@ -59,16 +56,16 @@ export class NameLoads {
 
   /** Undefined if the policy loads nothing. */
   areasOf({ governing }: Decision): Area[] | undefined {
-    this.#workers ??= this.#deps.readiness.workers();
+    this.#workers ??= this.facts.workers();
     return governing?.rule.spread && areasOf(governing.rule.spread, this.#workers);
   }
 
   /** Whether a worker has the version, or one of the selections that are in use of it or of `like`. */
   isCached(wanted: ModelVersion, series: Path, like = wanted): boolean {
-    const { selections, readiness } = this.#deps;
+    const { facts } = this;
     return this.views(wanted, series).some(({ version }) =>
-      [version, ...selections.of(like.path).map((each) => subsetOf(version, each))].some(
-        (files) => !(files instanceof HeadpondError) && readiness.readyOn(files).length > 0,
+      [version, ...facts.selectionsOf(like.path).map((each) => subsetOf(version, each))].some(
+        (files) => !(files instanceof HeadpondError) && facts.readyOn(files).length > 0,
       ),
     );
   }
@@ -84,7 +81,7 @@ export class NameLoads {
    * governing policy, or else to the workers that have the served version, each with the selections that it has of it.
    */
   of(state: NameState, { to, kind }: Next): NameLoad[] {
-    const { readiness, selections } = this.#deps;
+    const { facts } = this;
     const { series, serving } = state;
     const views = this.views(to, series);
     const driving = this.driving(state);
@@ -110,11 +107,11 @@ export class NameLoads {
       workers.length === 0
         ? []
         : [{ ...wanted, areas: [{ name: "", workers: new Set(workers), copies: workers.length }] }];
-    const whole = readiness.readyOn(present.version);
-    const selected = selections.of(present.version.path).flatMap((each) => {
+    const whole = facts.readyOn(present.version);
+    const selected = facts.selectionsOf(present.version.path).flatMap((each) => {
       const [before, after] = [subsetOf(present.version, each), subsetOf(next.version, each)];
       if (before instanceof HeadpondError) return [];
-      const workers = readiness.readyOn(before).filter((id) => !whole.includes(id));
+      const workers = facts.readyOn(before).filter((id) => !whole.includes(id));
       return on(workers, after instanceof HeadpondError ? usual : { ...usual, files: after.files, selection: each });
     });
     return [...on(whole, usual), ...selected];

@@ -31,12 +31,12 @@ import { type ModelFinder, shortSeriesMax } from "../models/model-finder.ts";
 import { defaultSelection, subsetOf } from "../models/subsets.ts";
 import type { TreeFiles } from "../models/tree-files.ts";
 import type { Model } from "../models/unit-scan.ts";
+import { arrangeVersions, compareVersions } from "../rollout/version-order.ts";
+import type { Governing, ModelVersions, Rule, Version } from "../rollout/versions.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
 import type { AliasStore } from "./alias-store.ts";
-import type { Line, Version } from "./decisions.ts";
-import { type Governing, governing, ownedRules, type Rule } from "./policy-store.ts";
+import { governing, ownedRules } from "./policy-store.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
-import { arrangeVersions, compareVersions } from "./version-order.ts";
 import { type PublishedVersion, readyMsFor, type VersionStore } from "./version-store.ts";
 import { neededByAlias, visitedVersions } from "./visited-versions.ts";
 
@@ -47,7 +47,7 @@ export type LongSeries = { readonly series: Path; readonly listing: Listing; rea
 export type Scope = {
   readonly rules: readonly Rule[];
   readonly aliases: readonly Alias[];
-  /** The versions of running rollouts, and those that sites stay on. */
+  /** The versions of running rollouts, also those of a site's home, and those that sites stay on. */
   readonly rolledOut: readonly Path[];
   readonly waits: Waits;
   /** Only the models at or below this path, or the one that contains it. */
@@ -76,7 +76,7 @@ type Seen = {
 /** The number of commits stored per directory, minus the current one. */
 const overwrittenMax = 7;
 
-export type ModelLinesDependencies = {
+export type PolicyVersionsDependencies = {
   readonly files: Pick<TreeFiles, "follow" | "maxAgeMs" | "ensureListed">;
   readonly finder: ModelFinder;
   readonly directories: DirectoryIndex;
@@ -90,13 +90,13 @@ export type ModelLinesDependencies = {
   readonly hubRoot?: Path | undefined;
 };
 
-export class ModelLines {
-  readonly #deps: ModelLinesDependencies;
+export class PolicyVersions {
+  readonly #deps: PolicyVersionsDependencies;
   readonly #hubRoot: Path;
   #context: Context | undefined;
   readonly #seen = new WeakMap<Model, Seen>();
 
-  constructor(dependencies: ModelLinesDependencies) {
+  constructor(dependencies: PolicyVersionsDependencies) {
     this.#deps = dependencies;
     this.#hubRoot = dependencies.hubRoot ?? hubRootDefault;
   }
@@ -142,7 +142,7 @@ export class ModelLines {
   }
 
   /** The lines of one version that policies do not visit. Lists it in its store, if that was never done. */
-  async unvisited(path: Path, { rules, aliases, waits, signal }: Scope): Promise<Line[]> {
+  async unvisited(path: Path, { rules, aliases, waits, signal }: Scope): Promise<ModelVersions[]> {
     const { files, finder } = this.#deps;
     const [series = rootPath, name] = [parentPath(path), baseName(path)];
     if (!rules.some(({ patterns }) => patterns.some((pattern) => pattern.matches(path)))) return [];
@@ -152,10 +152,10 @@ export class ModelLines {
     return views.flatMap(({ found, versions }) => (found === undefined ? [] : { series, governing: found, versions }));
   }
 
-  async lines(scope: Scope): Promise<Line[]> {
+  async lines(scope: Scope): Promise<ModelVersions[]> {
     const { rules, aliases, waits, signal } = scope;
     const context = this.#contextOf(rules, aliases);
-    const lines = new Map<string, { readonly line: Line; readonly versions: Version[] }>();
+    const lines = new Map<string, { readonly line: ModelVersions; readonly versions: Version[] }>();
     const models = await this.#models(scope);
     const versioned = new Set(models.flatMap(({ path }) => (isVersionName(baseName(path)) ? [parentPath(path)] : [])));
     const visit = (model: Model): void => {
@@ -174,12 +174,12 @@ export class ModelLines {
       }
     };
     await this.#deps.slices.forEach(models, visit, signal);
-    const arranged: Line[] = [];
+    const arranged: ModelVersions[] = [];
     await this.#deps.slices.forEach(lines.values(), ({ line }) => void arranged.push(this.#arranged(line)), signal);
     return arranged;
   }
 
-  #arranged(line: Line): Line {
+  #arranged(line: ModelVersions): ModelVersions {
     const { series, governing: found } = line;
     const versions = found === undefined ? line.versions : this.#followingMain(line, found);
     if (found === undefined) return { ...line, versions: versions.toSorted(compareVersions) };
@@ -195,7 +195,7 @@ export class ModelLines {
    * In a mount of the whole Hub, a policy follows `main`. Any client can make a tag or a pull request appear beside it,
    * and another owner can have it published. It must not be rolled out unless the policy names the commit.
    */
-  #followingMain({ series, versions }: Line, { rule }: Governing): readonly Version[] {
+  #followingMain({ series, versions }: ModelVersions, { rule }: Governing): readonly Version[] {
     const { leadership, namespace } = this.#deps;
     const file = versions[0]?.files[0];
     const uri = file && leadership.mountById(file.mountId as MountId)?.uri;

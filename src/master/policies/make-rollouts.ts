@@ -1,34 +1,68 @@
-/** Assembles `RolloutController` and its stores from a master's components. */
+/** Assembles the stores of policies, the loop of rollouts, and what the handlers need of both. */
 
 import { Inspection } from "../../base/models/inspection.ts";
 import { homeOwner } from "../../base/models/policies.ts";
 import type { ShardIndexes } from "../../base/models/shard-indexes.ts";
-import type { Path } from "../../base/path.ts";
-import { rootPath } from "../../base/path.ts";
+import { type Path, rootPath } from "../../base/path.ts";
 import type { Metrics } from "../../io/metrics.ts";
 import { FileReader, type FileReaderDependencies } from "../models/file-reader.ts";
-import { ModelLines, type ModelLinesDependencies } from "./model-lines.ts";
-import { blockingCauses } from "./obstacles.ts";
+import { blockingCauses } from "../rollout/waits.ts";
+import { type FactSources, gatherFacts } from "./gather-facts.ts";
+import type { HomeMirror } from "./home-mirror.ts";
+import { LoadProblems, type LoadProblemsDependencies } from "./load-problems.ts";
+import { LoadProgress, type LoadProgressDependencies } from "./load-progress.ts";
+import { NameDriver } from "./name-driver.ts";
+import { PolicyDecider, type PolicyDeciderDependencies } from "./policy-decider.ts";
 import { PolicyStore } from "./policy-store.ts";
+import { PolicyVersions, type PolicyVersionsDependencies } from "./policy-versions.ts";
 import { publishingLimits as limitsDefault, Publishing, type PublishingDependencies } from "./publishing.ts";
+import { Readiness, type ReadinessDependencies } from "./readiness.ts";
 import { ReadyNotices, type ReadyNoticesDependencies } from "./ready-notices.ts";
 import { RestoreHold } from "./restore-hold.ts";
+import { Retention, type RetentionDependencies } from "./retention.ts";
 import { RevisionTrees } from "./revision-trees.ts";
 import { RolloutController, type RolloutControllerDependencies } from "./rollout-controller.ts";
-import type { RolloutReports } from "./rollout-reports.ts";
-import { VersionCheck } from "./version-check.ts";
+import { RolloutReports } from "./rollout-reports.ts";
+import { servedNear } from "./served-at-site.ts";
+import { VersionCheck, type VersionCheckDependencies } from "./version-check.ts";
 import { VersionStore } from "./version-store.ts";
 
 /** Models with their own series in the metrics of wanted and READY workers. */
 const measuredModelsMax = 200;
 
-type Made = "trees" | "versions" | "lines" | "publishing" | "policies" | "inspection" | "ready" | "check" | "restore";
+type Made =
+  | "trees"
+  | "versions"
+  | "lines"
+  | "publishing"
+  | "policies"
+  | "inspection"
+  | "ready"
+  | "restore"
+  | "decider"
+  | "driver"
+  | "retention"
+  | "readiness"
+  | "problems"
+  | "progress"
+  | "reports"
+  | "awaitedMs";
 
-export type RolloutControllerParts = Omit<RolloutControllerDependencies, Made> &
+export type Rollouts = ReturnType<typeof makeRollouts>;
+
+type Parts = Omit<RolloutControllerDependencies, Made> &
+  Omit<FactSources, Made> &
+  Pick<PolicyDeciderDependencies, "withinQuotas"> &
   FileReaderDependencies &
+  LoadProblemsDependencies &
+  LoadProgressDependencies &
+  ReadinessDependencies &
+  RetentionDependencies &
+  Omit<VersionCheckDependencies, Made> &
   Omit<ReadyNoticesDependencies, "quietMs"> &
-  Omit<ModelLinesDependencies, Made> &
+  Omit<PolicyVersionsDependencies, Made> &
   Omit<PublishingDependencies, Made | "limits"> & {
+    readonly mirror: HomeMirror;
     readonly namespace: ConstructorParameters<typeof RevisionTrees>[0]["namespace"];
     readonly blockMap: ConstructorParameters<typeof RevisionTrees>[0]["blockMap"];
     readonly shardIndexes: ShardIndexes;
@@ -38,31 +72,59 @@ export type RolloutControllerParts = Omit<RolloutControllerDependencies, Made> &
     readonly publishingLimits: PublishingDependencies["limits"];
   };
 
-export function makeRolloutController(parts: RolloutControllerParts): RolloutController {
-  const { namespace, publishingLimits: limits = {} } = parts;
+export function makeRollouts(parts: Parts) {
+  const { namespace, terms, clock, publishingLimits: limits = {} } = parts;
   const versions = new VersionStore({ ...parts, isThere: (path) => namespace.find(path) !== undefined });
   const trees = new RevisionTrees(parts);
-  const inspection = new Inspection(new FileReader(parts), parts.shardIndexes);
+  const reader = new FileReader(parts);
+  const inspection = new Inspection(reader, parts.shardIndexes);
   const policies = new PolicyStore(parts);
   const hasNamesFrom = (timeMs: number): boolean =>
     parts.sites.sharing(rootPath).length > 0 ||
     policies
       .rules()
       .some(({ policy }) => (policy.alias !== undefined || policy.owner === homeOwner) && policy.changedMs <= timeMs);
-  const rolloutController = new RolloutController({
+  const restore = new RestoreHold({ ...parts, hasNamesFrom });
+  const lines = new PolicyVersions({ ...parts, trees, versions });
+  const publishing = new Publishing({ ...parts, inspection, trees, versions, limits });
+  const ready = new ReadyNotices({ ...parts, quietMs: limits.quietMs ?? limitsDefault.quietMs });
+  const readiness = new Readiness(parts);
+  const reports = new RolloutReports({ terms, readiness });
+  const firstAskedMs = terms.local(() => clock.monotonicMs());
+  const all = {
     ...parts,
     versions,
     trees,
-    inspection,
     policies,
-    restore: new RestoreHold({ ...parts, hasNamesFrom }),
-    lines: new ModelLines({ ...parts, trees, versions }),
-    publishing: new Publishing({ ...parts, inspection, trees, versions, limits }),
-    check: new VersionCheck({ inspection, trees, versions }),
-    ready: new ReadyNotices({ ...parts, quietMs: limits.quietMs ?? limitsDefault.quietMs }),
-  });
-  addRolloutMetrics(parts.metrics, rolloutController.reports);
-  return rolloutController;
+    restore,
+    lines,
+    publishing,
+    ready,
+    readiness,
+    reports,
+    problems: new LoadProblems(parts),
+    progress: new LoadProgress(parts),
+    retention: new Retention(parts),
+    driver: new NameDriver(parts),
+    awaitedMs: () => clock.monotonicMs() - firstAskedMs(),
+  };
+  const decider = new PolicyDecider({ ...all, facts: () => gatherFacts(all) });
+  addRolloutMetrics(parts.metrics, reports);
+  return {
+    controller: new RolloutController({ ...all, decider }),
+    check: new VersionCheck({ ...all, inspection }),
+    decider,
+    policies,
+    versions,
+    restore,
+    readiness,
+    reports,
+    reader,
+    isSeries: (directory: Path): boolean => lines.isSeries(directory),
+    servedNear: (path: Path): Path[] => servedNear(path, all),
+    /** Called before a webhook subscribes to `ready`. */
+    skipReadyModels: (): Promise<void> => ready.skipExisting(),
+  };
 }
 
 export function addRolloutMetrics(

@@ -1,0 +1,105 @@
+/** Gives the core of rollouts its view of this cluster (rollout/facts.ts). */
+
+import { isHeadpondError } from "../../base/errors.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import { snapshotOf } from "../../base/models/hub-layout.ts";
+import type { LeaseStatus } from "../../base/models/leases.ts";
+import type { WorkloadRow } from "../../base/models/workload-report.ts";
+import { type Path, parentPath } from "../../base/path.ts";
+import type { Namespace } from "../../namespace/namespace.ts";
+import type { Jobs } from "../jobs/jobs.ts";
+import { nameOf } from "../rollout/demand-names.ts";
+import type { HomeFacts, RolloutFacts, SiteFacts } from "../rollout/facts.ts";
+import type { Proposer } from "../state/proposer.ts";
+import type { WorkerRegistry } from "../workers/worker-registry.ts";
+import type { LoadProblems } from "./load-problems.ts";
+import type { LoadProgress } from "./load-progress.ts";
+import type { NameDriver } from "./name-driver.ts";
+import type { PolicyStore } from "./policy-store.ts";
+import type { Publishing } from "./publishing.ts";
+import type { Readiness } from "./readiness.ts";
+import type { RestoreHold } from "./restore-hold.ts";
+import type { Retention } from "./retention.ts";
+import type { RevisionTrees } from "./revision-trees.ts";
+import type { SelectionStore } from "./selection-store.ts";
+import type { VersionStore } from "./version-store.ts";
+
+export type FactSources = {
+  readonly proposer: Pick<Proposer, "nowMs">;
+  readonly policies: Pick<PolicyStore, "rules">;
+  readonly restore: Pick<RestoreHold, "current">;
+  readonly sites: SiteFacts;
+  readonly mirror: HomeFacts;
+  readonly namespace: Pick<Namespace, "find">;
+  readonly trees: Pick<RevisionTrees, "filesOf">;
+  readonly versions: Pick<VersionStore, "of">;
+  readonly publishing: Pick<Publishing, "progressOf">;
+  readonly selections: Pick<SelectionStore, "of">;
+  readonly registry: Pick<WorkerRegistry, "all" | "serving">;
+  readonly readiness: Readiness;
+  readonly jobs: Pick<Jobs, "demanded">;
+  readonly progress: LoadProgress;
+  readonly retention: Pick<Retention, "wasJustFreed">;
+  readonly problems: LoadProblems;
+  readonly workloads: { of(model: Path): readonly WorkloadRow[] };
+  readonly driver: Pick<NameDriver, "errorOf" | "waitedMs">;
+  /** For how long this leader has waited for the first report of the workloads. */
+  readonly awaitedMs: () => number;
+};
+
+/** For one pass or one request: the lists of policies and leases are read at most once. */
+export function gatherFacts(sources: FactSources): RolloutFacts {
+  const { proposer, namespace, trees, registry, readiness, problems, driver } = sources;
+  let rules: ReturnType<PolicyStore["rules"]> | undefined;
+  let leases: ReadonlyMap<Path, readonly LeaseStatus[]> | undefined;
+  return {
+    get nowMs() {
+      return proposer.nowMs();
+    },
+    rules: () => (rules ??= sources.policies.rules()),
+    restore: sources.restore.current,
+    sites: sources.sites,
+    home: sources.mirror,
+    entriesIn: (path) => {
+      const status = namespace.find(path);
+      return status && (status.childCount ?? 0);
+    },
+    filesOf: (path, commit) => {
+      try {
+        return trees.filesOf(path, commit);
+      } catch (error) {
+        if (isHeadpondError(error, "not-found")) return undefined;
+        throw error;
+      }
+    },
+    publishedOf: (series) => sources.versions.of(series),
+    checkOf: (version) => sources.publishing.progressOf(version),
+    selectionsOf: (path) => sources.selections.of(path),
+    workers: () => readiness.workers(),
+    areAllWorkersLive: () => {
+      const workers = [...registry.all()];
+      return workers.length > 0 && workers.every(({ state }) => state === "live");
+    },
+    readyOn: (version) => readiness.readyOn(version),
+    isLoading: (version) => [...sources.jobs.demanded()].some(({ wish }) => wish === nameOf(version)),
+    progressOf: (loads) => sources.progress.of(loads),
+    loadProblemOf: (version) => problems.of(version),
+    lacksSpace: (version) => problems.lacksSpace(version),
+    wasJustFreed: (version) => sources.retention.wasJustFreed(version),
+    leasesOf: (series) => (leases ??= leasesByModel(registry)).get(series) ?? [],
+    workloadsOf: (series) =>
+      sources.workloads.of(series).map((row) => ({ ...row, ageMs: row.ageMs ?? sources.awaitedMs() })),
+    errorOf: (name) => driver.errorOf(name),
+    waitedMs: (name, reason) => driver.waitedMs(name, reason),
+  };
+}
+
+/** A leased path is a model that is overwritten in place, or a version of one. */
+function leasesByModel(registry: FactSources["registry"]): Map<Path, LeaseStatus[]> {
+  const byModel = new Map<Path, LeaseStatus[]>();
+  for (const lease of registry.serving().flatMap(({ leases = [] }) => leases)) {
+    for (const model of [lease.path, snapshotOf(lease.path)?.repository ?? parentPath(lease.path)])
+      getOrCreate(byModel, model as Path, () => []).push(lease);
+  }
+  return byModel;
+}

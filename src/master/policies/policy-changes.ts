@@ -1,0 +1,52 @@
+/** Says what replacing a policy would remove from it, and which running rollouts keep their gates all the same. Pure. */
+
+import type { Policy } from "../../base/models/policies.ts";
+import { describeWave, versionText } from "../../base/models/rollouts.ts";
+import { formatDuration } from "../../base/units.ts";
+import { wavesOf } from "../rollout/gates.ts";
+import { labelOf, type NameState, pathOf } from "../rollout/state.ts";
+
+const rolloutsNamedMax = 10;
+
+/** `names`: those that the policy drives now. */
+export function describeChanges(before: Policy, after: Policy, names: readonly NameState[]): string[] {
+  const isDropped = (field: keyof Policy): boolean => before[field] !== undefined && after[field] === undefined;
+  const kept = new Set((after.waves ?? []).map(describeWave));
+  const removed = [
+    ...before.match.filter((pattern) => !after.match.includes(pattern)).map((pattern) => `--match ${pattern}`),
+    ...Object.entries(optionsOf(before)).flatMap(([field, option]) => (isDropped(field as keyof Policy) ? option : [])),
+    ...(before.waves ?? []).map(describeWave).flatMap((wave) => (kept.has(wave) ? [] : `the wave ${wave}`)),
+  ];
+  const wavesText = (waves: Policy["waves"] = []): string => waves.map(describeWave).join(" then ") || "none";
+  const running = names.flatMap((state) => {
+    const { next } = state;
+    if (next?.kind !== "policy" || wavesText([...wavesOf(next)]) === wavesText(after.waves)) return [];
+    const rollout = `the running rollout of ${versionText(pathOf(state), next.to)} as ${labelOf(state)}`;
+    return `${rollout} keeps the waves that it started with: ${wavesText([...wavesOf(next)])}`;
+  });
+  return [
+    ...(removed.length === 0 ? [] : [`this removes from the policy: ${removed.join(", ")}`]),
+    ...running.slice(0, rolloutsNamedMax),
+    ...(running.length > rolloutsNamedMax ? [`so do ${running.length - rolloutsNamedMax} more rollouts`] : []),
+  ];
+}
+
+function optionsOf(policy: Policy): Record<Exclude<keyof Policy, "match" | "waves">, string> {
+  return {
+    to: `--to ${policy.to}`,
+    keep: `--keep ${policy.keep}`,
+    pin: "--no-pin",
+    freeAfterMs: `--free ${formatDuration(policy.freeAfterMs ?? 0)}`,
+    makeRoom: "--make-room",
+    ttlMs: `--ttl ${formatDuration(policy.ttlMs ?? 0)}`,
+    priority: `--priority ${policy.priority}`,
+    alias: `--alias ${policy.alias}`,
+    marker: `--marker ${policy.marker}`,
+    selection: "the selection of files",
+    owner: `--owner ${policy.owner}`,
+    sites: `--sites ${policy.sites?.join() || "none"}`,
+    siteTo: `--site-to ${policy.siteTo}`,
+    waitForSitesMs: "--wait-for-sites",
+    autoAbort: "--auto-abort",
+  };
+}

@@ -1,0 +1,122 @@
+/** Decides which versions of one model each of its policies loads, retains and frees, given what its names have journaled. */
+
+import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
+import { homeOwner, type StoredPolicy } from "../../base/models/policies.ts";
+import { type Decision, decide, type NameUse } from "./decisions.ts";
+import type { HomeFacts, RolloutFacts } from "./facts.ts";
+import { isCleared } from "./gates.ts";
+import { differInChangeTimes } from "./holds.ts";
+import { mirroredName } from "./orders.ts";
+import { isAmong, type NameState, nameOfPolicy, rejectedBy } from "./state.ts";
+import type { ModelVersions, Version } from "./versions.ts";
+
+/** `lines`: one for each policy of the model. `assumeValid` takes unread files for sound, as previews do. */
+export function decideModel(
+  lines: readonly ModelVersions[],
+  names: readonly NameState[],
+  facts: RolloutFacts,
+  { assumeValid = false } = {},
+): Decision[] {
+  const decisions = lines.flatMap((line) => {
+    const own = restrictToHome(line, facts.home);
+    if (own === undefined) return [];
+    const policy = own.governing?.rule.policy;
+    return decide(withRollout(own, names, facts), {
+      nowMs: facts.nowMs,
+      lacksSpace: facts.lacksSpace,
+      isChecked: (version) => assumeValid || isChecked(version, facts),
+      useOf: (version) =>
+        useOf(
+          version,
+          own,
+          names.filter((name) => isMovedBy(name, policy)),
+          facts,
+        ),
+    });
+  });
+  return decisions.map((decision) =>
+    decision.governing === undefined ? releasing(decision, decisions, names) : decision,
+  );
+}
+
+/** Home decides which models its policies govern, and which version is the newest. Other lines pass unchanged. */
+export function restrictToHome(line: ModelVersions, home: HomeFacts): ModelVersions | undefined {
+  const policy = line.governing?.rule.policy;
+  if (policy?.owner !== homeOwner) return line;
+  const wanted = home.model(line.series)?.policies.find(({ name }) => mirroredName(name) === policy.name);
+  if (wanted === undefined) return undefined;
+  const published = line.versions.filter(({ publishedMs }) => publishedMs !== undefined);
+  const newest = published.find(({ path, commit }) => path === wanted.path && commit === wanted.commit);
+  const versions = newest === undefined ? published : [...published.filter((each) => each !== newest), newest];
+  return { ...line, versions };
+}
+
+/** `chmod` and hard links give a model that is overwritten in place a new commit. */
+export function isSameContent(known: ModelVersion, version: Version, { filesOf }: RolloutFacts): boolean {
+  const { series } = version;
+  if (isSameVersion(known, version, series)) return true;
+  if (known.path !== series || version.path !== series || known.commit === undefined) return false;
+  const files = filesOf(series, known.commit);
+  return files !== undefined && differInChangeTimes(files, version.files);
+}
+
+function withRollout(line: ModelVersions, names: readonly NameState[], facts: RolloutFacts): ModelVersions {
+  const { series, governing } = line;
+  const own = governing && names.find(({ name }) => name === nameOfPolicy(governing.rule.policy));
+  const rejected = rejectedBy(names);
+  const next = own?.next?.kind === "policy" ? own.next.to : undefined;
+  if (rejected.length === 0) return next === undefined ? line : { ...line, next };
+  const versions = line.versions.map((version) => {
+    const rejection = rejected.find((each) => isSameContent(each, version, facts));
+    // A change of times alone may also have made the version that a rollback has returned to.
+    const isChosen = version.isAliased && !isAmong(rejected, version, series);
+    return rejection === undefined || isChosen ? version : { ...version, rejection };
+  });
+  return { ...line, versions, next };
+}
+
+/** A version directory that is in use keeps its rank while a change to it is checked, so that aliases stay. */
+function isChecked(version: Version, facts: RolloutFacts): boolean {
+  const { path, series, publishedMs, isAliased } = version;
+  if (publishedMs !== undefined || isAliased || facts.checkOf(version).isInspected) return true;
+  return path !== series && facts.publishedOf(series).some((each) => each.path === path);
+}
+
+/** Beside a policy with an owner, aliases retain their versions by themselves. They must not where it makes room. */
+function releasing(ofAliases: Decision, all: readonly Decision[], names: readonly NameState[]): Decision {
+  const isTaken = (version: Version): boolean =>
+    all.some(
+      ({ governing, leaving }) =>
+        isAmong(leaving, version, version.series) &&
+        namesOn(version, names).every((name) => isMovedBy(name, governing?.rule.policy)),
+    );
+  return ofAliases.held.some(isTaken)
+    ? { ...ofAliases, held: ofAliases.held.filter((each) => !isTaken(each)) }
+    : ofAliases;
+}
+
+function namesOn(version: Version, names: readonly NameState[]): NameState[] {
+  return names.filter(({ serving, series }) => isSameVersion(serving, version, series));
+}
+
+function isMovedBy({ name, isFromHome }: NameState, policy: StoredPolicy | undefined): boolean {
+  return policy?.owner === homeOwner ? isFromHome === true : name === policy?.alias;
+}
+
+/** `names`: those that the line's policy moves. A version that waits at a gate never displaces a served one. */
+function useOf(
+  version: Version,
+  { versions, series }: ModelVersions,
+  names: readonly NameState[],
+  facts: RolloutFacts,
+): NameUse | undefined {
+  if (names.some(({ next }) => isSameVersion(next?.to, version, series))) return "next";
+  const onlyLacksSpace = ({ next, pausedBy }: NameState): boolean =>
+    next !== undefined &&
+    isCleared(next) &&
+    (pausedBy === undefined || next.kind !== "policy") &&
+    versions.some((each) => isSameVersion(each, next.to, series) && facts.lacksSpace(each));
+  const serving = namesOn(version, names);
+  if (serving.length === 0) return undefined;
+  return serving.every(onlyLacksSpace) ? "replaceable" : "served";
+}

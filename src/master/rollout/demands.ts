@@ -1,0 +1,51 @@
+/** The copies that a model's policies and names require. The replication manager loads them. */
+
+import { priorityDefault } from "../jobs/documents.ts";
+import type { PolicyDemand } from "../replication/demand.ts";
+import { baseOf, type Decision } from "./decisions.ts";
+import { nameOf } from "./demand-names.ts";
+import type { NameLoads } from "./name-loads.ts";
+import type { NameState } from "./state.ts";
+import { wantedFiles } from "./versions.ts";
+
+export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDemand[] {
+  const { governing, wanted, newest } = decision;
+  if (governing?.rule.spread === undefined || wanted.length === 0) return [];
+  const { spread, policy } = governing.rule;
+  const areas = loads.areasOf(decision) ?? [];
+  return wanted.flatMap((version) => {
+    const shared = {
+      name: nameOf(version),
+      path: version.path,
+      files: wantedFiles(version),
+      selection: policy.selection ?? version.selection,
+      priority: policy.priority ?? priorityDefault,
+      base: baseOf(decision, version),
+      isNew: version === newest && version.readyMs === undefined,
+      isEverywhere: spread.count === undefined,
+    };
+    return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
+  });
+}
+
+/** The loads of a rollout that no policy's decision covers. */
+export function demandsOfName(state: NameState, loads: NameLoads): PolicyDemand[] {
+  if (state.next === undefined || state.next.kind === "policy") return [];
+  return loads.of(state, state.next).flatMap(({ decision, version, files, selection, areas }) => {
+    if (!version.isCurrent || decision.overQuota?.has(version) === true) return [];
+    const shared = {
+      name: nameOf(version),
+      path: version.path,
+      files,
+      selection,
+      priority: priorityDefault,
+      isNew: true,
+    };
+    return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
+  });
+}
+
+/** The demands of policies, those of new versions first. */
+export function newFirst(demands: readonly PolicyDemand[]): PolicyDemand[] {
+  return [...demands.filter(({ isNew }) => isNew), ...demands.filter(({ isNew }) => !isNew)];
+}

@@ -1,0 +1,48 @@
+/** A version's progress at the sites, as a rollout sees it, and the site that it waits for. */
+
+import type { SiteRollout } from "../../base/models/policies.ts";
+import type { RolloutWorkload } from "../../base/models/rollouts.ts";
+import { formatDuration } from "../../base/units.ts";
+import type { Cause } from "./waits.ts";
+
+/** The cause with which a site reports a version that fits once the served one is freed. */
+export const makingRoom = "making-room";
+
+export type SiteProgress = SiteRollout & {
+  /** The name leads to the version there, and the site has a running worker. */
+  readonly isServing: boolean;
+  /** Those that follow the name. They are judged against the version only if `isServing`. */
+  readonly workloads: readonly RolloutWorkload[];
+};
+
+/** A site whose workers do not match the policy reads the version on demand, and is never READY. */
+export function hasSwitched({ state, isServing, wantedWorkers }: SiteProgress): boolean {
+  return isServing && (state === "ready" || (state === "blocked" && wantedWorkers === 0));
+}
+
+/** `open`: the sites that `subject` waits for. Undefined if there is none. */
+export function siteWait(
+  subject: string,
+  open: readonly SiteProgress[],
+  silenceMs: number | undefined,
+): Cause | undefined {
+  const failed = open.find(({ state, cause }) => state === "blocked" && cause !== makingRoom);
+  const first = failed ?? open[0];
+  if (first === undefined) return undefined;
+  const { site, state, readyWorkers, wantedWorkers, reason } = first;
+  const others = open.length > 1 ? ` and ${open.length - 1} more` : "";
+  const skipped = silenceMs === undefined ? "" : `, and is skipped after ${formatDuration(silenceMs)} of silence`;
+  const why = {
+    silent: `it ${reason}${skipped}`,
+    absent: `it ${reason}`,
+    blocked: failed === undefined ? "it is freeing the previous version" : (reason ?? "it is blocked"),
+    loading: `READY on ${readyWorkers} of ${wantedWorkers} target workers`,
+    ready: "it has the version, and has not switched yet",
+  }[state];
+  return {
+    cause: failed === undefined ? "sites" : "site-failed",
+    reason: `${subject} waits for site ${site}${others}: ${why}`,
+    // The site's own findings cover its loads, and home's cover its silence.
+    isIdle: failed === undefined && state !== "loading" && state !== "silent",
+  };
+}

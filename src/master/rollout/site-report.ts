@@ -1,0 +1,107 @@
+/** At a site: formats the verdicts as the parts of its report that home's rollouts depend on. */
+
+import { isSameVersion } from "../../base/models/aliases.ts";
+import { homeOwner } from "../../base/models/policies.ts";
+import { type RolloutRow, rolloutLimits } from "../../base/models/rollouts.ts";
+import {
+  type ReportedVersion,
+  reportedText,
+  type SiteHealth,
+  siteReportLimits,
+} from "../../base/status/site-reports.ts";
+import type { PolicyVerdict, Verdict } from "./evaluate.ts";
+import { copiesOf, isMakingRoom } from "./load-waits.ts";
+import type { NameLoads } from "./name-loads.ts";
+import { mirroredName } from "./orders.ts";
+import { ownRow } from "./rows.ts";
+import { makingRoom } from "./site-progress.ts";
+import { pathOf } from "./state.ts";
+
+const { reportedMax, siteWorkloadsMax } = rolloutLimits;
+
+/** The versions that a policy of home loads or retains here. */
+export function reportedVersions(
+  { decision, obstacles }: PolicyVerdict,
+  names: Verdict["names"],
+  loads: NameLoads,
+): ReportedVersion[] {
+  const { series, governing, latest, newest = latest, held } = decision;
+  if (governing?.rule.policy.owner !== homeOwner || newest === undefined) return [];
+  const { spread, policy: own } = governing.rule;
+  const policy = loads.facts.home.model(series)?.policies.find(({ name }) => mirroredName(name) === own.name)?.name;
+  if (policy === undefined) return [];
+  return [...new Set([newest, ...held, ...(latest?.rejection === undefined ? [] : [latest])])].map((version) => {
+    const { path, commit } = version;
+    const { ready, wanted } = copiesOf(loads.ofPolicy({ decision, version }), loads.facts);
+    const aliases = names.flatMap(({ state }) => (isSameVersion(state.serving, version, series) ? state.name : []));
+    const row = {
+      path,
+      commit,
+      policy,
+      readyWorkers: ready,
+      wantedWorkers: wanted,
+      aliases: aliases.slice(0, siteReportLimits.listedMax),
+    };
+    const blocked = (cause: string, reason: string): ReportedVersion => ({
+      ...row,
+      state: "blocked",
+      cause,
+      reason: reportedText(reason),
+    });
+    if (version === latest && version.rejection !== undefined)
+      return blocked("held", "it was rolled back at this site");
+    const obstacle = obstacles.find((each) => each.version === version && each.cause !== "progress");
+    // Workers that joined after the rollout began do not hold it up.
+    const hasFinished = version.readyMs !== undefined && ready > 0 && obstacle === undefined;
+    if (spread === undefined || hasFinished || (wanted > 0 && ready === wanted)) return { ...row, state: "ready" };
+    if (wanted === 0) return blocked("no-workers", `no running worker matches ${own.to}`);
+    if (obstacle !== undefined && isMakingRoom({ decision, version }, loads.facts))
+      return blocked(makingRoom, obstacle.reason);
+    return obstacle === undefined ? { ...row, state: "loading" } : blocked(obstacle.cause, obstacle.reason);
+  });
+}
+
+/** The details of what is not settled, and of names with workloads. The other names are among the versions. */
+export function reportedRollouts(
+  verdicts: readonly Verdict[],
+  loads: NameLoads,
+): Pick<SiteHealth, "names" | "loading" | "hasMoreWorkloads"> {
+  const names = verdicts
+    .flatMap((verdict) => {
+      const states = verdict.names.map(({ state }) => state);
+      return verdict.names
+        .filter(({ state }) => state.isFromHome === true)
+        .map((name) => ({ path: pathOf(name.state), row: ownRow(name, states, loads) }));
+    })
+    .filter(({ row }) => row.state !== "current" || row.outdated.length > 0 || row.workloads !== undefined)
+    .sort((a, b) => rankOf(a.row) - rankOf(b.row));
+  const loading = verdicts
+    .flatMap(({ policies }) => policies)
+    .flatMap(({ decision }) => {
+      const { governing, newest: version } = decision;
+      const isOpen =
+        governing?.rule.policy.owner === homeOwner && version !== undefined && version.readyMs === undefined;
+      return isOpen ? { decision, version } : [];
+    })
+    .slice(0, reportedMax)
+    .map((view) => {
+      const { bytesDone, bytesTotal } = loads.facts.progressOf(loads.ofPolicy(view));
+      return { path: view.version.path, commit: view.version.commit, bytesDone, bytesTotal };
+    });
+  return {
+    names: names.slice(0, reportedMax).map(({ path, row }) => ({
+      path,
+      row: row.workloads === undefined ? row : { ...row, workloads: row.workloads.slice(0, siteWorkloadsMax) },
+    })),
+    loading,
+    ...(names.slice(reportedMax).some(({ row }) => hasOpenWorkloads(row)) && { hasMoreWorkloads: true }),
+  };
+}
+
+function hasOpenWorkloads({ workloads = [] }: RolloutRow): boolean {
+  return workloads.some(({ state }) => state !== "available");
+}
+
+function rankOf(row: RolloutRow): number {
+  return [hasOpenWorkloads(row), row.state !== "current", row.outdated.length > 0, true].indexOf(true);
+}

@@ -1,0 +1,162 @@
+/** Formats the verdict on one name as the status that users see, with a row for each cluster. */
+
+import { defined } from "../../base/defined.ts";
+import { getOrCreate } from "../../base/maps.ts";
+import type { ModelVersion } from "../../base/models/aliases.ts";
+import { isConfiguration, isModelWeights } from "../../base/models/model-files.ts";
+import type { Rejection, RolloutRow, RolloutStatus } from "../../base/models/rollouts.ts";
+import { essentialAmong } from "../../base/models/uploads.ts";
+import { relativePath } from "../../base/path.ts";
+import { previousOf } from "./commands.ts";
+import { timeLeftMs, wavesOf } from "./gates.ts";
+import { differInChangeTimes } from "./holds.ts";
+import type { NameLoads } from "./name-loads.ts";
+import { type Plan, planOf } from "./plan.ts";
+import { ownRow, siteRow } from "./rows.ts";
+import { isAmong, type NameState, pathOf, rejectedBy } from "./state.ts";
+import type { Version } from "./versions.ts";
+import { type Cause, isStuck, meanings, type Step } from "./waits.ts";
+import { workloadWait } from "./workloads.ts";
+
+type Summary = Pick<RolloutStatus, "state" | "reason" | "cause" | "detail">;
+
+/** These keep a rollout from starting. */
+const holdingCauses: ReadonlySet<Cause["cause"]> = new Set(["paused", "restored", "rejected"]);
+
+/** `names`: all of the model. `isUpload`: the name is a `main` that no policy drives. */
+export function statusOf(step: Step, names: readonly NameState[], loads: NameLoads, isUpload = false): RolloutStatus {
+  const { facts } = loads;
+  const { state, wait, ending } = step;
+  const { series, next, finishing, pausedBy } = state;
+  const rejected = rejectedBy(names);
+  const isRejected = (version: ModelVersion): boolean => isAmong(rejected, version, series);
+  const plan = planOf(state, loads);
+  const progress = new Map<ModelVersion, ReturnType<Plan["atSites"]>>();
+  const atSites = facts.sites.sharing(series).map((site) => {
+    const report = facts.sites.reportOf(site, state);
+    const progressOf = (version: ModelVersion) =>
+      getOrCreate(progress, version, () => plan?.atSites(version) ?? []).find((each) => each.site === site);
+    // A site's `main` keeps pace with its policy, and need not be home's.
+    const isOwnPace = isUpload && report.serving !== undefined && !isRejected(report.serving);
+    return siteRow(isOwnPace ? { ...state, serving: report.serving } : state, report, progressOf, isRejected);
+  });
+  const present = state.serving && loads.views(state.serving, series)[0]?.version;
+  const serving = state.serving && { ...state.serving, ...defined({ commit: present?.commit }) };
+  const own = { ...ownRow(step, names, loads), ...defined({ serving }) };
+  const rows = [own, ...atSites].map((row) => ({ ...row, ...scheduleOf(state, plan, row.site) }));
+  const path = pathOf(state);
+  const idle = [wait, ending].find((each) => each?.isIdle === true);
+  const hasWaves = (plan?.gates.waves.length ?? 0) > 0;
+  return {
+    path,
+    ...summaryOf(step, rows),
+    ...defined({ serving, next: next?.to ?? wait?.to, previous: previousOf(state, isRejected), pausedBy }),
+    ...positionOf(state),
+    ...defined({
+      pauseLeftMs: timeLeftMs(next, facts.nowMs),
+      rollingOut: abortable(step)[0],
+      startedMs: (next ?? finishing)?.startedMs,
+      aborted: lastAbortOf(step),
+      idleMs: idle && pausedBy === undefined ? facts.waitedMs(path, idle.reason) : undefined,
+    }),
+    ...(hasWaves && present && isOverwritten(state, present, loads) && { isOverwritten: true }),
+    rejected,
+    rows,
+  };
+}
+
+/** The versions that an abort can reject, beginning with the one that it means by default. */
+export function abortable({ state: { next, finishing }, wait }: Step): ModelVersion[] {
+  const held = next === undefined && wait !== undefined && holdingCauses.has(wait.cause) ? wait.to : undefined;
+  const queued = wait?.cause === "queued" ? wait.to : undefined;
+  return [next?.kind === "manual" ? undefined : next?.to, held, finishing?.to, queued].flatMap((each) => each ?? []);
+}
+
+/** The running wave. The last one has this cluster and all remaining sites. */
+export function positionOf({ next, finishing }: NameState): Pick<RolloutStatus, "wave" | "waves"> {
+  const waves = (next === undefined ? (finishing?.gates.waves ?? []) : wavesOf(next)).length + 1;
+  const wave = next === undefined || next.isCleared === true ? waves : (next.opened ?? 0);
+  return wave > 0 && waves > 1 ? { wave, waves } : {};
+}
+
+/** A silent site keeps a rollout from completing only while it may serve a rejected version. */
+function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[]): Summary {
+  if (wait !== undefined && wait.cause !== "queued") return summaryOfWait(wait);
+  if (state.pausedBy !== undefined)
+    return { state: "paused", cause: "paused", reason: `${state.pausedBy} has paused it` };
+  // Only a cluster that serves what it should can vouch for its pods.
+  const settled = rows.filter((row) => row.state !== "silent" && row.maySwitch !== true && row.state !== "skipped");
+  const atWorkloads = workloadWait(
+    "the rollout",
+    settled.map(({ site, workloads = [] }) => ({ site, workloads })),
+  );
+  if (atWorkloads !== undefined && isStuck(atWorkloads)) return summaryOfWait(atWorkloads);
+  const open = rows.filter((row) =>
+    row.state === "silent" ? mayServeRejected(state, row) : row.state !== "current" && row.state !== "skipped",
+  );
+  const first = open.find((row) => row.state === "blocked") ?? open.find((row) => row.state !== "held") ?? open[0];
+  const pending = atWorkloads ?? (ending?.cause === "workloads" ? ending : undefined);
+  if (pending !== undefined && first?.site === undefined) return summaryOfWait(pending);
+  if (first === undefined) return { state: "complete" };
+  const reason = `${first.site === undefined ? "" : `site ${first.site}: `}${first.reason ?? "it is being loaded"}`;
+  if (first.state === "blocked") return { state: "failed", cause: "site-failed", reason };
+  return first.state === "held"
+    ? { state: "paused", cause: "paused", reason }
+    : { state: "progressing", cause: "sites", reason };
+}
+
+function summaryOfWait({ cause, problem, reason, detail }: Cause): Summary {
+  return { state: meanings[cause].status, cause: problem ?? cause, reason, ...defined({ detail }) };
+}
+
+/** A silent site may have finished its load. A new leader has no report of it at all, which counts until the name moves on. */
+function mayServeRejected(
+  { rejected, history, series }: NameState,
+  { isRejected, serving, next }: RolloutRow,
+): boolean {
+  if (serving !== undefined) return isRejected || isAmong(rejected, next, series);
+  const { from, timeMs = 0 } = history.at(-1) ?? {};
+  return isAmong(rejected, from, series) || rejected.some((each) => each.timeMs >= timeMs);
+}
+
+/** A cluster's wave, and when it was released and approved. */
+function scheduleOf(
+  { next, finishing, history, sites }: NameState,
+  plan: Plan | undefined,
+  site: string | undefined,
+): Pick<RolloutRow, "wave" | "releasedMs" | "approvedBy" | "approvedMs"> {
+  const waves = (next?.gates ?? finishing?.gates ?? plan?.gates)?.waves ?? [];
+  const index = waves.findIndex((wave) => site !== undefined && wave.sites.includes(site));
+  const isLeftOut = site !== undefined && plan?.leftOut.includes(site) === true;
+  const approval = next?.approvals?.find((each) => each.site === site);
+  const isAhead = sites.some((each) => each.site === site);
+  return defined({
+    wave: waves.length === 0 || isLeftOut ? undefined : index < 0 ? waves.length + 1 : index + 1,
+    releasedMs: isAhead ? next?.openedMs?.[index] : history.at(-1)?.timeMs,
+    approvedBy: approval?.by,
+    approvedMs: approval?.timeMs,
+  });
+}
+
+function lastAbortOf({ state: { rejected, history, next }, wait }: Step): Rejection | undefined {
+  const last = rejected.at(-1);
+  if (last?.isAbort !== true || (next ?? wait) !== undefined || last.timeMs < (history.at(-1)?.timeMs ?? 0))
+    return undefined;
+  const { homeEpoch: _epoch, returnTo: _to, ...rejection } = last;
+  return rejection;
+}
+
+/** Logs and notes that were added to the directory do not count. */
+function isOverwritten({ serving }: NameState, present: Version, { facts }: NameLoads): boolean {
+  if (serving?.commit === undefined || serving.commit === present.commit) return false;
+  const before = facts.filesOf(serving.path, serving.commit);
+  if (before === undefined) return false;
+  const modelOf = (files: Version["files"]): Version["files"] => {
+    const byName = new Map(files.map((file) => [relativePath(file.path, present.path), file]));
+    const names = essentialAmong([...byName.keys()]).filter((name) => isModelWeights(name) || isConfiguration(name));
+    return names.sort().flatMap((name) => byName.get(name) ?? []);
+  };
+  const [old, now] = [modelOf(before), modelOf(present.files)];
+  const isSame = old.length === now.length && old.every(({ id }, i) => id === now[i]?.id);
+  return !isSame && !differInChangeTimes(old, now);
+}

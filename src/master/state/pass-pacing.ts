@@ -1,0 +1,43 @@
+/** Makes a loop rest after each pass, in proportion to what its passes usually cost. */
+
+import type { Clock } from "../../io/clock.ts";
+import { restAfter } from "./loop.ts";
+
+export class PassPacing {
+  readonly #clock: Pick<Clock, "monotonicMs">;
+  /** The last three passes. Their median ignores an outlier caused by a busy machine. */
+  #costsMs: readonly number[] = [0, 0, 0];
+  #restUntilMs = 0;
+  #waitedMs = 0;
+
+  constructor(clock: Pick<Clock, "monotonicMs">) {
+    this.#clock = clock;
+  }
+
+  /** 0 once the rest is over. */
+  get restMs(): number {
+    return Math.max(0, this.#restUntilMs - this.#clock.monotonicMs());
+  }
+
+  async measure(pass: () => Promise<void>): Promise<void> {
+    const beganMs = this.#clock.monotonicMs();
+    this.#waitedMs = 0;
+    try {
+      await pass();
+    } finally {
+      this.#costsMs = [...this.#costsMs.slice(1), this.#clock.monotonicMs() - beganMs - this.#waitedMs];
+      const [, usualMs = 0] = this.#costsMs.toSorted((a, b) => a - b);
+      this.#restUntilMs = this.#clock.monotonicMs() + restAfter(usualMs);
+    }
+  }
+
+  /** For a wait on an under store or the journal, which does not count as cost. */
+  async excluding<Result>(wait: () => Promise<Result>): Promise<Result> {
+    const beganMs = this.#clock.monotonicMs();
+    try {
+      return await wait();
+    } finally {
+      this.#waitedMs += this.#clock.monotonicMs() - beganMs;
+    }
+  }
+}
