@@ -6,7 +6,7 @@
  * This is the only module that imports LMDB. Damage is reported as `corrupt`, naming the file.
  */
 
-import { open as openLmdb, type RootDatabaseOptionsWithPath } from "lmdb";
+import { ABORT, open as openLmdb, type RootDatabaseOptionsWithPath } from "lmdb";
 import { errnoOf, HeadpondError, isHeadpondError, messageOf } from "../../base/errors.ts";
 import { explainSystemError } from "../../base/system-errors.ts";
 import { copyWhole, type StoreCopier, type StoreDisk, type StoreFile, syncFile } from "./lmdb-copy.ts";
@@ -82,8 +82,7 @@ export class LmdbStore implements Store {
         await store.replace(undefined);
         store.discardedUnclean = true;
       }
-      // The journal's mark still says "clean", so an unsynced write now could leave a damaged file that is trusted.
-      if (boot?.clean === true) store.#isDurable = store.#isNotedClean = true;
+      if (boot?.clean === true) store.#keepClean();
       else store.#noteUse();
     } catch (error) {
       await store.#environment.root.close();
@@ -310,6 +309,19 @@ export class LmdbStore implements Store {
     } catch (error) {
       throw storeError(error, this.#path);
     }
+  }
+
+  /**
+   * The journal's mark still says "clean", so an unsynced write now could leave a damaged file that is trusted. A write that
+   * is rolled back still finds damage in the list of free pages.
+   */
+  #keepClean(): void {
+    this.#environment.root.transactionSync(() => {
+      this.#noteBoot(false);
+      return ABORT;
+    });
+    this.#isDurable = true;
+    this.#isNotedClean = true;
   }
 
   /**
