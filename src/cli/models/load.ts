@@ -19,7 +19,9 @@ import { describeSelection, isImpliedPattern } from "../../base/models/selection
 import { formatBytes, formatCount, formatDuration, parseDurationMs } from "../../base/units.ts";
 import type { ModelDirectory } from "../../client/connect.ts";
 import { throughOutages } from "../../client/job.ts";
+import type { Lease } from "../../client/leases.ts";
 import { selectionOfNames } from "../../client/models/name-paths.ts";
+import type { ResolvedModel } from "../../client/models/resolve-name.ts";
 import { loadablePath } from "../../client/models/resolve-name.ts";
 import { loadSets } from "../artifacts/load-sets.ts";
 import { type Commands, leaf } from "../core/command.ts";
@@ -86,7 +88,7 @@ export function addLoad({ program, signal }: Commands): void {
         const present = await modelDirectories(context).find(wantedModel, worker);
         // An alias pins one version, whatever its store has now.
         if (mayHaveAlias(path) && present !== undefined) {
-          await showDirectory(context, present, leaseMs);
+          await showDirectory(context, wantedModel, present, leaseMs);
           return 0;
         }
       }
@@ -120,7 +122,7 @@ export function addLoad({ program, signal }: Commands): void {
         const workers = finished.workers.map(({ worker }) => worker);
         const only = workers.length === 1 ? workers[0] : undefined;
         const shown = await modelDirectories(context).wait(wantedModel, only ?? (await workerHere(context, workers)));
-        await showDirectory(context, shown, leaseMs);
+        await showDirectory(context, wantedModel, shown, leaseMs);
         return 0;
       }
       if (wantsPath) {
@@ -167,9 +169,25 @@ function parseLease(text: string | undefined, wantsPath: boolean): number {
 }
 
 /** Prints the directory only once it is leased. */
-async function showDirectory(context: Context, shown: ModelDirectory, durationMs: number): Promise<void> {
+async function showDirectory(
+  context: Context,
+  wanted: ResolvedModel,
+  found: ModelDirectory,
+  durationMs: number,
+): Promise<void> {
   const terms = { kind: "timed", durationMs, holder: holderHere("load --path") } as const;
-  const lease = durationMs === 0 ? undefined : await modelDirectories(context).lease(shown, terms);
+  let shown = found;
+  let lease: Lease | undefined;
+  try {
+    if (durationMs > 0) lease = await modelDirectories(context).lease(found, terms);
+  } catch (error) {
+    if (!isHeadpondError(error, "not-found")) throw error;
+    // Its drive has just failed, or it was evicted.
+    const options = { ...terms, worker: found.worker, signal: context.signal };
+    const { worker, path, commit, directory, ...acquired } = await context.client().acquireModel(wanted, options);
+    shown = { worker, path, commit, directory };
+    lease = acquired.lease;
+  }
   const leased = lease === undefined ? {} : { lease: { id: lease.id, expiresMs: lease.expiresMs } };
   context.output.message({ ...shown, ...leased }, shown.directory);
 }
