@@ -29,7 +29,7 @@ export const commitWatchLimits = {
   slowMarginMs: 10,
   /** A slow disk must have delayed all batches for this long, and at least `slowFlushes` flushes. */
   slowMs: 2000,
-  slowFlushes: 3,
+  slowFlushes: 8,
   /** At least three of the peers' report intervals, because a handover for this reason relies on their reports. */
   stalledMs: 3000,
 } as const;

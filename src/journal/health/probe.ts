@@ -33,7 +33,8 @@ export class Probe {
 
   constructor(options: ProbeOptions) {
     this.#options = options;
-    this.#checkLater();
+    // At once, so that it has its space before the disk can fill.
+    void this.#write();
   }
 
   /** Whether the last write failed. */

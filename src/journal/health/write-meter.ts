@@ -2,14 +2,16 @@
 
 import type { Clock } from "../../io/clock.ts";
 
-/** `flushMs` is the shortest of this many writes. */
-const samplesMax = 5;
+/** `flushMs` covers the last five periods in which a write ended, so a burst of slow writes does not raise it. */
+const periodsMax = 5;
+const periodMs = 500;
 
 export class WriteMeter {
   readonly #clock: Clock;
   /** Start times, oldest first. */
   readonly #pending: number[] = [];
-  readonly #samples: number[] = [];
+  readonly #periods: { readonly sinceMs: number; shortestMs: number }[] = [];
+  #lastFlushMs = 0;
   #endedAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(clock: Clock) {
@@ -23,19 +25,18 @@ export class WriteMeter {
     const end = (): void => void this.#pending.splice(this.#pending.indexOf(beganMs), 1);
     write.then(() => {
       end();
-      this.#endedAtMs = this.#clock.monotonicMs();
-      if (this.#samples.push(this.#endedAtMs - beganMs) > samplesMax) this.#samples.shift();
+      this.#succeeded(beganMs);
     }, end);
     return write;
   }
 
-  /** The minimum, because a busy process lengthens some writes, and a slow disk all. */
+  /** The minimum, because a busy process lengthens some writes, and a slow disk all. 0 until it is known. */
   get flushMs(): number {
-    return this.#samples.length === 0 ? 0 : Math.min(...this.#samples);
+    return this.#periods.length < periodsMax ? 0 : Math.min(...this.#periods.map(({ shortestMs }) => shortestMs));
   }
 
   get lastFlushMs(): number {
-    return this.#samples.at(-1) ?? 0;
+    return this.#lastFlushMs;
   }
 
   get pendingMs(): number {
@@ -46,5 +47,16 @@ export class WriteMeter {
   /** Time since a write last succeeded; 0 while one is pending. */
   get idleMs(): number {
     return this.#pending.length > 0 ? 0 : this.#clock.monotonicMs() - this.#endedAtMs;
+  }
+
+  #succeeded(beganMs: number): void {
+    const nowMs = this.#clock.monotonicMs();
+    const durationMs = nowMs - beganMs;
+    this.#endedAtMs = nowMs;
+    this.#lastFlushMs = durationMs;
+    const period = this.#periods.at(-1);
+    if (period !== undefined && nowMs - period.sinceMs < periodMs)
+      period.shortestMs = Math.min(period.shortestMs, durationMs);
+    else if (this.#periods.push({ sinceMs: nowMs, shortestMs: durationMs }) > periodsMax) this.#periods.shift();
   }
 }

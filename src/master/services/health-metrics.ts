@@ -54,7 +54,7 @@ export function addHealthMetrics(
   );
   ofMembers(
     "headpond_master_member_flush_seconds",
-    "The shortest of each master's last five journal writes",
+    "The shortest of each master's recent journal writes",
     ({ flushMs }) => flushMs / 1000,
   );
   ofMembers(

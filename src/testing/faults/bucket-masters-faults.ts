@@ -8,10 +8,9 @@
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Random } from "../../base/random.ts";
 import { startEnsembleOn } from "../processes/ensemble-on-host.ts";
 import type { MasterNode } from "../processes/master-group.ts";
-import { runScenario, Stage } from "../processes/masters-stage.ts";
+import { runScenario, Stage, type StageOptions } from "../processes/masters-stage.ts";
 import { findS3Server, type S3Server, startS3Server } from "../processes/s3-server.ts";
 
 const [zookeeperHost, bucketHost] = ["zk", "s3"];
@@ -21,11 +20,10 @@ const longMs = 8000;
 
 let server: S3Server;
 
-async function open(count: number, random: Random, directory: string): Promise<Stage> {
+async function open(options: StageOptions): Promise<Stage> {
+  const { directory } = options;
   return Stage.open({
-    count,
-    random,
-    directory,
+    ...options,
     hosts: [zookeeperHost, bucketHost],
     prepare: async (network) => {
       const { ensemble } = await startEnsembleOn(zookeeperHost, network, directory);

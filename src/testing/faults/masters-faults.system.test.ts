@@ -17,3 +17,8 @@ testFaultScenario(
   "a full disk of a follower is not noticed, and one of the leader makes another lead or changes wait for room",
   { skip: releaseOnly },
 );
+testFaultScenario(
+  "sickness",
+  "three masters go on with slow and hung disks, false refusals and lost large packets, and serve nothing stale",
+  { skip: releaseOnly },
+);

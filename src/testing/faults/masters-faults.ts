@@ -12,6 +12,7 @@ import { isHeadpondError } from "../../base/errors.ts";
 import { connect } from "../../client/connect.ts";
 import type { MasterNode } from "../processes/master-group.ts";
 import { fillDisk, recoveryMsMax, runScenario, type Scenario, Stage, say } from "../processes/masters-stage.ts";
+import { sickDisks, sickLinks } from "./sick-masters.ts";
 
 /** Of 16 changes of 60 KB each: more than a master keeps ready of its log. */
 const largeRounds = 150;
@@ -20,6 +21,7 @@ const scenarios: Readonly<Record<string, Scenario>> = {
   processes: { masters: 3, run: processFaults },
   links: { masters: 3, run: linkFaults },
   disks: { masters: 3, run: diskFaults },
+  sickness: { masters: 3, hasSlowDisks: true, run: (stage) => sickLinks(stage).then(() => sickDisks(stage)) },
   five: { masters: 5, run: faultsOfFive },
   all: { masters: 5, run: (stage) => allAtOnce(stage, 50_000) },
 };
@@ -282,4 +284,4 @@ async function writeUntilFull(stage: Stage, node: MasterNode): Promise<number> {
   return refused;
 }
 
-await runScenario(scenarios, (count, random, directory) => Stage.open({ count, random, directory }));
+await runScenario(scenarios, (options) => Stage.open(options));

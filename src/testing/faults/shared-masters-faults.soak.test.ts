@@ -28,3 +28,7 @@ testFaultScenario(
   "a bucket that is slow, lossy, out of reach for one or standing still costs time and nothing that was acknowledged",
   { program: "bucket-masters-faults.ts", skip: "missing" in s3 ? s3.missing : skip },
 );
+testFaultScenario("sickness", "masters over a shared store go on with slow and hung disks, and serve nothing stale", {
+  program,
+  skip,
+});

@@ -11,7 +11,6 @@ import { spawnSync } from "node:child_process";
 import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Random } from "../../base/random.ts";
 import { startEnsembleOn } from "../processes/ensemble-on-host.ts";
 import type { MasterNode } from "../processes/master-group.ts";
 import {
@@ -21,9 +20,11 @@ import {
   runScenario,
   type Scenario,
   Stage,
+  type StageOptions,
   say,
 } from "../processes/masters-stage.ts";
 import type { ZooKeeperEnsemble } from "../processes/zookeeper-ensemble.ts";
+import { sickDisks } from "./sick-masters.ts";
 
 const sessionTimeoutMs = 1000;
 const storeMiB = 512;
@@ -44,11 +45,10 @@ type Shared = {
 
 let shared: Shared;
 
-async function open(count: number, random: Random, directory: string): Promise<Stage> {
+async function open(options: StageOptions): Promise<Stage> {
+  const { count, directory } = options;
   return Stage.open({
-    count,
-    random,
-    directory,
+    ...options,
     hosts: [zookeeperHost],
     prepare: async (network) => {
       const ensemble = await startEnsembleOn(zookeeperHost, network, directory);
@@ -78,6 +78,7 @@ const scenarios: Readonly<Record<string, Scenario>> = {
   processes: { masters: 3, run: processFaults },
   zookeeper: { masters: 3, run: zookeeperFaults },
   store: { masters: 3, run: storeFaults },
+  sickness: { masters: 3, hasSlowDisks: true, run: sickDisks },
   kills: { masters: 3, run: killsInARow },
   partitions: { masters: 3, run: partitionsAroundTheSession },
 };

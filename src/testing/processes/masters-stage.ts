@@ -14,6 +14,7 @@ import { HistoryClients } from "../linearizability/history-clients.ts";
 import { polling } from "../until.ts";
 import { MasterGroup, type MasterGroupOptions, type MasterNode } from "./master-group.ts";
 import { HostNetwork } from "./network-namespaces.ts";
+import { SlowDisks } from "./slow-disks.ts";
 
 /** Clients must recover within this time from a fault that leaves a majority, even on a loaded machine. */
 export const recoveryMsMax = 20_000;
@@ -30,6 +31,8 @@ export type StageOptions = {
   readonly directory: string;
   /** Names of hosts beside those of the masters. */
   readonly hosts?: readonly string[];
+  /** `SlowDisks` in the stage's directory then take effect. */
+  readonly hasSlowDisks?: boolean | undefined;
   readonly prepare?: (network: HostNetwork) => Promise<Partial<MasterGroupOptions>>;
 };
 
@@ -51,7 +54,7 @@ export class Stage {
 
   /** `prepare` makes what the masters need beside their disks. */
   static async open(options: StageOptions): Promise<Stage> {
-    const { count, random, directory, hosts = [], prepare } = options;
+    const { count, random, directory, hosts = [], hasSlowDisks = false, prepare } = options;
     const ids = Array.from({ length: count }, (_, i) => `m${i + 1}`);
     const network = HostNetwork.create([...ids, ...hosts]);
     for (const id of ids) mountDisk(join(directory, id));
@@ -59,7 +62,10 @@ export class Stage {
       ...(await prepare?.(network)),
       directory,
       host: (index) => network.address(ids[index] as string),
-      prefix: (index) => network.prefix(ids[index] as string),
+      prefix: (index) => [
+        ...network.prefix(ids[index] as string),
+        ...(hasSlowDisks ? new SlowDisks(directory).prefix(index) : []),
+      ],
     });
     await group.found(count);
     const clients = await HistoryClients.start({ masters: group.addresses, ids, random: new Random(random.uint32()) });
@@ -134,17 +140,21 @@ export class Stage {
   }
 }
 
-export type Scenario = { readonly masters: number; readonly run: (stage: Stage) => Promise<void> };
+export type Scenario = {
+  readonly masters: number;
+  readonly hasSlowDisks?: boolean;
+  readonly run: (stage: Stage) => Promise<void>;
+};
 
 /** The scenario, seed and directory that the process was started with: plays it, judges, and ends the process, with 1 if a promise was broken. */
 export async function runScenario(
   scenarios: Readonly<Record<string, Scenario>>,
-  open: (count: number, random: Random, directory: string) => Promise<Stage>,
+  open: (options: StageOptions) => Promise<Stage>,
 ): Promise<never> {
   const [name = "", seed = "", directory = ""] = process.argv.slice(2);
   const scenario = scenarios[name];
   assert.ok(scenario !== undefined, `no scenario ${name}: there are ${Object.keys(scenarios).join(", ")}`);
-  const stage = await open(scenario.masters, new Random(Number(seed)), directory);
+  const stage = await open({ ...scenario, count: scenario.masters, random: new Random(Number(seed)), directory });
   try {
     await scenario.run(stage);
     await stage.judge();
