@@ -6,7 +6,11 @@ import type { Profile } from "./master-simulator-profile.ts";
 
 const ticks = 6000;
 
-async function runSeeds(first: number, count: number, profile: Partial<Profile> = {}): Promise<MasterSimulationResult[]> {
+async function runSeeds(
+  first: number,
+  count: number,
+  profile: Partial<Profile> = {},
+): Promise<MasterSimulationResult[]> {
   const results: MasterSimulationResult[] = [];
   for (let seed = first; seed < first + count; seed++) {
     const result = await simulateMasters({ seed, ticks, profile });
