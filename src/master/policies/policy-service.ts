@@ -32,7 +32,9 @@ import { type Decision, decide } from "../rollout/decisions.ts";
 import { nameOf } from "../rollout/demand-names.ts";
 import { demandsOfPolicy, newFirst } from "../rollout/demands.ts";
 import type { Evaluation } from "../rollout/evaluation.ts";
+import { gatesOf, withGates } from "../rollout/gates.ts";
 import type { Obstacle } from "../rollout/obstacles.ts";
+import type { NameState } from "../rollout/state.ts";
 import { stageOf, type Version, wantedFiles } from "../rollout/versions.ts";
 import { meanings } from "../rollout/waits.ts";
 import type { AliasStore } from "./alias-store.ts";
@@ -106,6 +108,7 @@ export class PolicyService {
     if (policy.owner === homeOwner) {
       throw new HeadpondError("invalid", `the owner ${homeOwner} is reserved for policies from home: choose another`);
     }
+    await this.#fixGates(policies.get(name));
     return policies.set(name, this.#withTeam(policy, context), this.#deps.access.nameOf(context), ifVersion);
   }
 
@@ -113,9 +116,19 @@ export class PolicyService {
     const { policies } = this.#deps.rollouts;
     this.#requirePermission(policies.get(name), context);
     requireOwn(policies.get(name));
+    await this.#fixGates(policies.get(name));
     if (await policies.remove(name)) return {};
     const names = policies.rules().flatMap(({ policy }) => (this.#deniedPath(policy, context) ? [] : policy.name));
     throw new HeadpondError("not-found", `there is no policy ${name}: there are ${names.join(", ") || "none"}`);
+  }
+
+  /** A rollout that a leader of 0.9.0 has started gets its gates in the first pass, which a change may precede. */
+  async #fixGates(policy: StoredPolicy | undefined): Promise<void> {
+    const { aliases, leadership } = this.#deps;
+    if (policy?.alias === undefined) return;
+    const isOwn = ({ name, next }: NameState): boolean => name === policy.alias && next?.by === `policy ${policy.name}`;
+    for (const name of aliases.names.all().filter((each) => isOwn(each) && each.next?.gates === undefined))
+      await aliases.names.change(name, (now) => withGates(now, gatesOf([policy]), leadership.proposer.nowMs()));
   }
 
   /** Previews the policies, optionally with one added or removed. */

@@ -4,7 +4,7 @@ import { isSameVersion, type ModelVersion, mainName, versionsServed } from "../.
 import { describeState, type RolloutWorkload, versionText } from "../../base/models/rollouts.ts";
 import { abort, returnOf } from "./commands.ts";
 import { finishingWait } from "./finishing.ts";
-import { isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
+import { gatesFor, isCleared, isFullyPromoted, wavesOf, withGates } from "./gates.ts";
 import { heldTarget, isNewer } from "./holds.ts";
 import type { Plan } from "./plan.ts";
 import {
@@ -74,7 +74,7 @@ function finish(state: NameState, facts: Facts): Step {
 function proceed(before: NameState, ending: Wait | undefined, facts: Facts): Step {
   const { plan, epoch, nowMs } = facts;
   let state = withoutWithdrawn(
-    keepingSites(withFixedGates(before, facts), ({ to }) => !facts.isRejected(to)),
+    keepingSites(withGates(before, plan?.gates, nowMs), ({ to }) => !facts.isRejected(to)),
     facts,
   );
   if (plan !== undefined) state = returnIfLost(restartIfOverwritten(state, plan, nowMs), plan, facts);
@@ -100,20 +100,9 @@ function proceed(before: NameState, ending: Wait | undefined, facts: Facts): Ste
     const reason = `it waits for the workloads to take up ${versionText(pathOf(state), ending.to)}`;
     return { state, wait: { to: goal, cause: "queued", reason } };
   }
-  const gates = gatesFor(state, plan);
+  const gates = gatesFor(state, plan.gates);
   const started: Next = { to: goal, kind: "policy", by: plan.by, sites: plan.sites, gates, startedMs: nowMs, epoch };
   return run({ ...state, next: started }, started, ending, facts);
-}
-
-/** A first version has no predecessor to protect. */
-function gatesFor({ serving }: NameState, { gates }: Plan): Gates {
-  return serving === undefined ? { ...gates, waves: [] } : gates;
-}
-
-function withFixedGates(state: NameState, { plan, nowMs }: Facts): NameState {
-  if (state.next?.kind !== "policy") return state;
-  const next = withGates(state.next, plan && gatesFor(state, plan), nowMs);
-  return next === state.next ? state : { ...state, next };
 }
 
 /** A rollout with waves outlasts its policy, so that setting the policy again opens no gate. */

@@ -1,8 +1,10 @@
 /** The gates of a running rollout: its fixed waves, their approvals, and the time that a wave has served its version. */
 
+import { defined } from "../../base/defined.ts";
+import type { Policy } from "../../base/models/policies.ts";
 import { rolloutLimits, type Wave } from "../../base/models/rollouts.ts";
 import { siteReportLimits } from "../../base/status/site-reports.ts";
-import type { Gates, Next, Trial } from "./state.ts";
+import type { Gates, NameState, Next, Trial } from "./state.ts";
 
 /** A wave's time is journaled in this many parts, so an interruption loses at most one of them. */
 const trialParts = 20;
@@ -12,10 +14,30 @@ export function wavesOf(next: Next | undefined): readonly Wave[] {
   return next?.gates?.waves ?? [];
 }
 
-/** Completes what a leader of 0.9.0 has journaled. It read the gates from the policy, and only counted approvals. */
-export function withGates(next: Next, gates: Gates | undefined, nowMs: number): Next {
-  const fixed = next.gates === undefined && gates !== undefined ? { ...next, gates } : next;
-  return approveWaves(fixed, fixed.promoted ?? 0, "an operator", nowMs);
+/** For a rollout that starts now. Of several policies, the first that has waves sets them. */
+export function gatesOf(policies: readonly Policy[]): Gates {
+  return {
+    waves: policies.find(({ waves }) => waves !== undefined)?.waves ?? [],
+    ...defined({
+      waitForSitesMs: policies.find(({ waitForSitesMs }) => waitForSitesMs !== undefined)?.waitForSitesMs,
+      autoAbort: policies.find(({ autoAbort }) => autoAbort === true)?.autoAbort,
+    }),
+  };
+}
+
+/** A first version has no predecessor to protect. */
+export function gatesFor({ serving }: NameState, gates: Gates): Gates {
+  return serving === undefined ? { ...gates, waves: [] } : gates;
+}
+
+/** Completes a rollout that a leader of 0.9.0 has journaled. It read the gates from the policy, and only counted approvals. */
+export function withGates(state: NameState, gates: Gates | undefined, nowMs: number): NameState {
+  const { next: stored } = state;
+  if (stored?.kind !== "policy") return state;
+  const fixed =
+    stored.gates === undefined && gates !== undefined ? { ...stored, gates: gatesFor(state, gates) } : stored;
+  const next = approveWaves(fixed, fixed.promoted ?? 0, "an operator", nowMs);
+  return next === stored ? state : { ...state, next };
 }
 
 /** Approves the sites of the first `count` waves. */

@@ -1,11 +1,11 @@
 /** Merges what the policies that drive a name want of it. */
 
-import { defined } from "../../base/defined.ts";
 import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { drivesSite, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
 import type { RolloutWorkload } from "../../base/models/rollouts.ts";
 import { isSameContent } from "./decide-model.ts";
 import type { Decision } from "./decisions.ts";
+import { gatesOf } from "./gates.ts";
 import type { NameLoads, View } from "./name-loads.ts";
 import type { SiteProgress } from "./site-progress.ts";
 import { type Gates, isUnnamed, type NameState } from "./state.ts";
@@ -42,7 +42,7 @@ const unreported: RolloutWorkload = {
   reason: "the site has too many unfinished workloads to report them all",
 };
 
-/** Undefined if no policy drives the name. Of several policies, the first that has waves sets them. */
+/** Undefined if no policy drives the name. */
 export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
   const { facts } = loads;
   const { series, heldAt, serving } = state;
@@ -66,13 +66,7 @@ export function planOf(state: NameState, loads: NameLoads): Plan | undefined {
     fallback: published(sound.sort(compareVersions).at(-1)),
     commitOf: (version) => published(loads.views(version, series)[0]?.version)?.commit,
     placement: policies.map(({ to }) => to).join(" "),
-    gates: {
-      waves: policies.find(({ waves }) => waves !== undefined)?.waves ?? [],
-      ...defined({
-        waitForSitesMs: policies.find(({ waitForSitesMs }) => waitForSitesMs !== undefined)?.waitForSitesMs,
-        autoAbort: policies.find(({ autoAbort }) => autoAbort === true)?.autoAbort,
-      }),
-    },
+    gates: gatesOf(policies),
     needsRoom: (wanted) =>
       viewsOf(wanted).some(
         ({ decision, version }) => decision.governing?.rule.policy.makeRoom === true && facts.lacksSpace(version),

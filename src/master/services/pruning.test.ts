@@ -211,3 +211,52 @@ test("a symbolic link in a file:// store keeps every version that it passes", as
   await master.client.call(methods.pruneVersions, { path, versions });
   assert.deepEqual(fs.readdirSync(`${root}/rl`).sort(), ["best", "v1", "v2", "v3", "v4", "v7"]);
 });
+
+test("a newer version that lacks a file of its predecessor does not count as the one to keep", async (t) => {
+  const { master, pruneAll } = await start(t);
+  const old = { modifiedMs: master.clock.wallMs() - 2 * dayMs };
+  master.memory.put("rl/v1/tokenizer.json", Buffer.from("{}"), old);
+  assert.deepEqual(await pruneAll(), ["v1", "v2", "v3"]);
+  await assert.rejects(master.client.call(methods.setAlias, { path: `${path}@prod`, target: `${path}/v3` }), {
+    code: "corrupt",
+    message: /lacks tokenizer.json, which v1 has.*--force/,
+  });
+  master.memory.put("rl/v3/_SUCCESS", Buffer.from(""), old);
+  assert.deepEqual(await pruneAll(), ["v3"]);
+});
+
+test("the base that a served adapter names stays, however the trainer wrote its path", async (t) => {
+  const { master, planned } = await start(t, ["v1", "v2", "v3", "v4", "v5", "v6"]);
+  const bases = [["/mnt/runs/rl/v1/"], ["../../rl/v2"], ["m/rl", "v3"], ["m/rl@v4"], ["/m/rl/v5"]];
+  for (const [i, [base_model_name_or_path, revision]] of bases.entries()) {
+    master.memory.put(
+      `lora${i}/v1/adapter_config.json`,
+      Buffer.from(JSON.stringify({ base_model_name_or_path, revision })),
+    );
+    master.memory.put(`lora${i}/v1/adapter_model.safetensors`, safetensors([10]));
+    // The last one is in no use.
+    if (i < 4) await master.client.call(methods.setAlias, { path: `/m/lora${i}@prod`, target: `/m/lora${i}/v1` });
+  }
+  assert.deepEqual(await planned(), ["v5"]);
+});
+
+test("a version stays while a served version of another model links into it, also through another link", async (t) => {
+  const root = temporaryDirectory(t);
+  for (const name of ["v1", "v2", "v3", "v4"]) {
+    fs.mkdirSync(`${root}/rl/${name}`, { recursive: true });
+    fs.writeFileSync(`${root}/rl/${name}/model.safetensors`, safetensors([100]));
+  }
+  for (const name of ["v1", "v2", "v3"]) fs.mkdirSync(`${root}/acme/chat/${name}`, { recursive: true });
+  fs.symlinkSync("../../../rl/v1/model.safetensors", `${root}/acme/chat/v1/model.safetensors`);
+  fs.symlinkSync(`${root}/rl/v2`, `${root}/acme/best`);
+  fs.symlinkSync("../../best/model.safetensors", `${root}/acme/chat/v2/model.safetensors`);
+  fs.symlinkSync("../../../rl/v3/model.safetensors", `${root}/acme/chat/v3/model.safetensors`);
+  const parts = { root, disk: new NodeDisk(), random: new Random(1), logger: silentLogger };
+  const master = await TestMaster.start({ openUnderStore: () => LocalUnderStore.open(parts) });
+  t.after(() => master.close());
+  await master.mount();
+  for (const name of ["v1", "v2"])
+    await master.client.call(methods.setAlias, { path: "/m/acme/chat@prod", target: `/m/acme/chat/${name}` });
+  await master.client.call(methods.pruneVersions, { path, versions: ["v1", "v2", "v3"] });
+  assert.deepEqual(fs.readdirSync(`${root}/rl`).sort(), ["v1", "v2", "v4"]);
+});

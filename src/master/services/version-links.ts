@@ -78,7 +78,7 @@ export class VersionLinks {
       return passed.flat();
     }
     const target = await stores.of(to);
-    if (target.entriesPassed === undefined || !from.uri.startsWith("file:")) return [];
+    if (target.entriesPassed === undefined) return [];
     const key = `${series} ${model.commit} ${model.path}`;
     const known = this.#state().passed.get(key);
     if (known !== undefined) return known;

@@ -7,6 +7,8 @@ export class PassPacing {
   readonly #clock: Pick<Clock, "monotonicMs">;
   /** The last three passes. Their median ignores an outlier caused by a busy machine. */
   #costsMs: readonly number[] = [0, 0, 0];
+  /** A new leader's first passes fill its caches, and say nothing about the later ones. */
+  #coldPasses = 2;
   #restUntilMs = 0;
   #waitedMs = 0;
 
@@ -25,7 +27,8 @@ export class PassPacing {
     try {
       await pass();
     } finally {
-      this.#costsMs = [...this.#costsMs.slice(1), this.#clock.monotonicMs() - beganMs - this.#waitedMs];
+      const costMs = this.#coldPasses-- > 0 ? 0 : this.#clock.monotonicMs() - beganMs - this.#waitedMs;
+      this.#costsMs = [...this.#costsMs.slice(1), costMs];
       const [, usualMs = 0] = this.#costsMs.toSorted((a, b) => a - b);
       this.#restUntilMs = this.#clock.monotonicMs() + restAfter(usualMs);
     }

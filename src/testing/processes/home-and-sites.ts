@@ -22,9 +22,11 @@ export async function startHomeAndSites(
 ) {
   const store = join(directory, "store");
   await mkdir(store);
-  const { admin: home, dataAddresses } = started.use(
-    await startSecureHome(join(directory, "home"), store, 1, options.home),
-  );
+  const {
+    admin: home,
+    dataAddresses,
+    upgradeMaster,
+  } = started.use(await startSecureHome(join(directory, "home"), store, 1, options.home));
   const address = formatAddress(present(dataAddresses[0], "home has a worker"));
   const sites: HeadpondClient[] = [];
   for (const [i, each] of options.sites.entries()) {
@@ -38,7 +40,7 @@ export async function startHomeAndSites(
     });
     for await (const _ of home.sync("/models", { recursive: true }));
   };
-  return { home, sites, publish };
+  return { home, sites, publish, upgradeHome: upgradeMaster };
 }
 
 async function startSite(

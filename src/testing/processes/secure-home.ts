@@ -17,6 +17,8 @@ export type SecureHome = AsyncDisposable & {
   readonly admin: HeadpondClient;
   readonly workers: readonly StartedRole[];
   readonly dataAddresses: readonly Address[];
+  /** Replaces the master with one of this checkout. */
+  readonly upgradeMaster: () => Promise<void>;
 };
 
 const serverName = "home.internal";
@@ -66,7 +68,11 @@ export async function startSecureHome(
     });
     while ((await admin.workers()).workers.length < workerCount) await sleep(20);
     const home = { ca: authority.certificate, siteToken: "hp_site_secret", admin, dataAddresses };
-    return { ...home, workers: roles.slice(1), [Symbol.asyncDispose]: stop };
+    const upgradeMaster = async (): Promise<void> => {
+      await roles[0]?.process.stop("SIGTERM");
+      roles[0] = await startConfiguredRole("master", "master", directory, config, {});
+    };
+    return { ...home, upgradeMaster, workers: roles.slice(1), [Symbol.asyncDispose]: stop };
   } catch (error) {
     await stop();
     throw error;

@@ -45,6 +45,8 @@ export class RolloutOracle {
   readonly #rollouts = new Map<number, Rollout[]>();
   /** Versions that the operator has chosen by hand or promoted past all waves, and the first of the name. */
   readonly #free = new Set<number>();
+  /** Chosen by hand since their last rejection. */
+  readonly #forgiven = new Set<number>();
   readonly #everRejected = new Set<number>();
   /** Home's workers when each version was uploaded. */
   readonly #workers = new Map<number, readonly string[]>();
@@ -84,11 +86,13 @@ export class RolloutOracle {
 
   rejected(version: number): void {
     this.#everRejected.add(version);
+    this.#forgiven.delete(version);
     this.truth = { ...this.truth, rejected: new Set([...this.truth.rejected, version]) };
     this.#moves++;
   }
 
   chose(version: number): void {
+    this.#forgiven.add(version);
     this.#free.add(version);
     this.truth = {
       ...this.truth,
@@ -107,7 +111,7 @@ export class RolloutOracle {
     const last = this.#heard.get(site);
     const lost = getOrCreate(this.#lost, site, () => new Set());
     if (last !== undefined && last.restores !== truth.restores)
-      for (const version of last.rejected) if (!this.#free.has(version)) lost.add(version);
+      for (const version of last.rejected) if (!this.#forgiven.has(version)) lost.add(version);
     // Once home has an opinion on a version again, that counts.
     for (const version of truth.rejected) lost.delete(version);
     this.#heard.set(site, truth);
@@ -176,7 +180,7 @@ export class RolloutOracle {
     const heard = this.#heard.get(site);
     return () => {
       this.#own.set(site, new Set(own));
-      this.#lost.set(site, new Set([...lost].filter((version) => !this.#free.has(version))));
+      this.#lost.set(site, new Set([...lost].filter((version) => !this.#forgiven.has(version))));
       if (heard === undefined) this.#heard.delete(site);
       else this.#heard.set(site, heard);
     };

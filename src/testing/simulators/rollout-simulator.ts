@@ -63,6 +63,8 @@ class World {
   #status: RolloutStatus | undefined;
   /** The last choice by hand that waits for its load. */
   #chosen = 0;
+  /** Steps that take one tick each, before any other event. */
+  readonly #script: (() => unknown)[] = [];
   #progress = { mark: "", ticks: 0 };
 
   constructor(seed: number, core: RolloutCore, trace: ((line: string) => void) | undefined) {
@@ -96,9 +98,10 @@ class World {
     try {
       const events = Object.entries(this.#events()).filter(() => this.#random.chance(0.6));
       for (let tick = 0; tick < faultTicks; tick++) {
-        if (this.#random.chance(0.1)) this.#publish();
+        if (this.#script.length === 0 && this.#random.chance(0.1)) this.#publish();
         if (this.#random.chance(0.15)) this.#promote(false);
-        if (events.length > 0 && this.#random.chance(0.3)) this.#happen(...this.#random.pick(events));
+        if (this.#script.length > 0) this.#script.shift()?.();
+        else if (events.length > 0 && this.#random.chance(0.3)) this.#happen(...this.#random.pick(events));
         this.#tick();
       }
       this.#converge();
@@ -206,16 +209,37 @@ class World {
         site.restore = this.#restoreNow();
         return oracle.holdSite(site.name, this.#published);
       }),
-      backups: () => (this.#backup = { journal: home.journal, truth: oracle.truth }),
-      restores: () => {
-        if (!random.chance(0.4)) return false;
-        const { restores, ungatedUpTo } = oracle.truth;
-        oracle.truth = { ...this.#backup.truth, restores: restores + 1, heldUpTo: this.#published, ungatedUpTo };
-        Object.assign(home, { journal: this.#backup.journal, restore: this.#restoreNow() });
-        this.#status = undefined;
-        return home.elect(this.#world.nowMs);
+      backups: () => this.#backUp(),
+      lostRollbacks: () => {
+        const idle = (ticks: number) => Array.from({ length: ticks }, () => () => {});
+        const rollBack = () => this.#choose(numberOf(this.#status?.previous), true);
+        return (
+          random.chance(0.3) &&
+          this.#script.push(
+            () => this.#backUp(),
+            rollBack,
+            ...idle(4),
+            () => this.#restore(),
+            ...idle(2),
+            () => this.#resume(),
+            ...idle(4),
+          )
+        );
       },
+      restores: () => random.chance(0.4) && this.#restore(),
     };
+  }
+
+  #backUp(): void {
+    this.#backup = { journal: this.#home.journal, truth: this.#oracle.truth };
+  }
+
+  #restore(): void {
+    const { restores, ungatedUpTo } = this.#oracle.truth;
+    this.#oracle.truth = { ...this.#backup.truth, restores: restores + 1, heldUpTo: this.#published, ungatedUpTo };
+    Object.assign(this.#home, { journal: this.#backup.journal, restore: this.#restoreNow() });
+    this.#status = undefined;
+    this.#home.elect(this.#world.nowMs);
   }
 
   #troubledSite(): Site {
@@ -490,6 +514,16 @@ class World {
       check(
         (workload?.running ?? serving) === serving,
         `a rollout is complete while the pods of ${name} run v${workload?.running}`,
+      );
+    }
+    for (const { site, state, serving } of status.state === "complete" && home.policy !== undefined
+      ? status.rows
+      : []) {
+      const isBehind =
+        serving !== undefined && numberOf(serving) !== home.serving && this.#driven.some(({ name }) => name === site);
+      check(
+        state !== "current" || !isBehind,
+        `a rollout is complete, and calls ${site} current at v${numberOf(serving)}`,
       );
     }
     const all = [home, ...this.#sites];

@@ -2,32 +2,19 @@
 
 import assert from "node:assert/strict";
 import { after, before, describe, it, type TestContext } from "node:test";
-import { restoredClusterId } from "../../base/cluster-lineage.ts";
-import { HeadpondError } from "../../base/errors.ts";
-import type { ClusterId } from "../../base/ids.ts";
 import type { Policy } from "../../base/models/policies.ts";
 import type { RolloutAction } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
 import { connect } from "../../client/connect.ts";
 import { waitForRollout } from "../../client/models/rollout.ts";
-import { silentLogger } from "../../io/logger.ts";
-import { TcpNetwork } from "../../io/tcp-network.ts";
-import type { CallHome } from "../../master/follow/home-follower.ts";
 import { encodeCommand } from "../../namespace/command-codec.ts";
-import { RpcClient } from "../../rpc/client.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
-import { MemoryCluster } from "../memory/cluster.ts";
+import type { MemoryCluster } from "../memory/cluster.ts";
+import { FollowingFleet } from "./following-fleet.ts";
 
 const { methods } = masterService;
 const chat = "/models/acme/chat" as Path;
-const limits = {
-  jobs: { tickMs: 5 },
-  replication: { intervalMs: 10, healAfterMs: 20, retryAfterMs: 200 },
-  publishing: { quietMs: 10, retryMs: 20 },
-  follow: { tickMs: 20, pollMs: 500, reportMs: 200, retryMs: 50 },
-  settleMaxMs: 500,
-};
 const invited = [
   { name: "eu", paths: ["/models" as Path] },
   { name: "us", paths: ["/models/acme" as Path] },
@@ -37,52 +24,15 @@ describe("sites that follow a home", () => {
   let home: MemoryCluster;
   let eu: MemoryCluster;
   let us: MemoryCluster;
+  let fleet: FollowingFleet;
   const cut = new Set<string>();
-  const links: RpcClient[] = [];
-
-  const startSite = async (name: string, path: string, workers = [{}]): Promise<MemoryCluster> => {
-    const { master, clock } = home.master;
-    const self = { software: "test", role: "client", name };
-    const parts = { network: new TcpNetwork(), service: masterService, self, clock, logger: silentLogger };
-    const link = new RpcClient({ ...parts, address: master.rpcAddress });
-    links.push(link);
-    const requireLink = (): void => {
-      if (cut.has(name)) throw new HeadpondError("unavailable", "the link is cut");
-    };
-    const call: CallHome = async (method, request, options) => {
-      requireLink();
-      const reply = await link.call(methods[method] as never, request as never, options);
-      requireLink();
-      return reply as never;
-    };
-    const siteLinks = { sites: () => [], siteOf: () => assert.fail("not a home"), home: () => call };
-    const site = await MemoryCluster.start({
-      mounts: [],
-      clusterId: restoredClusterId(name, name as ClusterId),
-      workers,
-      limits,
-      siteLinks,
-    });
-    const uri = `headpond://${home.masters.join()}${path}`;
-    await site.master.client.call(methods.mount, { path, uri, readOnly: true, options: { sync: "1h" } });
-    return site;
-  };
+  const startSite = (name: string, path: string, workers = [{}]) => fleet.startSite(name, path, workers);
   before(async () => {
-    home = await MemoryCluster.start({
-      limits,
-      siteLinks: {
-        sites: () => invited,
-        siteOf: ({ peer }) => invited.find(({ name }) => name === peer.name) ?? assert.fail("not a site"),
-        home: () => undefined,
-      },
-    });
-    home.put("/models/acme/README.md", "A mount needs its directory.");
+    fleet = await FollowingFleet.start(invited, cut);
+    home = fleet.home;
     [eu, us] = await Promise.all([startSite("eu", "/models"), startSite("us", "/models/acme")]);
   });
-  after(async () => {
-    await Promise.all([eu.close(), us.close()]);
-    await Promise.all([home.close(), ...links.map((link) => link.close())]);
-  });
+  after(() => fleet.close());
 
   const put = (path: string): void => {
     home.put(`${path}/config.json`, JSON.stringify({ path }));
@@ -513,10 +463,9 @@ describe("sites that follow a home", () => {
     await shows("complete", "v1,v1,v1");
   });
 
-  it("does not wait for a site without workers, whose name moves once a worker has the version", async (t) => {
+  it("does not wait for a site without workers, whose name moves once a worker has the version", async () => {
     invited.push({ name: "idle", paths: [staged as Path] });
     const idle = await startSite("idle", staged, []);
-    t.after(() => idle.close());
     await idle.until("it has the name", async () => (await targetAt(idle, name)) === `${staged}/v7`);
     await govern("staged", { match: [staged], to: "all", alias: "prod", waitForSitesMs: 600_000 });
     put(`${staged}/v8`);

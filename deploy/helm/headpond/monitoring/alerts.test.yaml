@@ -292,6 +292,36 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutHeldByRestore }]
   - interval: 1m
     input_series:
+      - { series: 'headpond_master_rollout_workloads{state="failed"}', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondRolloutWorkloadFailed
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: A workload that follows an alias has failed or is not reported. headpond rollout status names the pod.
+              runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_rollout_workloads{state="failed"}', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutWorkloadFailed }]
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_rollouts_auto_aborted', values: "1x70" }
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HeadpondRolloutAborted
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: A policy has aborted a rollout, because its pods did not become available. headpond rollout status says why.
+              runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+  - interval: 1m
+    input_series:
+      - { series: 'headpond_master_rollouts_auto_aborted', values: "0x70" }
+    alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutAborted }]
+  - interval: 1m
+    input_series:
       - { series: 'headpond_master_workers{state="lost"}', values: "1x70" }
     alert_rule_test:
       - eval_time: 1h

@@ -118,6 +118,20 @@ groups:
         annotations:
           summary: A policy cannot roll out a version. headpond policy ls says why.
           runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+      - alert: HeadpondRolloutWorkloadFailed
+        expr: max(headpond_master_rollout_workloads{state=~"failed|unknown"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A workload that follows an alias has failed or is not reported. headpond rollout status names the pod.
+          runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
+      - alert: HeadpondRolloutAborted
+        expr: max(headpond_master_rollouts_auto_aborted) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: A policy has aborted a rollout, because its pods did not become available. headpond rollout status says why.
+          runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
       - alert: HeadpondRejectedVersionInUse
         expr: max(headpond_master_rejected_versions_in_use) > 0
         for: 15m

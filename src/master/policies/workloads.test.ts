@@ -1,0 +1,192 @@
+/** Rollouts in one cluster whose workloads follow the alias. After each step, all views of the rollout must agree. */
+
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { ignoring } from "../../base/errors.ts";
+import type { Policy } from "../../base/models/policies.ts";
+import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
+import { baseName, type Path } from "../../base/path.ts";
+import { Random } from "../../base/random.ts";
+import { checkRollouts } from "../../base/status/rollouts.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { FakeWorker, nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
+
+const { methods } = masterService;
+const model = "/m/chat" as Path;
+const path = `${model}@prod`;
+const settleMs = 2500;
+const crashed = {
+  state: "failed",
+  failure: "deadline",
+  readyPods: 0,
+  problem: { pod: "ml/chat-1", message: "exit code 1" },
+} as const;
+
+async function start(t: TestContext, policy: Partial<Policy> = {}) {
+  const limits = {
+    jobs: { tickMs: 10 },
+    replication: { intervalMs: 50 },
+    publishing: { quietMs: 20 },
+    settleMaxMs: 50,
+  };
+  const master = await TestMaster.start({ virtual: true, limits });
+  await master.mount({ sync: "100ms" });
+  const worker = await FakeWorker.attach(master, { id: "w1" });
+  t.after(async () => {
+    await worker.close();
+    await master.close();
+  });
+  const call: typeof master.client.call = (...args) => master.client.call(...args);
+  const status = async () => (await call(methods.rollouts, { path })).rollouts[0] ?? assert.fail("no rollout");
+  let count = 0;
+  const publish = (): void => master.memory.put(`chat/v${++count}/model.safetensors`, new Uint8Array(100).fill(count));
+  const report = async (fields: Partial<WorkloadReportRow> = {}): Promise<void> => {
+    const { commit } = await call(methods.revision, { path: model, revision: "prod" });
+    const row = {
+      workload: "Deployment/ml/chat",
+      model,
+      alias: "prod",
+      commit,
+      wantedPods: 2,
+      readyPods: 2,
+      otherPods: 0,
+    };
+    await call(methods.reportWorkloads, { rows: [{ ...row, state: "available", ...fields }] });
+  };
+  /** Lets some time pass, in which the worker stays connected. */
+  const pass = async (): Promise<void> => {
+    const counts = { usedBytes: 0, capacityBytes: 2 ** 40, originBytes: 0, originRate: 0, peerRate: 0 };
+    const client = master.connect(nodeToken);
+    await client.call(methods.heartbeat, {
+      workerId: worker.id,
+      incarnation: worker.incarnation,
+      ...counts,
+      problems: [],
+    });
+    await client.close();
+    await master.clock.sleep(settleMs);
+  };
+  /** Lets the leader settle, and returns `SERVED STATE CAUSE`. */
+  const settled = async (): Promise<string> => {
+    await pass();
+    const now = await status();
+    const { versions } = await call(methods.versions, { path: model });
+    const { waits } = await call(methods.why, { path: model });
+    for (const { path: version, cause, reason = "" } of versions.filter((each) => each.cause !== undefined)) {
+      const wait = waits.find((each) => each.kind === "rollout" && each.path === version);
+      assert.ok(wait?.message.includes(reason), `why says ${wait?.message} of ${version}, not ${reason} (${cause})`);
+    }
+    const waiting = versions.find((each) => each.path === now.rollingOut?.path);
+    if (waiting !== undefined && (now.state !== "paused" || now.next !== undefined) && now.cause !== "paused")
+      assert.equal(waiting.reason, now.reason);
+    if (now.state === "complete")
+      assert.deepEqual(
+        versions.filter(({ cause }) => cause !== undefined && cause !== "held"),
+        [],
+      );
+    return `${baseName(now.serving?.path ?? model)} ${now.state} ${now.cause ?? "-"}`;
+  };
+  await call(methods.setPolicy, { name: "chat", match: [model], to: "all", alias: "prod", ...policy });
+  publish();
+  await master.until("prod exists", async () => (await call(methods.aliases, {})).aliases[0]);
+  await report();
+  assert.equal(await settled(), "v1 complete -");
+  const doctor = async () =>
+    checkRollouts(await call(methods.rollouts, { isUnsettled: true })).map(({ code, state }) => `${code} ${state}`);
+  return { master, worker, call, status, publish, report, pass, settled, doctor };
+}
+
+test("a rollout is complete only when its workload is available, and a newer version waits for that", async (t) => {
+  const { publish, report, settled, status } = await start(t);
+  publish();
+  assert.equal(await settled(), "v2 progressing workloads");
+  publish();
+  assert.equal(await settled(), "v2 progressing workloads");
+  assert.equal((await status()).next?.path, `${model}/v3`);
+  await report();
+  assert.equal(await settled(), "v3 progressing workloads");
+  await report();
+  assert.equal(await settled(), "v3 complete -");
+});
+
+test("a missed deadline stops the rollout and names the pod, and an abort returns to the last good version", async (t) => {
+  const { call, publish, report, settled, status, doctor } = await start(t);
+  publish();
+  await settled();
+  await report(crashed);
+  assert.equal(await settled(), "v2 failed workload-failed");
+  assert.match((await status()).detail ?? "", /Deployment\/ml\/chat .* pod ml\/chat-1: exit code 1/);
+  assert.deepEqual(await doctor(), ["rollout-failed problem"]);
+  publish();
+  assert.equal(await settled(), "v3 progressing workloads");
+  await call(methods.changeRollout, { path, action: "abort" });
+  await report();
+  assert.equal(await settled(), "v1 complete -");
+  assert.deepEqual(
+    (await status()).rejected.map((each) => baseName(each.path)),
+    ["v2", "v3"],
+  );
+});
+
+test("with autoAbort, a version whose pods crash is rejected without a command, also under a new leader", async (t) => {
+  const { master, worker, publish, report, settled, doctor } = await start(t, { autoAbort: true });
+  publish();
+  await settled();
+  await master.restart();
+  await worker.reattach();
+  assert.equal(await settled(), "v2 progressing workloads");
+  await report({ ...crashed, failure: "cannot-follow" });
+  assert.equal(await settled(), "v2 failed workload-failed", "that says nothing about the version");
+  await report(crashed);
+  assert.equal(await settled(), "v1 progressing workloads", "the report is about v2");
+  await report();
+  assert.equal(await settled(), "v1 complete -");
+  assert.deepEqual(await doctor(), ["rollout-aborted warning"]);
+  assert.match(await (await fetch(`${master.http}/metrics`)).text(), /^headpond_master_rollouts_auto_aborted 1$/m);
+  publish();
+  assert.equal(await settled(), "v3 progressing workloads");
+  assert.deepEqual(await doctor(), []);
+});
+
+test("a controller that stops reporting fails doctor, and does not hold later versions back", async (t) => {
+  const { publish, pass, settled, doctor } = await start(t, { autoAbort: true });
+  publish();
+  for (let ms = 0; ms < workloadLimits.staleMs; ms += settleMs) await pass();
+  assert.equal(await settled(), "v2 failed workload-failed");
+  assert.deepEqual(await doctor(), ["rollout-failed problem"]);
+  publish();
+  assert.equal(await settled(), "v3 failed workload-failed");
+});
+
+test("why says that a name is paused, and does not advise setting it by hand", async (t) => {
+  const { call, publish, settled } = await start(t);
+  await call(methods.changeRollout, { path, action: "pause" });
+  publish();
+  assert.equal(await settled(), "v1 paused paused");
+  const { waits } = await call(methods.why, { path: model });
+  assert.match(waits[0]?.message ?? "", /has paused it: run `headpond rollout resume/);
+  assert.doesNotMatch(JSON.stringify(waits), /alias set|by hand/);
+});
+
+for (const seed of [1, 2, 3]) {
+  test(`the status, the versions and why agree in a random history (seed ${seed})`, async (t) => {
+    const random = new Random(seed);
+    const { call, publish, report, settled } = await start(t, { autoAbort: random.chance(0.5) });
+    const steer = (action: "pause" | "resume" | "abort") => () =>
+      call(methods.changeRollout, { path, action }).catch(ignoring("not-found"));
+    const steps = [
+      publish,
+      publish,
+      () => report(),
+      () => report(crashed),
+      steer("pause"),
+      steer("resume"),
+      steer("resume"),
+      steer("abort"),
+    ];
+    for (let i = 0; i < 20; i++) {
+      await random.pick(steps)();
+      await settled();
+    }
+  });
+}

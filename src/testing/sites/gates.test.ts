@@ -1,0 +1,189 @@
+/** The gates of a rollout between real masters: edits of the policy, pauses, the last wave, and the sites' workloads. */
+
+import assert from "node:assert/strict";
+import { after, before, describe, it } from "node:test";
+import type { Policy } from "../../base/models/policies.ts";
+import type { RolloutAction, RolloutStatus } from "../../base/models/rollouts.ts";
+import type { Path } from "../../base/path.ts";
+import { checkRollouts } from "../../base/status/rollouts.ts";
+import { masterService } from "../../rpc/master-service.ts";
+import { safetensors } from "../fixtures/weight-files.ts";
+import type { MemoryCluster } from "../memory/cluster.ts";
+import { FollowingFleet } from "./following-fleet.ts";
+
+const { methods } = masterService;
+
+describe("a rollout with waves", () => {
+  let fleet: FollowingFleet;
+  let home: MemoryCluster;
+  let eu: MemoryCluster;
+  let us: MemoryCluster;
+  const cut = new Set<string>();
+  before(async () => {
+    fleet = await FollowingFleet.start(
+      ["eu", "us"].map((name) => ({ name, paths: ["/models" as Path] })),
+      cut,
+    );
+    home = fleet.home;
+    [eu, us] = await Promise.all([fleet.startSite("eu", "/models"), fleet.startSite("us", "/models")]);
+  });
+  after(() => fleet.close());
+
+  /** A model whose `prod` serves v1 everywhere, and whose v2 has just been uploaded. */
+  const begin = async (id: string, options: Partial<Policy>) => {
+    const model = `/models/acme/${id}`;
+    const path = `${model}@${options.alias ?? "prod"}`;
+    const { client } = home.master;
+    const govern = (fields: Partial<Policy>) =>
+      client.call(methods.setPolicy, {
+        name: id,
+        match: [model],
+        to: "all",
+        keep: 2,
+        alias: options.alias ?? "prod",
+        ...fields,
+      });
+    const put = (version: string, sizeBytes = 1000): void => {
+      home.put(`${model}/${version}/config.json`, JSON.stringify({ model, version }));
+      home.put(`${model}/${version}/model.safetensors`, safetensors([sizeBytes]));
+    };
+    const status = async (at = home) => (await at.master.client.call(methods.rollouts, { path })).rollouts[0];
+    const revisionAt = ({ master }: MemoryCluster) =>
+      master.client.call(methods.revision, { path: model, revision: options.alias ?? "prod" }).catch(() => undefined);
+    /** `versions`: what a reader gets at home, in eu and in us. */
+    const shows = async (state: string, versions: string) => {
+      let now: RolloutStatus | undefined;
+      await home.until(`${id} is ${state} at ${versions}`, async () => {
+        const served = await Promise.all([home, eu, us].map(revisionAt));
+        now = await status();
+        return now?.state === state && served.map((each) => each?.path.slice(-2)).join() === versions;
+      });
+      return now ?? assert.fail("no rollout");
+    };
+    await govern(options);
+    put("v1");
+    await shows("complete", "v1,v1,v1");
+    return {
+      model,
+      path,
+      govern,
+      put,
+      status,
+      shows,
+      revisionAt,
+      steer: (action: RolloutAction, guard = {}) => client.call(methods.changeRollout, { path, action, ...guard }),
+    };
+  };
+  const waves = [{ sites: ["eu"] }, { sites: ["us"] }];
+
+  it("keeps its waves and approvals when the policy is edited, and the next rollout has the new ones", async () => {
+    const { govern, put, shows, steer, status } = await begin("edited", { waves });
+    put("v2");
+    await shows("awaiting-promotion", "v1,v2,v1");
+    await govern({ keep: 3 });
+    await steer("promote");
+    await shows("awaiting-promotion", "v1,v2,v2");
+    await govern({ waves: waves.slice(1) });
+    const { rows } = await shows("awaiting-promotion", "v1,v2,v2");
+    assert.deepEqual(
+      rows.map(({ wave, approvedBy }) => [wave, approvedBy]),
+      [
+        [3, undefined],
+        [1, "test"],
+        [2, undefined],
+      ],
+    );
+    assert.match(await (await fetch(`${home.master.http}/rollouts`)).text(), /Abort.*Released.*UTC by test/s);
+    assert.equal((await status())?.wave, 2);
+    await steer("promote");
+    await shows("complete", "v2,v2,v2");
+    put("v3");
+    await shows("awaiting-promotion", "v2,v2,v3");
+  });
+
+  for (const alias of ["prod", "main"]) {
+    it(`stays at its gate when the policy of ${alias} is removed and set again, and can be aborted`, async () => {
+      const { govern, put, shows, steer } = await begin(`removed-${alias}`, { waves, alias });
+      put("v2");
+      await shows("awaiting-promotion", "v1,v2,v1");
+      await home.master.client.call(methods.removePolicy, { name: `removed-${alias}` });
+      assert.equal((await shows("paused", "v1,v2,v1")).cause, "no-policy");
+      await govern({});
+      await shows("awaiting-promotion", "v1,v2,v1");
+      await steer("abort");
+      assert.equal((await shows("complete", "v1,v1,v1")).aborted?.by, "test");
+    });
+  }
+
+  it("can be paused and aborted at home until its last site has switched", async (t) => {
+    const { put, shows, steer, status } = await begin("last", { waves: waves.slice(0, 1) });
+    t.after(() => cut.clear());
+    cut.add("us");
+    put("v2");
+    await shows("awaiting-promotion", "v1,v2,v1");
+    await steer("promote");
+    await shows("progressing", "v2,v2,v1");
+    await steer("pause");
+    assert.equal((await status())?.rows[2]?.maySwitch, true);
+    cut.clear();
+    await us.until("us has the pause", async () => (await status(us))?.cause === "home-paused");
+    await home.until("us has confirmed it", async () => (await status())?.rows[2]?.maySwitch === undefined);
+    await shows("paused", "v2,v2,v1");
+    await steer("abort");
+    await steer("resume");
+    await shows("complete", "v1,v1,v1");
+  });
+
+  it("stops at a site whose pods crash, names them at home, and takes the canary back", async () => {
+    const { model, put, shows, status, revisionAt } = await begin("crashing", {
+      waves: [{ sites: ["eu"], pauseMs: 0 }],
+      autoAbort: true,
+    });
+    const report = async (fields: object) => {
+      const { commit = "" } = (await revisionAt(eu)) ?? {};
+      const row = {
+        workload: "Deployment/ml/chat",
+        model: model as Path,
+        alias: "prod",
+        commit,
+        wantedPods: 1,
+        readyPods: 1,
+        otherPods: 0,
+      };
+      await eu.master.client.call(methods.reportWorkloads, { rows: [{ ...row, state: "available", ...fields }] });
+    };
+    await report({});
+    await home.until(
+      "home knows the workload",
+      async () => (await status())?.rows[1]?.workloads?.[0]?.state === "available",
+    );
+    put("v2");
+    await home.until("the wave waits for it", async () => (await status())?.cause === "workloads");
+    await shows("progressing", "v1,v2,v1");
+    await report({
+      state: "failed",
+      failure: "deadline",
+      readyPods: 0,
+      problem: { pod: "ml/chat-1", message: "exit code 1" },
+    });
+    await shows("progressing", "v1,v1,v1");
+    await report({});
+    const ended = await shows("complete", "v1,v1,v1");
+    assert.match(
+      checkRollouts({ rollouts: [ended] })[0]?.message ?? "",
+      /policy crashing aborted the rollout of v2: .*site eu.*ml\/chat-1: exit code 1/,
+    );
+    assert.equal((await status(us))?.rejected[0]?.reason, undefined, "another site does not learn the pod");
+  });
+
+  it("says that the served version was overwritten, until an operator accepts its files", async () => {
+    const { model, path, put, status } = await begin("changed", { waves });
+    home.put(`${model}/v1/README.md`, "notes");
+    const { commit } = await home.master.client.call(methods.revision, { path: `${model}/v1`, revision: "main" });
+    assert.deepEqual([(await status())?.serving?.commit, (await status())?.isOverwritten], [commit, undefined]);
+    put("v1", 2000);
+    await home.until("it is reported", async () => (await status())?.isOverwritten === true);
+    await home.master.client.call(methods.setAlias, { path, target: `${model}/v1` });
+    assert.equal((await status())?.isOverwritten, undefined);
+  });
+});
