@@ -39,7 +39,8 @@ async function start(t: TestContext, policy: Partial<Policy> = {}) {
   const call: typeof master.client.call = (...args) => master.client.call(...args);
   const status = async () => (await call(methods.rollouts, { path })).rollouts[0] ?? assert.fail("no rollout");
   let count = 0;
-  const publish = (): void => master.memory.put(`chat/v${++count}/model.safetensors`, new Uint8Array(100).fill(count));
+  const publish = (): void =>
+    void master.memory.put(`chat/v${++count}/model.safetensors`, new Uint8Array(100).fill(count));
   const report = async (fields: Partial<WorkloadReportRow> = {}): Promise<void> => {
     const { commit } = await call(methods.revision, { path: model, revision: "prod" });
     const row = {
@@ -174,7 +175,7 @@ for (const seed of [1, 2, 3]) {
     const { call, publish, report, settled } = await start(t, { autoAbort: random.chance(0.5) });
     const steer = (action: "pause" | "resume" | "abort") => () =>
       call(methods.changeRollout, { path, action }).catch(ignoring("not-found"));
-    const steps = [
+    const steps: (() => unknown)[] = [
       publish,
       publish,
       () => report(),

@@ -1,4 +1,4 @@
-/** What the core may know of a cluster. Each member only looks something up: none does I/O, and none decides. */
+/** The core's view of a cluster. Each member only looks something up: none does I/O, and none decides. */
 
 import type { FileDescriptor } from "../../base/file.ts";
 import type { WorkerId } from "../../base/ids.ts";

@@ -241,7 +241,7 @@ test("the base that a served adapter names stays, however the trainer wrote its 
 });
 
 test("a version stays while a served version of another model links into it, also through another link", async (t) => {
-  const root = temporaryDirectory(t);
+  const root = temporaryDirectory("pruning");
   for (const name of ["v1", "v2", "v3", "v4"]) {
     fs.mkdirSync(`${root}/rl/${name}`, { recursive: true });
     fs.writeFileSync(`${root}/rl/${name}/model.safetensors`, safetensors([100]));

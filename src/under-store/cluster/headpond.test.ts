@@ -13,18 +13,14 @@ import { MemoryCluster } from "../../testing/memory/cluster.ts";
 import { openUnderStore } from "../open.ts";
 import type { UnderStore } from "../under-store.ts";
 
-function openOver(cluster: MemoryCluster, path: string): Promise<UnderStore> {
-  return openUnderStore(
-    `headpond://${cluster.masters.join(",")}${path}`,
-    {},
-    {
-      environment: {},
-      disk: new NodeDisk(),
-      clock: new NodeClock(),
-      logger: silentLogger,
-      metrics: new Metrics(),
-    },
-  );
+function openOver(cluster: MemoryCluster, path: string, options = {}): Promise<UnderStore> {
+  return openUnderStore(`headpond://${cluster.masters.join(",")}${path}`, options, {
+    environment: {},
+    disk: new NodeDisk(),
+    clock: new NodeClock(),
+    logger: silentLogger,
+    metrics: new Metrics(),
+  });
 }
 
 holdsUnderStoreContract({
@@ -90,4 +86,18 @@ test("headpond: a repair makes the other cluster replace a wrong block that it h
     const copy = homeCache.get(original.id) ?? assert.fail();
     return !copy.has(block) || checksum.equals(copy.checksum(block));
   });
+});
+
+test("headpond: a site does not see the aliases of its home, unlike another cluster that mounts it", async (t) => {
+  const home = await MemoryCluster.start();
+  const stores = await Promise.all([{ site: "eu" }, {}].map((options) => openOver(home, "/models", options)));
+  for (const each of [...stores, home]) t.after(() => each.close());
+  for (const version of ["v1", "v1@copy"]) home.put(`/models/chat/${version}/config.json`, "{}");
+  await home.master.client.call(masterService.methods.setAlias, {
+    path: "/models/chat@prod",
+    target: "/models/chat/v1",
+  });
+  const sees = (key: string) => Promise.all(stores.map(async (store) => (await store.head(key)) !== undefined));
+  assert.deepEqual(await sees("chat@prod/config.json"), [false, true]);
+  assert.deepEqual(await sees("chat/v1@copy/config.json"), [true, true]);
 });

@@ -307,7 +307,7 @@ tests:
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutWorkloadFailed }]
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_rollouts_auto_aborted', values: "1x70" }
+      - { series: "headpond_master_rollouts_auto_aborted", values: "1x70" }
     alert_rule_test:
       - eval_time: 1h
         alertname: HeadpondRolloutAborted
@@ -318,7 +318,7 @@ tests:
               runbook: docs/operations/troubleshooting.md#an-alias-did-not-move
   - interval: 1m
     input_series:
-      - { series: 'headpond_master_rollouts_auto_aborted', values: "0x70" }
+      - { series: "headpond_master_rollouts_auto_aborted", values: "0x70" }
     alert_rule_test: [{ eval_time: 1h, alertname: HeadpondRolloutAborted }]
   - interval: 1m
     input_series:
