@@ -34,6 +34,7 @@ export type CachedModelSpec = {
   readonly siteTo?: string;
   readonly waitForSitesSeconds?: number;
   readonly waves?: readonly { readonly sites: readonly string[]; readonly pauseSeconds?: number }[];
+  readonly autoAbort?: boolean;
   /** If absent, `headpond rollout pause` decides. */
   readonly paused?: boolean;
 };
@@ -142,6 +143,7 @@ export function policyOf(resource: CachedModel, path: Path): Policy & { readonly
     ...(sites === undefined ? {} : { sites: [...sites] }),
     ...defined({ siteTo }),
     ...(waves.length > 0 && { waves }),
+    ...(resource.spec.autoAbort === true && { autoAbort: true }),
     ...(waitForSitesSeconds === undefined ? {} : { waitForSitesMs: waitForSitesSeconds * 1000 }),
   };
 }

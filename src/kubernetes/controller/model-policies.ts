@@ -98,6 +98,7 @@ function textOf(policy: Policy): string {
     "siteTo",
     "waitForSitesMs",
     "waves",
+    "autoAbort",
   ] as const;
   return JSON.stringify([...fields.map((field) => policy[field]), describeSelection(policy.selection ?? {})]);
 }

@@ -7,9 +7,17 @@ import { type RolloutStatus, versionText } from "../../base/models/rollouts.ts";
 import type { Rollouts } from "../../client/connect.ts";
 import type { CachedModel, CachedModelStatus } from "./cached-model.ts";
 
-/** Names one wave of one version, so that an annotation that stays approves nothing else. */
-function gateOf({ next, wave }: RolloutStatus): string | undefined {
-  return next === undefined || wave === undefined ? undefined : `${next.commit?.slice(0, 12)}-${wave}`;
+/**
+ * Names one wave of one version, so that an annotation that stays approves nothing else. After this cluster has
+ * switched, the rollout can still be aborted until its workloads and sites have followed.
+ */
+function gateOf({ next, rollingOut, wave }: RolloutStatus): string | undefined {
+  const version = wave === undefined ? rollingOut : (next ?? rollingOut);
+  return version && `${digitsOf(version)}-${wave ?? 1}`;
+}
+
+function digitsOf({ commit }: ModelVersion): string | undefined {
+  return commit?.slice(0, 12);
 }
 
 export function rolloutStatusOf(rollout: RolloutStatus): NonNullable<CachedModelStatus["rollout"]> {
@@ -31,16 +39,20 @@ export async function steerRollout(
   rollouts: Rollouts,
   signal: AbortSignal,
 ): Promise<void> {
-  const { path, pausedBy, next, wave } = rollout;
+  const { path, pausedBy, next, rollingOut, wave } = rollout;
   if (spec.paused === true && pausedBy === undefined) await rollouts.pause(path, { signal });
   if (spec.paused === false && pausedBy !== undefined) await rollouts.resume(path, { signal });
   const gate = gateOf(rollout);
   if (gate === undefined) return;
   const { "headpond.dev/abort": aborted, "headpond.dev/promote": promoted } = metadata.annotations ?? {};
-  const guard = { ...defined({ version: next?.commit }), signal };
   // A version is still bad if its wave's pause has ended before the verdict.
-  if (aborted?.split("-")[0] === gate.split("-")[0])
-    await rollouts.abort(path, guard).catch(ignoring("version-mismatch"));
-  else if (promoted === gate)
-    await rollouts.promote(path, { ...guard, ...defined({ wave }) }).catch(ignoring("version-mismatch"));
+  const bad = [next, rollingOut].find(
+    (version) => version && aborted !== undefined && aborted.split("-")[0] === digitsOf(version),
+  );
+  if (bad !== undefined) {
+    await rollouts.abort(path, { ...defined({ version: bad.commit }), signal }).catch(ignoring("version-mismatch"));
+  } else if (promoted === gate && next !== undefined && wave !== undefined) {
+    const guard = { ...defined({ version: next.commit }), wave, signal };
+    await rollouts.promote(path, guard).catch(ignoring("version-mismatch"));
+  }
 }

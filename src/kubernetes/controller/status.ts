@@ -7,7 +7,7 @@ import type { WorkerId } from "../../base/ids.ts";
 import type { JobStatus } from "../../base/jobs.ts";
 import { type Area, areasOf, parseSpread } from "../../base/models/placement.ts";
 import type { Policy, VersionStatus } from "../../base/models/policies.ts";
-import type { RolloutStatus } from "../../base/models/rollouts.ts";
+import { describeState, type RolloutStatus } from "../../base/models/rollouts.ts";
 import { isWithin } from "../../base/path.ts";
 import type { Wait } from "../../base/status/waits.ts";
 import { formatBytes, formatDuration } from "../../base/units.ts";
@@ -87,10 +87,7 @@ export function observe(
   const live = workers.filter(({ state }) => state === "live");
   const areas = areasOf(parseSpread(policy.to), live);
   const { awaited, ...progress } = progressOf(newest, areas, ready, jobs);
-  const found: Verdict =
-    rollout?.state === "awaiting-promotion"
-      ? { state: "Progressing", reason: "AwaitingPromotion", message: rollout.reason ?? "" }
-      : verdictOf(policy, { versions, newest, ...progress });
+  const found = withRollout(verdictOf(policy, { versions, newest, ...progress }), rollout);
   const concerned = newest.length > 0 ? newest : versions;
   const wait =
     found.state === "Ready"
@@ -111,6 +108,14 @@ export function observe(
   const { alias } = policy;
   const holders = alias === undefined ? ready : holdersOf(versions.filter(({ aliases }) => aliases.includes(alias)));
   return { status, holders, awaited: verdict.state === "Progressing" ? awaited : none };
+}
+
+/** A failed load has the more exact reason. */
+function withRollout(loading: Verdict, rollout: RolloutStatus | undefined): Verdict {
+  const message = (rollout && describeState(rollout)) ?? "";
+  if (rollout?.state === "awaiting-promotion") return { state: "Progressing", reason: "AwaitingPromotion", message };
+  const hasFailed = rollout?.state === "failed" && loading.state !== "Degraded";
+  return hasFailed ? { state: "Degraded", reason: "RolloutFailed", message } : loading;
 }
 
 /** Each site's first version that is not ready, or else `ready`. */

@@ -453,7 +453,7 @@ test("a resource shows its rollout, and an annotation promotes only the wave tha
   await reaches("chat", "Cached");
   const status = () => objects.cachedModels?.[0]?.status?.rollout;
   master.memory.put("chat/v2/model.safetensors", Buffer.from("v2".padEnd(100)));
-  const gate = String(await until("v2 awaits promotion", () => status()?.gate));
+  const gate = String(await until("v2 awaits promotion", () => status()?.next === "v2" && status()?.gate));
   objects.cachedModels = [
     { ...resource, metadata: { ...resource.metadata, annotations: { "headpond.dev/promote": gate } } },
   ];
@@ -474,9 +474,42 @@ test("an annotation aborts its version also in a later wave", async (context) =>
   await reaches("chat", "Cached");
   const status = () => objects.cachedModels?.[0]?.status?.rollout;
   master.memory.put("chat/v2/model.safetensors", Buffer.from("v2".padEnd(100)));
-  const gate = String(await until("v2 awaits promotion", () => status()?.gate));
+  const gate = String(await until("v2 awaits promotion", () => status()?.next === "v2" && status()?.gate));
   annotate({ "headpond.dev/promote": gate });
   await until("wave 2 runs", () => status()?.wave === 2);
   annotate({ "headpond.dev/abort": gate });
   await until("v2 is aborted", () => status()?.state === "complete" && status()?.serving === "v1");
+});
+
+test("a workload that misses its deadline degrades the resource, and an annotation or autoAbort undoes that", async (context) => {
+  const { master, client, objects, addNode, reaches, until } = await start(context);
+  const put = (version: string) =>
+    master.memory.put(`acme/chat/${version}/model.safetensors`, Buffer.from(version.padEnd(100)));
+  put("v1");
+  await client.unmount("/m");
+  await client.mount("/models", master.memory.uri, { options: { sync: "20ms" } });
+  await client.permissions.change({ grant: [{ to: team, right: "admin", path: "/models/acme/chat" }] });
+  await addNode("a");
+  const spec = { model: "/models/acme/chat", alias: "prod", keep: 2 };
+  objects.cachedModels = [resourceOf("chat", spec)];
+  await reaches("chat", "Cached");
+  objects.workloads = [workloadOf("Deployment", { m: { model: prod } }, { progressDeadlineSeconds: 1 })];
+  const commit = () => modelUses(objects.workloads?.[0]?.spec.template)[0]?.commit;
+  const v1 = String(await until("the template has a commit", commit));
+  objects.pods = [podOf("chat-a", pinned(v1))];
+  put("v2");
+  const v2 = String(await until("the template has v2", () => commit() !== v1 && commit()));
+  objects.pods.push(podOf("chat-b", pinned(v2), 0, crashLoop));
+  assert.match((await reaches("chat", "RolloutFailed")).conditions[0]?.message ?? "", /team\/chat-b.*code 7/);
+  const annotations = { "headpond.dev/abort": objects.cachedModels[0]?.status?.rollout?.gate ?? assert.fail() };
+  const aborting = resourceOf("chat", { ...spec, autoAbort: true }, 2);
+  objects.cachedModels = [{ ...aborting, metadata: { ...aborting.metadata, annotations } }];
+  await until("the template has v1 again", () => commit() === v1);
+  objects.pods.pop();
+  await reaches("chat", "Cached");
+
+  put("v3");
+  const v3 = String(await until("the template has v3", () => commit() !== v1 && commit()));
+  objects.pods.push(podOf("chat-c", pinned(v3), 0, crashLoop));
+  await until("the template has v1 once more", () => commit() === v1);
 });

@@ -123,6 +123,9 @@ spec:
                         type: integer
                         minimum: 0
                         description: How long they serve a version before the next wave. By default, until it is promoted.
+                autoAbort:
+                  type: boolean
+                  description: Rejects a version on which a workload that follows the alias misses its progress deadline.
                 paused:
                   type: boolean
                   description: True keeps the alias where it is, and false resumes its rollout.
