@@ -3,7 +3,6 @@
 import type { Policy } from "../../base/models/policies.ts";
 import { describeWave, versionText } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
-import { wavesOf } from "../rollout/gates.ts";
 import { labelOf, type NameState, pathOf } from "../rollout/state.ts";
 
 const rolloutsNamedMax = 10;
@@ -18,16 +17,22 @@ export function describeChanges(before: Policy, after: Policy, names: readonly N
     ...(before.waves ?? []).map(describeWave).flatMap((wave) => (kept.has(wave) ? [] : `the wave ${wave}`)),
   ];
   const wavesText = (waves: Policy["waves"] = []): string => waves.map(describeWave).join(" then ") || "none";
-  const running = names.flatMap((state) => {
-    const { next } = state;
-    if (next?.kind !== "policy" || wavesText([...wavesOf(next)]) === wavesText(after.waves)) return [];
-    const rollout = `the running rollout of ${versionText(pathOf(state), next.to)} as ${labelOf(state)}`;
-    return `${rollout} keeps the waves that it started with: ${wavesText([...wavesOf(next)])}`;
+  const unchanged = names.flatMap((state) => {
+    const { next, finishing } = state;
+    const running = next?.kind === "policy" ? next : finishing;
+    if (running?.gates === undefined) return [];
+    const rollout = `the running rollout of ${versionText(pathOf(state), running.to)} as ${labelOf(state)}`;
+    const { waves, autoAbort = false } = running.gates;
+    if (running === next && wavesText([...waves]) !== wavesText(after.waves))
+      return `${rollout} keeps the waves that it started with: ${wavesText([...waves])}`;
+    return autoAbort === (after.autoAbort ?? false)
+      ? []
+      : `${rollout} goes on ${autoAbort ? "with" : "without"} --auto-abort`;
   });
   return [
     ...(removed.length === 0 ? [] : [`this removes from the policy: ${removed.join(", ")}`]),
-    ...running.slice(0, rolloutsNamedMax),
-    ...(running.length > rolloutsNamedMax ? [`so do ${running.length - rolloutsNamedMax} more rollouts`] : []),
+    ...unchanged.slice(0, rolloutsNamedMax),
+    ...(unchanged.length > rolloutsNamedMax ? [`so do ${unchanged.length - rolloutsNamedMax} more rollouts`] : []),
   ];
 }
 
