@@ -1,6 +1,7 @@
 /** The faults of the drive checker. Each ends with a node that works. */
 
 import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
 import { mkdir, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -35,15 +36,21 @@ export const driveFaults: readonly DriveFault[] = [
 async function cutAfter(node: DriveNode, random: Random, act: (name: string) => Promise<unknown>): Promise<void> {
   const name = await node.publish();
   await act(name);
-  // Before, during or after the background sync.
-  await sleep(random.pick([200, 400, random.between(0, 2500)]));
-  for (const drive of node.parts.drives) await drive.commitJournal();
+  // As soon as the name appears, or at any time before that.
+  const { drives, cluster } = node.parts;
+  const isNamed = (): boolean => drives.some(({ path }) => existsSync(join(path, "cache/files/acme", name)));
+  const endMs = performance.now() + random.pick([random.between(0, 1500), 10_000, 10_000]);
+  while (!isNamed() && performance.now() < endMs) await sleep(10);
+  cluster.workers[0]?.process.child.kill("SIGSTOP");
+  for (const drive of drives) await drive.commitJournal();
   await node.powerCycle();
   await node.start(name);
 }
 
 async function cutWhileStateGrows(node: DriveNode, random: Random): Promise<void> {
-  const { client, masterDrive, store } = node.parts;
+  const { client, cluster, masterDrive, store } = node.parts;
+  // A clean stop syncs the file, so that its first pages are overwritten in place from now on.
+  await cluster.restartMaster("SIGTERM");
   const folder = `names-${random.uint32()}`;
   await mkdir(join(store, folder));
   for (let i = 0; i < listedNames; i++) await writeFile(join(store, folder, String(i).padStart(120, "0")), "");
