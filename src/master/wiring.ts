@@ -196,6 +196,7 @@ export function makeMaster(context: MasterContext) {
     aliases,
     mirror,
     refresh: hooks.refresh,
+    onApplied: () => rollouts.controller.wake(),
     hubRoot: hubRoot ?? hubRootDefault,
     handlers: (): Handlers<MasterMethods> => services.unguarded,
     settled: () => orders.settled,

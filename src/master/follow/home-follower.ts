@@ -53,6 +53,8 @@ export type HomeFollowerDependencies = {
   readonly mirror: HomeMirror;
   readonly applier: MirrorApplier;
   readonly reporter: SiteReporter;
+  /** Called after each attempt to apply a change. */
+  readonly onApplied: () => void;
   /** Resolves when workers have reported their caches. */
   readonly settled: () => Promise<void>;
   readonly clock: Clock;
@@ -236,6 +238,7 @@ export class HomeFollower {
       pending.dueMs = clock.monotonicMs() + limits.retryMs * Math.min(retryFactorMax, ++pending.failures);
     }
     mirror.revision++;
+    this.#deps.onApplied();
     this.#deps.terms.current.notify();
   }
 

@@ -18,7 +18,7 @@ type FollowParts = SiteLinks &
   MirrorApplierDependencies &
   SiteReporterDependencies &
   Pick<FollowServiceDependencies, "leadership"> &
-  Pick<HomeFollowerDependencies, "settled" | "logger"> & {
+  Pick<HomeFollowerDependencies, "settled" | "logger" | "onApplied"> & {
     readonly leads: () => boolean;
     readonly metrics: Metrics;
     readonly limits: Partial<FollowLimits>;

@@ -77,6 +77,7 @@ export type RolloutControllerDependencies = Pick<RetentionDependencies, "terms" 
 type Decided = { readonly tag: string; readonly index: number; readonly evaluation: Evaluation };
 
 class TermState {
+  wake: () => void = () => {};
   pass: PolicyPass | undefined;
   roots: readonly Path[] = [];
   /** Something may advance without an event that starts a pass. */
@@ -137,7 +138,13 @@ export class RolloutController implements PolicyDemands {
     if (policies.rules().length === 0 && aliases.all().length === 0) held.replace(new Set());
     const pacing = new PassPacing(clock);
     const options = { everyMs: intervalMs, dueInMs: () => pacing.restMs || this.#dueInMs(), after: orders.settled };
-    term.loop("rollouts", options, (signal) => pacing.measure(() => this.#pass(pacing, signal)));
+    const loop = term.loop("rollouts", options, (signal) => pacing.measure(() => this.#pass(pacing, signal)));
+    this.#state().wake = () => (pacing.restMs === 0 ? loop.wake() : term.notify());
+  }
+
+  /** Starts a pass without the usual pause, for a change that an operator waits for. */
+  wake(): void {
+    this.#state().wake();
   }
 
   /** For a change that is not in the journal, such as a worker that comes or goes. */

@@ -110,10 +110,10 @@ function withoutWithdrawn(state: NameState, { plan, isRejected, exists }: Facts)
   const { next, series } = state;
   if (next === undefined || next.kind === "manual") return state;
   const { to } = next;
-  const isOver = next.kind === "home" || isRejected(to) || !exists(to);
-  if (plan !== undefined)
-    return isOver || (plan.newest !== undefined && isNewer(to, plan.newest, series)) ? withoutNext(state) : state;
-  return isOver || wavesOf(next).length === 0 ? withoutNext(withoutTold(state, to)) : state;
+  const isOutdated =
+    plan === undefined ? wavesOf(next).length === 0 : plan.newest !== undefined && isNewer(to, plan.newest, series);
+  const isOver = next.kind === "home" || isRejected(to) || !exists(to) || isOutdated;
+  return isOver ? withoutNext(withoutTold(state, to)) : state;
 }
 
 function withoutTold(state: NameState, version: ModelVersion): NameState {

@@ -63,21 +63,15 @@ export function orderOf(
   };
 }
 
-/**
- * The target of a site's `main` that follows home's uploads. It shares the loads of the policies, so it goes no further
- * than the versions that those have `reached`. While a restore has names `held`, it skips versions on the way,
- * which may have been rolled back since the backup.
- */
+/** The target of a site's `main` that follows home's uploads. It goes no further than the versions that others have `reached`. */
 export function mainTarget(
   { series, serving }: NameState,
   atHome: ModelVersion,
   reached: readonly ModelVersion[],
   rejected: readonly ModelVersion[],
-  held: readonly string[] = [],
 ): ModelVersion {
-  const steps = reached.filter((each) => held.length === 0 || !isNewer(atHome, each, series));
   let furthest: ModelVersion | undefined;
-  for (const each of [...steps, serving ?? []].flat()) {
+  for (const each of [...reached, serving ?? []].flat()) {
     if (!isAmong(rejected, each, series) && (furthest === undefined || isNewer(each, furthest, series)))
       furthest = each;
   }

@@ -6,6 +6,7 @@ import { homeOwner } from "../../base/models/policies.ts";
 import { joinPath, type Path } from "../../base/path.ts";
 import type { Decision } from "./decisions.ts";
 import { follow } from "./follow.ts";
+import { isNewer } from "./holds.ts";
 import { loadWait } from "./load-waits.ts";
 import type { NameLoads } from "./name-loads.ts";
 import { mainTarget, orderOf } from "./orders.ts";
@@ -84,12 +85,19 @@ function mainOf(
   const atHome = model.versions.find(({ path }) => path === directory) ?? serving;
   if (atHome === undefined || !isDrivenByHome(atHome.path, loads.facts.rules())) return undefined;
   const rejected = [...rejectedBy([state, ...others]), ...(model.rejected ?? [])];
-  // A policy may still be finishing the load of a version that home has skipped, and that has passed no wave.
+  // `main` shares the loads of the policies. A policy may still be loading a version that home has skipped, so the orders
+  // of the aliases count too. While a restore holds names, a version on the way may have been rolled back since the backup.
+  const { held } = model;
+  const isTrusted = (version: ModelVersion, isHeld: boolean): boolean => !isHeld || !isNewer(atHome, version, series);
+  const loading = decisionsOfHome(series, loads).flatMap(({ newest }) => newest ?? []);
+  const ordered = model.aliases.map(
+    ({ path, target }) => others.find((other) => pathOf(other) === path)?.next?.to ?? target,
+  );
   const reached = [
-    ...decisionsOfHome(series, loads).flatMap(({ newest }) => newest ?? []),
-    ...model.aliases.map(({ path, target }) => others.find((other) => pathOf(other) === path)?.next?.to ?? target),
+    ...loading.filter((each) => isTrusted(each, held !== undefined)),
+    ...ordered.filter((each) => isTrusted(each, held !== undefined && held.length > 0)),
   ];
-  return mainTarget(state, atHome, reached, rejected, model.held);
+  return mainTarget(state, atHome, reached, rejected);
 }
 
 function decisionsOfHome(series: Path, loads: NameLoads): Decision[] {

@@ -44,7 +44,9 @@ export function passWaves(before: NameState, started: Next, facts: WaveFacts): S
   }
   const { waitForSitesMs } = next.gates ?? {};
   if (waitForSitesMs === undefined) return { state };
-  const loading = sites.filter((each) => each.isAwaited && each.state !== "ready");
+  // A name that home does not have yet cannot tell a site to switch.
+  const canMakeRoom = ({ cause }: SiteProgress): boolean => cause !== makingRoom || state.serving !== undefined;
+  const loading = sites.filter((each) => each.isAwaited && each.state !== "ready" && canMakeRoom(each));
   // No gate is left, and such a site could never be READY beside the version that it serves.
   state = withSites(
     state,

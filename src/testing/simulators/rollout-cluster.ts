@@ -252,7 +252,8 @@ export abstract class SimulatedCluster {
     const ofAliases = { series, governing: undefined, versions: versions.filter(({ isAliased }) => isAliased) };
     if (rule === undefined) return [ofAliases];
     const governed = { series, governing: { rule, rivals: [] }, versions };
-    return rule.policy.owner === undefined ? [governed] : [ofAliases, governed];
+    if (rule.policy.owner === undefined) return [governed];
+    return [ofAliases, { ...governed, versions: versions.map((each) => ({ ...each, ownedPolicy: rule.policy.name })) }];
   }
 
   #facts(): RolloutFacts {

@@ -22,7 +22,7 @@ export type HomeTruth = {
   /** While a restore holds the name: the last version that was published before it. */
   readonly heldUpTo: number | undefined;
   readonly isPaused: boolean;
-  /** The last version that was uploaded while the policy had no waves. */
+  /** The last version that was uploaded while the policy had no waves, or the name no version. */
   readonly ungatedUpTo: number;
 };
 
@@ -45,7 +45,7 @@ export class RolloutOracle {
   readonly #rollouts = new Map<number, Rollout[]>();
   /** Versions that the operator has chosen by hand or promoted past all waves, and the first of the name. */
   readonly #free = new Set<number>();
-  /** Chosen by hand since their last rejection. */
+  /** Chosen by hand. A site takes that for a pardon, even if the choice comes from a backup that predates a rollback. */
   readonly #forgiven = new Set<number>();
   readonly #everRejected = new Set<number>();
   /** Home's workers when each version was uploaded. */
@@ -86,7 +86,6 @@ export class RolloutOracle {
 
   rejected(version: number): void {
     this.#everRejected.add(version);
-    this.#forgiven.delete(version);
     this.truth = { ...this.truth, rejected: new Set([...this.truth.rejected, version]) };
     this.#moves++;
   }
@@ -107,7 +106,9 @@ export class RolloutOracle {
     return getOrCreate(this.#own, site, () => new Set());
   }
 
-  heard(site: string, truth: HomeTruth): void {
+  /** A site stores rejections only with a name that they came with. */
+  heard(site: string, told: HomeTruth, hasName: boolean): void {
+    const truth = hasName ? told : { ...told, rejected: new Set<number>() };
     const last = this.#heard.get(site);
     const lost = getOrCreate(this.#lost, site, () => new Set());
     if (last !== undefined && last.restores !== truth.restores)
@@ -209,7 +210,7 @@ export class RolloutOracle {
         isUpload,
       `rule 4: after its own restore, ${who} moves to v${to} by itself`,
     );
-    const isLoaded = caches.hasOnDisk(to) || site.rule === undefined;
+    const isLoaded = caches.hasOnDisk(to) || site.rule === undefined || site.message?.model?.policies.length === 0;
     check(
       isLoaded || (caches.readyOn(from).length === 0 && isFromRejected),
       `rule 1: ${who} leaves v${from} for v${to}, which it lacks`,

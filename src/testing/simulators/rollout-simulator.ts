@@ -396,7 +396,8 @@ class World {
     const home = this.#home;
     const oracle = this.#oracle;
     this.#world.nowMs += tickMs;
-    if (home.policy?.waves === undefined) oracle.truth = { ...oracle.truth, ungatedUpTo: this.#published };
+    if (home.policy?.waves === undefined || home.serving === 0)
+      oracle.truth = { ...oracle.truth, ungatedUpTo: this.#published };
     home.work();
     if (home.isLeading) this.#passAtHome();
     for (const site of this.#sites) {
@@ -405,6 +406,7 @@ class World {
       if (site.isLeading) this.#passAtSite(site);
     }
     oracle.tick(this.#world.nowMs);
+    if (home.isLeading) this.#status = home.status();
     this.#trace?.(this.#describe());
     if (home.isLeading) this.#checkStatus();
   }
@@ -451,7 +453,9 @@ class World {
     const isConnected = home.isLeading && !site.isCut;
     if (isConnected) site.down.push({ ...home.messageTo(site.name), truth: this.#oracle.truth });
     for (const message of site.down.splice(0, Math.max(0, site.down.length - site.delayTicks))) site.receive(message);
-    if (site.message !== undefined) this.#oracle.heard(site.name, site.message.truth);
+    const { model, truth } = site.message ?? {};
+    const hasName = (model?.mainAlias ?? model?.aliases[0]) !== undefined;
+    if (truth !== undefined) this.#oracle.heard(site.name, truth, hasName);
     const evaluation = site.pass(
       (before, after) => {
         const from = numberOf(before.serving);
@@ -487,9 +491,9 @@ class World {
   /** No false all-clear, and no silent wait. */
   #checkStatus(): void {
     const home = this.#home;
-    const status = home.status();
-    this.#status = status;
+    const status = this.#status;
     if (status === undefined) return;
+    const isComplete = status.state === "complete" && home.policy !== undefined && home.serving > 0;
     const known = this.#driven.filter(
       (site) => this.#isInTouch(site) && site.caches.live.length > 0 && site.serving > 0,
     );
@@ -504,9 +508,7 @@ class World {
         `home hides that ${name} serves a rejected version`,
       );
     }
-    for (const { name, serving, workload } of status.state === "complete" && home.policy !== undefined
-      ? [home, ...known]
-      : []) {
+    for (const { name, serving, workload } of isComplete ? [home, ...known] : []) {
       check(
         serving === home.serving,
         `a rollout is complete while ${name} serves v${serving}: ${status.rows.find(({ site }) => site === name)?.reason}`,
@@ -516,9 +518,7 @@ class World {
         `a rollout is complete while the pods of ${name} run v${workload?.running}`,
       );
     }
-    for (const { site, state, serving } of status.state === "complete" && home.policy !== undefined
-      ? status.rows
-      : []) {
+    for (const { site, state, serving } of isComplete ? status.rows : []) {
       const isBehind =
         serving !== undefined && numberOf(serving) !== home.serving && this.#driven.some(({ name }) => name === site);
       check(
@@ -531,7 +531,8 @@ class World {
       status.state,
       status.next,
       status.pauseLeftMs,
-      all.map(({ serving, caches }) => [serving, caches.progress]),
+      all.map(({ serving, caches }) => [serving, caches.progress, caches.live.length]),
+      this.#sites.map(({ isCut }) => isCut),
     ]);
     const isOpen = status.state === "progressing" || status.state === "failed";
     const isStill = isOpen && mark === this.#progress.mark && !all.some(({ isStartingPods }) => isStartingPods);
