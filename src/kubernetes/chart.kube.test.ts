@@ -243,6 +243,8 @@ describe("the Helm chart", { skip: whyNoCluster() }, () => {
     assert.equal((await download("team")).status, 404);
 
     await release.rollback();
+    // The leader reads declared.file every two seconds, and Helm does not wait for that.
+    await eventually("the earlier grant is back", async () => (await download("team")).status !== 404);
     assert.equal((await download("team")).digest, weightsDigest);
     assert.equal((await download("others")).status, 404);
 

@@ -38,7 +38,10 @@ class Masters {
     const state = {
       terms: new Terms({ clock: this.#clock, logger: silentLogger }),
       documents: () => ({ setting: () => this.#record, settings: () => [] }),
-      proposer: { nowMs: () => 0, propose: async ({ value }: { value: string }) => void (this.#record = value) },
+      proposer: {
+        nowMs: () => this.#writes,
+        propose: async ({ value }: { value: string }) => void (this.#record = value),
+      },
     } as unknown as StoredDocumentsParts;
     const members = () =>
       ids.map((each) => ({ id: each, reachable: !this.down.has(each), declaredDigest: this.#files.get(each)?.digest }));
@@ -83,6 +86,18 @@ test("a deliberate return to earlier content is applied, also across an election
   assert.equal(await masters.lead("m3"), "b");
 });
 
+test("a rollback that restarts the masters is applied while one of them is down", async () => {
+  const masters = new Masters();
+  await masters.lead("m1");
+  masters.write("b", ...ids);
+  await masters.lead("m1");
+  masters.write("a", "m2", "m3");
+  for (const id of ["m2", "m3"]) masters.restart(id);
+  assert.equal(await masters.lead("m2"), "b!");
+  masters.down.add("m1");
+  assert.equal(await masters.lead("m2"), "a");
+});
+
 test("however updates, restarts and elections interleave, the state never goes back, and ends at the last", async () => {
   for (let seed = 1; seed <= 100; seed++) {
     const random = new Random(seed);
@@ -101,7 +116,10 @@ test("however updates, restarts and elections interleave, the state never goes b
         masters.write(String(next), id);
       }
       if (random.chance(0.2)) masters.restart(random.pick(ids));
-      const now = Number.parseInt(await masters.lead(random.pick(ids)), 10);
+      const [leader, other] = [random.pick(ids), random.pick(ids)];
+      if (other !== leader && random.chance(0.3)) masters.down.add(other);
+      const now = Number.parseInt(await masters.lead(leader), 10);
+      masters.down.clear();
       assert.ok(now >= applied, `seed ${seed}: version ${now} after ${applied}`);
       applied = now;
     }

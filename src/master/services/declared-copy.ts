@@ -45,11 +45,15 @@ export class DeclaredCopyFollower {
    * applying it cannot bring back the previous one. Throws `invalid`, and then leaves `current` as it is.
    */
   async accept(signal: AbortSignal): Promise<void> {
-    const { id, source } = this.#deps;
+    const { id, source, state, members } = this.#deps;
     const copy = this.#read();
     const applied = this.#revisions.get(name);
-    const facts = { matchedRevision: this.#matchedRevision, isUnanimous: this.#isUnanimous(copy, applied) };
-    const verdict = judgeCopy(copy, applied, facts);
+    const others = members().filter((member) => member.id !== id);
+    const verdict = judgeCopy(copy, applied, {
+      matchedRevision: this.#matchedRevision,
+      isUnopposed: others.every(({ reachable, declaredDigest }) => !reachable || declaredDigest === copy.digest),
+      isUnanimous: this.#isUnanimous(copy, applied, others),
+    });
     if (verdict === "outdated") {
       throw new HeadpondError(
         "invalid",
@@ -57,7 +61,8 @@ export class DeclaredCopyFollower {
       );
     }
     if (verdict === "newer") {
-      this.#matchedRevision = (await this.#revisions.change(name, (now) => nextRevision(copy, id, now)))?.revision;
+      const next = await this.#revisions.change(name, (last) => nextRevision(copy, id, state.proposer.nowMs(), last));
+      this.#matchedRevision = next?.revision;
     }
     if (!signal.aborted) source.current = copy.state;
   }
@@ -69,10 +74,12 @@ export class DeclaredCopyFollower {
     return copy;
   }
 
-  #isUnanimous({ digest }: DeclaredCopy, applied: DeclaredRevision | undefined): boolean {
-    const { id, members, clock } = this.#deps;
-    const others = members().filter((member) => member.id !== id);
-    const nowMs = clock.monotonicMs();
+  #isUnanimous(
+    { digest }: DeclaredCopy,
+    applied: DeclaredRevision | undefined,
+    others: readonly JournalMember[],
+  ): boolean {
+    const nowMs = this.#deps.clock.monotonicMs();
     const revision = applied?.revision;
     if (!others.every(({ reachable, declaredDigest }) => reachable && declaredDigest === digest)) {
       this.#agreed = undefined;
