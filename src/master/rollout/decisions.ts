@@ -13,6 +13,8 @@ export type Decision = ModelVersions & {
   readonly candidate: Version | undefined;
   /** To be loaded onto the policy's targets, most important first. */
   readonly wanted: readonly Version[];
+  /** Those of `wanted` that a name waits for. Newer versions must not take their space and bandwidth. */
+  readonly awaited?: readonly Version[];
   /** Protected from eviction. */
   readonly held: readonly Version[];
   /** Why each of these versions is not loaded, although its policy wants it. */
@@ -99,6 +101,7 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
   const isWanted = (version: Version): boolean =>
     staying.has(version) && version.isCurrent && (pin || version.isAliased || (version === newest && !isReady));
   const rest = versions.toReversed();
+  const awaited = rest.filter((version) => version !== newest && isWanted(version) && useOf(version) === "next");
   const spared = new Set(mustEvictPrevious ? [] : fromBefore.filter((version) => !isOver(version)));
   // With `keep` 1 the version for a rollback is evictable, but only `makeRoom` frees it.
   const others = complete.filter(
@@ -113,7 +116,8 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
     latest,
     newest,
     candidate,
-    wanted: spread === undefined ? [] : rest.filter(isWanted),
+    wanted: spread === undefined ? [] : [...new Set([...awaited, ...rest.filter(isWanted)])],
+    awaited,
     held: rest.filter((version) => (staying.has(version) || spared.has(version)) && (pin || version.isAliased)),
     leaving: [
       // The space of a rejected version goes first, as soon as there is another to load.

@@ -9,7 +9,7 @@ import type { NameState } from "./state.ts";
 import { wantedFiles } from "./versions.ts";
 
 export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDemand[] {
-  const { governing, wanted, newest } = decision;
+  const { governing, wanted, newest, awaited = [] } = decision;
   if (governing?.rule.spread === undefined || wanted.length === 0) return [];
   const { spread, policy } = governing.rule;
   const areas = loads.areasOf(decision) ?? [];
@@ -21,7 +21,7 @@ export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDem
       selection: policy.selection ?? version.selection,
       priority: policy.priority ?? priorityDefault,
       base: baseOf(decision, version),
-      isNew: version === newest && version.readyMs === undefined,
+      isNew: awaited.includes(version) || (version === newest && version.readyMs === undefined),
       isEverywhere: spread.count === undefined,
     };
     return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));

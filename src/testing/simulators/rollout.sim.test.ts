@@ -60,6 +60,14 @@ const bugs: readonly (readonly [string, string, string, string, RegExp, number])
   ["main overtakes its wave", "../follow/model-for-site", "reached = limit", "continue", /main .* before its turn/, 2],
   ["home drops a rollout for each newer version", "advance", "!isStuck(step.wait) ||", "", /rule 2/, 1],
   ["a site drops a load for each newer version", "follow", "!isOverruled &&", "false &&", /rule 2/, 27],
+  [
+    "newer versions take the space that a name needs",
+    "decisions",
+    "version !== newest && isWanted(version) &&",
+    "false &&",
+    /rule 2/,
+    1583,
+  ],
   ["a rollout waits for nodes that join", "targets", "fixed?.has(id) ?? true", "true", /rule 2/, 1],
   ["a rollout does not wait for its targets", "targets", "fixed?.has(id) ?? true", "false", /before its targets/, 5],
   [
