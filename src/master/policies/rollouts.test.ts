@@ -63,6 +63,11 @@ for (const mount of ["/models", "/m"]) {
         const [policy] = (await test.client.call(methods.policies, {})).policies;
         return pattern.test(reason) && blocks === "prod" && policy?.problems.includes(`${path}: ${reason}`);
       });
+    /** The gauge is of the leader's last pass, whereas a request evaluates the model at once. */
+    const counted = (cause: string) =>
+      eventually(`one version is blocked by ${cause}`, async () =>
+        (await (await fetch(`${test.http}/metrics`)).text()).includes(`rollouts_blocked{cause="${cause}"} 1\n`),
+      );
     const cached = (): string[] =>
       [...new Set([...worker.held.values()].map(({ file }) => file.path.split("/")[4] ?? ""))].sort();
     const setAlias = (name: string, alias = "prod") =>
@@ -185,8 +190,7 @@ for (const mount of ["/models", "/m"]) {
       await failOver();
       await blocked("v11", /lacks tokenizer.json/);
       await eventually("v2 is checked again", async () => /truncated/.test((await versions())[1]?.reason ?? ""));
-      const metrics = await (await fetch(`${test.http}/metrics`)).text();
-      assert.match(metrics, /headpond_master_rollouts_blocked\{cause="incomplete"\} 1/);
+      await counted("incomplete");
       assert.deepEqual([await history(), cached()], [["v1"], ["v1"]]);
       await publish("v2", { "model.safetensors": sound });
       await publish("v11", { _SUCCESS: "" });
@@ -287,8 +291,7 @@ for (const mount of ["/models", "/m"]) {
       await rollBack();
       for (const name of Object.keys(model)) await test.memory.remove(`acme/chat/v1/${name}`);
       await blocked("v2", /v1 was chosen by hand, and is no longer in the store/);
-      const metrics = await (await fetch(`${test.http}/metrics`)).text();
-      assert.match(metrics, /headpond_master_rollouts_blocked\{cause="alias"\} 1/);
+      await counted("alias");
       assert.deepEqual(await history(), ["v1", "v2", "v1"]);
       put("v1");
       await blocked("v2", /set the alias by hand/);

@@ -38,6 +38,8 @@ export type PolicyDemand = Demand &
   Required<Pick<Demand, "name" | "within">> & {
     /** The version is not READY yet. */
     readonly isNew: boolean;
+    /** A name serves it, and is not moving to the newest version. */
+    readonly isServed?: boolean;
     /** Every matching worker needs a copy, whichever others return. */
     readonly isEverywhere?: boolean;
   };

@@ -15,6 +15,8 @@ export type Decision = ModelVersions & {
   readonly wanted: readonly Version[];
   /** Those of `wanted` that a name waits for. Newer versions must not take their space and bandwidth. */
   readonly awaited?: readonly Version[];
+  /** Those of `wanted` that names serve while none moves to `newest`. A worker that lacks them needs them first. */
+  readonly served?: readonly Version[];
   /** Protected from eviction. */
   readonly held: readonly Version[];
   /** Why each of these versions is not loaded, although its policy wants it. */
@@ -103,6 +105,8 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
   const rest = versions.toReversed();
   const awaited = rest.filter((version) => version !== newest && isWanted(version) && useOf(version) === "next");
   const spared = new Set(mustEvictPrevious ? [] : fromBefore.filter((version) => !isOver(version)));
+  const served =
+    useOf(newest) === undefined ? aliased.filter((each) => isWanted(each) && useOf(each) === "served") : [];
   // With `keep` 1 the version for a rollback is evictable, but only `makeRoom` frees it.
   const others = complete.filter(
     (version) => !staying.has(version) && !spared.has(version) && (mustEvictPrevious || version.isRollback !== true),
@@ -118,6 +122,7 @@ export function decide(line: ModelVersions, inputs: PolicyInputs): Decision {
     candidate,
     wanted: spread === undefined ? [] : [...new Set([...awaited, ...rest.filter(isWanted)])],
     awaited,
+    served,
     held: rest.filter((version) => (staying.has(version) || spared.has(version)) && (pin || version.isAliased)),
     leaving: [
       // The space of a rejected version goes first, as soon as there is another to load.

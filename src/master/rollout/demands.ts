@@ -9,7 +9,7 @@ import type { NameState } from "./state.ts";
 import { wantedFiles } from "./versions.ts";
 
 export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDemand[] {
-  const { governing, wanted, newest, awaited = [] } = decision;
+  const { governing, wanted, newest, awaited = [], served = [] } = decision;
   if (governing?.rule.spread === undefined || wanted.length === 0) return [];
   const { spread, policy } = governing.rule;
   const areas = loads.areasOf(decision) ?? [];
@@ -22,6 +22,7 @@ export function demandsOfPolicy(decision: Decision, loads: NameLoads): PolicyDem
       priority: policy.priority ?? priorityDefault,
       base: baseOf(decision, version),
       isNew: awaited.includes(version) || (version === newest && version.readyMs === undefined),
+      isServed: served.includes(version),
       isEverywhere: spread.count === undefined,
     };
     return areas.map(({ workers: within, copies }) => ({ ...shared, within, copies }));
@@ -45,7 +46,8 @@ export function demandsOfName(state: NameState, loads: NameLoads): PolicyDemand[
   });
 }
 
-/** The demands of policies, those of new versions first. */
+/** The demands of policies, those of new versions first. A version that is only preloaded comes after the served one. */
 export function newFirst(demands: readonly PolicyDemand[]): PolicyDemand[] {
-  return [...demands.filter(({ isNew }) => isNew), ...demands.filter(({ isNew }) => !isNew)];
+  const rank = ({ isServed, isNew }: PolicyDemand): number => (isServed === true ? 0 : isNew ? 1 : 2);
+  return demands.toSorted((a, b) => rank(a) - rank(b));
 }

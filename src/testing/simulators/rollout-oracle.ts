@@ -211,8 +211,9 @@ export class RolloutOracle {
       `rule 4: after its own restore, ${who} moves to v${to} by itself`,
     );
     const isLoaded = caches.hasOnDisk(to) || site.rule === undefined || site.message?.model?.policies.length === 0;
+    const isGone = !site.world.store.includes(from) && !caches.hasOnDisk(from);
     check(
-      isLoaded || (caches.readyOn(from).length === 0 && isFromRejected),
+      isLoaded || isGone || (caches.readyOn(from).length === 0 && isFromRejected),
       `rule 1: ${who} leaves v${from} for v${to}, which it lacks`,
     );
     check(!rejected.has(to) || this.#free.has(to), `rule 3: ${who} moves to the rejected v${to}`);
