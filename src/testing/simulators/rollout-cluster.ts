@@ -26,6 +26,7 @@ export const tickMs = 5000;
 const [startTicks, deadlineTicks] = [2, 6];
 /** As in a long series, only the newest versions and those that a name needs are visited. */
 const visitedMax = 4;
+const recordedMax = 50;
 
 const patterns = [PathPattern.parse(series, rootPath)];
 const spread = parseSpread("all");
@@ -220,6 +221,19 @@ export abstract class SimulatedCluster {
     this.journal = { ...this.journal, published: new Map(this.journal.published).set(version, readyMs) };
   }
 
+  /** The version store forgets its oldest entries, and appends one that is published again. */
+  protected record(version: number): void {
+    if (this.#recorded().includes(version)) return;
+    const published = new Map(this.journal.published);
+    const readyMs = published.get(version);
+    published.delete(version);
+    this.journal = { ...this.journal, published: published.set(version, readyMs) };
+  }
+
+  #recorded(): number[] {
+    return [...this.journal.published.keys()].slice(-recordedMax);
+  }
+
   #held(): Set<number> {
     return new Set(this.decisions.flatMap(({ held }) => held.map(numberOf)));
   }
@@ -266,7 +280,7 @@ export abstract class SimulatedCluster {
       restore: this.restore,
       entriesIn: (path) => (path === series || this.listed.includes(numberOf({ path })) ? 1 : undefined),
       filesOf: () => undefined,
-      publishedOf: () => [...this.journal.published.keys()].slice(-50).map(versionOf),
+      publishedOf: () => this.#recorded().map(versionOf),
       checkOf: () => ({ isInspected: true, failure: undefined }),
       selectionsOf: () => [],
       workers: () => caches.live.map((id) => ({ id: id as WorkerId, place: "here" as Place, labels: {} })),

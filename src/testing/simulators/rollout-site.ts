@@ -60,7 +60,7 @@ export class Site extends SimulatedCluster {
   receive(message: Message): void {
     this.message = message;
     const { versions = [], aliases = [], mainAlias, main } = message.model ?? {};
-    for (const version of versions) this.publish(numberOf(version));
+    for (const version of versions) this.record(numberOf(version));
     const upload = main !== undefined &&
       this.rule !== undefined && { target: versionOf(Number(main.slice(1))), history: [] };
     const names = [[this.alias, aliases[0]] as const, [mainName, mainAlias ?? upload] as const];
