@@ -34,6 +34,8 @@ export interface Election {
   onChange(listener: (view: ElectionView) => void): void;
   /** Joins the election. Resolves without waiting for the service, which is retried indefinitely. */
   start(): Promise<void>;
+  /** The store has accepted a write of this master's takeover, so the takeover is at most slow, and may continue. */
+  progressed?(): void;
   /** Announces that this master has claimed `epoch` and leads. Used for status and to redirect clients. */
   announce(epoch: number): void;
   /**

@@ -25,6 +25,14 @@ const clock = new NodeClock();
 const available = await hasZooKeeper();
 const sessionTimeoutMs = 2000;
 
+class SkippingClock extends NodeClock {
+  skippedMs = 0;
+
+  override monotonicMs(): number {
+    return super.monotonicMs() + this.skippedMs;
+  }
+}
+
 describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) is not installed" }, () => {
   let directory: string;
   let ensemble: ZooKeeperEnsemble;
@@ -54,6 +62,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
   class Master {
     readonly id: string;
     readonly network = new CuttableNetwork(new TcpNetwork());
+    readonly clock = new SkippingClock();
     readonly views: ElectionView[] = [];
     readonly epochs: number[] = [];
     readonly election: ZooKeeperElection;
@@ -85,7 +94,7 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
           return made;
         },
         network: new TcpNetwork(),
-        clock,
+        clock: this.clock,
         logger: silentLogger,
         random,
         root: options.root,
@@ -384,6 +393,23 @@ describe("by a real ensemble", { skip: available ? false : "zookeeper (Debian) i
       const m2 = await more("m2", { limits });
       await until(() => m2.leads);
       await until(() => m1.election.view.leader?.id === "m2");
+    }));
+
+  test("an elected master keeps its turn for as long as its takeover makes progress", () =>
+    cluster([], async (_masters, more) => {
+      const limits = { takeoverTimeoutMs: 3_600_000, pollEveryMs: 100 };
+      const m1 = await more("m1", { claims: false, limits });
+      const m2 = await more("m2", { limits });
+      await until(() => m1.election.view.shouldLead && m1.election.view.candidates.length === 2);
+      for (let write = 0; write < 3; write++) {
+        m1.election.progressed();
+        m1.clock.skippedMs += 0.6 * limits.takeoverTimeoutMs;
+        const { requests } = m1;
+        await until(() => m1.requests > requests + 10);
+        assert.ok(m1.election.view.shouldLead, `after write ${write}`);
+      }
+      m1.clock.skippedMs += limits.takeoverTimeoutMs;
+      await until(() => m2.leads);
     }));
 
   test("among twenty masters, the leader's death elects one, and costs each other master three requests", () =>

@@ -36,7 +36,7 @@ export type ZooKeeperElectionLimits = {
   readonly pollEveryMs: number;
   /** How long `start` waits for a first response, to report misconfiguration early. */
   readonly startWaitMs: number;
-  /** An elected master that has not announced leadership within this time yields. Doubles each time. */
+  /** An elected master whose takeover makes no progress for this long yields. Doubles each time. */
   readonly takeoverTimeoutMs: number;
   readonly takeoverTimeoutMsMax: number;
   /** Retry delay after an error that is probably permanent. */
@@ -147,6 +147,10 @@ export class ZooKeeperElection implements Election {
     const problem = this.#problem;
     await this.close();
     throw problem;
+  }
+
+  progressed(): void {
+    if (this.#shouldSinceMs !== undefined) this.#shouldSinceMs = this.#options.clock.monotonicMs();
   }
 
   announce(epoch: number): void {

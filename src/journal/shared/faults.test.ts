@@ -544,3 +544,18 @@ test("a master that does not know yet that its state differs publishes no checkp
     },
     false,
   ));
+
+test("a takeover reports its claim and its seal to the election, which would otherwise end a slow one", () =>
+  withGroup({ ids: ["m1", "m2"] }, async (group) => {
+    const first = await group.leader();
+    await write(first, "acknowledged");
+    const second = present(
+      group.masters.find((each) => each !== first),
+      "a standby",
+    );
+    let steps = 0;
+    Object.assign(second.election, { progressed: () => steps++ });
+    await group.kill(first.id);
+    await group.until("the standby leads", 5000, () => second.journal.role === "leader");
+    assert.equal(steps, 2);
+  }));

@@ -36,6 +36,8 @@ export type SharedLeaderEpochOptions = {
   /** Describes the claimant, for operators. */
   readonly about: Readonly<Record<string, string | number>>;
   readonly signal: AbortSignal;
+  /** The claim, or the seal of an earlier epoch, has been written. */
+  readonly onProgress: () => void;
   readonly onCommitted: (slots: readonly CommittedSlot[]) => void;
   readonly onDurable: (entries: number, durationMs: number) => void;
   readonly onNoSpace: (error: HeadpondError) => void;
@@ -102,10 +104,11 @@ export class SharedLeaderEpoch {
     // An epoch that has a slot is claimed; of one that has none nothing is known.
     const known = cursor.slot > 1 ? cursor.epoch : cursor.epoch - 1;
     const epoch = await claimEpoch(objects, known, { mark, about }, signal);
+    options.onProgress();
     while (follower.cursor.epoch < epoch) {
       if (!isWanted()) return undefined;
       const atEnd = await follower.step(signal);
-      if (atEnd && follower.cursor.epoch < epoch) await follower.seal(mark, signal);
+      if (atEnd && follower.cursor.epoch < epoch) await follower.seal(mark, signal).then(options.onProgress);
     }
     if (follower.cursor.epoch > epoch) return undefined;
     if (!isWanted()) return undefined;

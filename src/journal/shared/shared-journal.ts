@@ -345,6 +345,7 @@ export class SharedJournal<Result> implements Journal<Result> {
         mark: marks.next(),
         about: { id, createdMs: clock.wallMs() },
         signal,
+        onProgress: () => election.progressed?.(),
         onCommitted: (slots) => {
           for (const slot of slots) follower.committed(slot);
         },
