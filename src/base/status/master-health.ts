@@ -13,6 +13,7 @@ export const MasterHealth = Type.Object({
   durableIndex: Count,
   /** The shortest of its recent writes to the journal's storage. One slow write does not raise it. */
   flushMs: Count,
+  /** 0 until a write has succeeded. */
   lastFlushMs: Count,
   /** The age of its oldest unfinished write; 0 if there is none. */
   pendingMs: Count,
@@ -61,6 +62,11 @@ export function storesEntries(health: MasterHealth | undefined, isLeader: boolea
   return Math.max(pendingMs, isLeader ? 0 : waitingMs) < masterHealthLimits.stuckMs;
 }
 
+/** Whether a master is known to write without a fault, so that others can be compared with it. */
+export function isProven(health: MasterHealth | undefined): health is MasterHealth {
+  return health !== undefined && health.lastFlushMs > 0 && faultOf(health, false) === undefined;
+}
+
 /** The newest evidence of a master's write time. */
 export function latestMs({ lastFlushMs, pendingMs }: MasterHealth): number {
   return Math.max(lastFlushMs, pendingMs);
@@ -95,10 +101,7 @@ function slownessOf({ health }: Measured, all: readonly Measured[], isShared: bo
   const { slowDiskMs, slowStoreMs, slowerMarginMs } = masterHealthLimits;
   const takes = `each write to its journal takes ${formatDuration(health.flushMs)} or more`;
   const faster = all.find(
-    ({ health: other }) =>
-      other !== undefined &&
-      faultOf(other, false) === undefined &&
-      isClearlySlower(health.flushMs, latestMs(other), slowerMarginMs),
+    ({ health: other }) => isProven(other) && isClearlySlower(health.flushMs, latestMs(other), slowerMarginMs),
   );
   if (faster !== undefined)
     return `${takes}, against ${formatDuration(faster.health?.lastFlushMs ?? 0)} on ${faster.id}`;

@@ -30,6 +30,8 @@ export class Probe {
   #isWriting = false;
   #isClosed = false;
   #failing: { readonly sinceMs: number; readonly atMs: number; readonly message: string } | undefined;
+  /** When the last write began, without its repetitions after a failure. */
+  #beganMs = 0;
 
   constructor(options: ProbeOptions) {
     this.#options = options;
@@ -40,6 +42,11 @@ export class Probe {
   /** Whether the last write failed. */
   get isFailing(): boolean {
     return this.#failing !== undefined;
+  }
+
+  /** For how long it has tried to make a write that keeps failing; 0 if the last one succeeded. */
+  get failingMs(): number {
+    return this.#failing === undefined ? 0 : this.#options.clock.monotonicMs() - this.#beganMs;
   }
 
   /** The error of writes that keep failing. */
@@ -66,6 +73,7 @@ export class Probe {
   async #write(): Promise<void> {
     const { target, meter, clock } = this.#options;
     this.#isWriting = true;
+    if (!this.isFailing) this.#beganMs = clock.monotonicMs();
     try {
       await target.write(meter);
       this.#failing = undefined;

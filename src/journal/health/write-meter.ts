@@ -35,6 +35,7 @@ export class WriteMeter {
     return this.#periods.length < periodsMax ? 0 : Math.min(...this.#periods.map(({ shortestMs }) => shortestMs));
   }
 
+  /** At least 1, or 0 if no write has succeeded. */
   get lastFlushMs(): number {
     return this.#lastFlushMs;
   }
@@ -53,7 +54,7 @@ export class WriteMeter {
     const nowMs = this.#clock.monotonicMs();
     const durationMs = nowMs - beganMs;
     this.#endedAtMs = nowMs;
-    this.#lastFlushMs = durationMs;
+    this.#lastFlushMs = Math.max(1, durationMs);
     const period = this.#periods.at(-1);
     if (period !== undefined && nowMs - period.sinceMs < periodMs)
       period.shortestMs = Math.min(period.shortestMs, durationMs);

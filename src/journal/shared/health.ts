@@ -58,7 +58,9 @@ export class SharedHealth {
   }
 
   report(): MasterHealth {
-    return this.#monitor.report();
+    const report = this.#monitor.report();
+    // A call to the store times out, but the write is still unfinished.
+    return { ...report, pendingMs: Math.max(report.pendingMs, Math.round(this.#probe?.failingMs ?? 0)) };
   }
 
   /** Without `probeEveryMs` the standbys' times are unknown, so nothing is compared. */
@@ -114,14 +116,17 @@ export class SharedHealth {
   }
 }
 
-/** Creates and removes one small object. Its name is fixed, so a crash leaves at most one behind. */
+/** Creates one of two small objects, and removes the other: Cloud Storage allows one change per name and second. */
 function storeProbe(store: SharedStore, id: string): ProbeTarget {
-  const name = probeName(digestHex("sha256", id).slice(0, 16));
+  const who = digestHex("sha256", id).slice(0, 16);
+  let [next, last] = [probeName(who, 0), probeName(who, 1)];
   const closing = new AbortController();
   return {
     write: async (meter) => {
-      await meter.track(store.create(name, new Uint8Array(1), closing.signal));
-      await store.remove(name, closing.signal);
+      await meter.track(store.create(next, new Uint8Array(1), closing.signal));
+      // Changes are committed without removals.
+      await store.remove(last, closing.signal).catch(() => {});
+      [next, last] = [last, next];
     },
     close: async () => closing.abort(),
   };

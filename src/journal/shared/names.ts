@@ -41,9 +41,9 @@ export function digestName(index: number, who: string): string {
   return `${digestsPrefix}${digits(index)}-${who}`;
 }
 
-/** The object of a master's test writes. `who` is as in `digestName`. */
-export function probeName(who: string): string {
-  return `probes/${who}`;
+/** The objects of a master's test writes. `who` is as in `digestName`. */
+export function probeName(who: string, turn: 0 | 1): string {
+  return `probes/${who}-${turn}`;
 }
 
 /** The number that the last part of a name is or begins with. */

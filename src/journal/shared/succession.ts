@@ -5,7 +5,7 @@
 
 import { HoldOff } from "../../base/hold-off.ts";
 import { isClearlySlower } from "../../base/slowness.ts";
-import { faultOf, latestMs, type MasterHealth } from "../../base/status/master-health.ts";
+import { isProven, latestMs, type MasterHealth } from "../../base/status/master-health.ts";
 
 export type Standby = { readonly id: string; readonly health?: MasterHealth | undefined };
 export type Handover = { readonly to: string; readonly reason: string };
@@ -47,7 +47,7 @@ export function bestStandby(
   standbys: readonly Standby[],
 ): { readonly id: string; readonly health: MasterHealth } | undefined {
   return standbys
-    .flatMap(({ id, health }) => (health === undefined || faultOf(health, false) !== undefined ? [] : { id, health }))
+    .flatMap(({ id, health }) => (isProven(health) ? { id, health } : []))
     .sort((a, b) => latestMs(a.health) - latestMs(b.health))[0];
 }
 
