@@ -2,7 +2,7 @@
  * Detects when a version is published. Trainers upload file by file and do not signal the end. A version therefore
  * counts as published when its file names show nothing missing (completeness.ts), its contents show no defect
  * (inspection.ts), and a second listing, shortly after the last change, finds the same files. To signal the end
- * explicitly, write the policy's `marker` file last. Only publications are journaled: a new leader repeats the checks.
+ * explicitly, write the policy's `marker` file last. A new leader repeats the checks, but not the wait (quiet-starts.ts).
  */
 
 import { BoundedMap } from "../../base/bounded-map.ts";
@@ -24,8 +24,9 @@ import { whyIncomplete } from "../rollout/completeness.ts";
 import { namesOf } from "../rollout/version-order.ts";
 import type { Rule } from "../rollout/versions.ts";
 import type { Notices } from "../state/notices.ts";
-import type { Terms } from "../state/term.ts";
+import { QuietStarts } from "./quiet-starts.ts";
 import type { RevisionTrees } from "./revision-trees.ts";
+import type { StoredDocumentsParts } from "./stored-documents.ts";
 import type { VersionStore } from "./version-store.ts";
 
 export type PublishingLimits = {
@@ -63,9 +64,8 @@ type Seen = {
 
 type Due = { readonly model: Model; readonly series: Path; readonly seen: Seen; readonly signal: AbortSignal };
 
-export type PublishingDependencies = {
+export type PublishingDependencies = StoredDocumentsParts & {
   readonly namespace: Pick<Namespace, "mountWithSecrets">;
-  readonly terms: Terms;
   readonly files: Pick<TreeFiles, "collect" | "mountsOf">;
   readonly inspection: Pick<Inspection, "defectOf">;
   readonly revisions: Pick<Revisions, "find">;
@@ -87,6 +87,7 @@ export class Publishing {
   readonly #deps: PublishingDependencies;
   readonly #limits: PublishingLimits;
   readonly #checks: Slots;
+  readonly #starts: QuietStarts;
   /** Since this master started. */
   publishedCount = 0;
   readonly #state: () => TermState;
@@ -94,6 +95,7 @@ export class Publishing {
   constructor(dependencies: PublishingDependencies) {
     this.#state = dependencies.terms.local(() => new TermState());
     this.#deps = dependencies;
+    this.#starts = new QuietStarts(dependencies);
     this.#limits = { ...publishingLimits, ...dependencies.limits };
     const limit = this.#limits.checksAtOnce;
     this.#checks = new Slots({ name: "checks", limit, reserve: { perStore: 1 }, waitersMax: Number.POSITIVE_INFINITY });
@@ -176,7 +178,7 @@ export class Publishing {
         seen.nextMs = 0;
         return;
       }
-    }
+    } else void this.#starts.record(path, commit, nowMs - seen.sinceMs);
     seen.inspected ??= { defect: await inspection.defectOf(path, model.files, signal) };
     if (!isQuiet || seen.inspected.defect !== undefined) return;
     // This also stores the commit's file list.
@@ -200,8 +202,8 @@ export class Publishing {
   #see(path: Path, commit: string): Seen {
     const known = this.#state().seen.get(path);
     if (known?.commit === commit) return known;
-    const nowMs = this.#deps.clock.monotonicMs();
-    const seen = { commit, sinceMs: nowMs, nextMs: 0, isChecking: false, inspected: undefined, failure: undefined };
+    const sinceMs = this.#deps.clock.monotonicMs() - (known === undefined ? this.#starts.quietMs(path, commit) : 0);
+    const seen = { commit, sinceMs, nextMs: 0, isChecking: false, inspected: undefined, failure: undefined };
     this.#state().seen.set(path, seen);
     return seen;
   }
