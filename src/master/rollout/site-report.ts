@@ -57,7 +57,9 @@ export function reportedVersions(
     if (wanted === 0) return blocked("no-workers", `no running worker matches ${own.to}`);
     if (obstacle !== undefined && isMakingRoom({ decision, version }, loads.facts))
       return blocked(makingRoom, obstacle.reason);
-    return obstacle === undefined ? { ...row, state: "loading" } : blocked(obstacle.cause, obstacle.reason);
+    // A version that is already served has no rollout here, and so no obstacle, but its load can fail too.
+    const problem = obstacle ?? (aliases.length > 0 ? loads.facts.loadProblemOf(version) : undefined);
+    return problem === undefined ? { ...row, state: "loading" } : blocked(problem.cause, problem.reason);
   });
 }
 
