@@ -27,7 +27,7 @@ export type CacheEvents = {
    * the masters have received it or cannot be waited for. Eviction does not wait for that. Must not reject.
    */
   readonly withdraw: (files: readonly CachedFile[]) => Promise<void>;
-  /** Whether the file is known to have no under store to fetch it from. */
+  /** Whether the file may have no under store to fetch it from. */
   readonly hasNoUnderStore: (file: CachedFile) => boolean;
 };
 
@@ -41,5 +41,6 @@ export const noListener: CacheEvents = {
   onDiscarded: () => {},
   onStorable: () => {},
   withdraw: () => Promise.resolve(),
-  hasNoUnderStore: () => false,
+  // Recovery runs before the mounts are known, and a `workers://` replica is pinned.
+  hasNoUnderStore: ({ isPinned }) => isPinned,
 };

@@ -1,12 +1,25 @@
 /** Exports and leases on drives that sync late, hang, fail or are too small. */
 
 import assert from "node:assert/strict";
-import { closeSync, existsSync, fstatSync, lstatSync, openSync, readFileSync, realpathSync, writeSync } from "node:fs";
+import {
+  closeSync,
+  existsSync,
+  fstatSync,
+  lstatSync,
+  openSync,
+  readFileSync,
+  realpathSync,
+  unlinkSync,
+  writeSync,
+} from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import type { JobId } from "../../base/ids.ts";
+import type { BlockIndex, JobId } from "../../base/ids.ts";
 import type { Path } from "../../base/path.ts";
+import { untilAborted } from "../../base/until-aborted.ts";
 import { NodeDisk } from "../../io/disk/node-disk.ts";
+import { xxh64 } from "../../io/hash/hash.ts";
+import { alignedBuffer } from "../../io/system/aligned-buffer.ts";
 import {
   addModel,
   Catalogue,
@@ -169,6 +182,29 @@ test("a repair that a restart interrupts still writes no wrong block into a leas
     const second = await cluster.addWorker("w1", options);
     await cluster.until("it has failed again", () => isRefused(second.status()));
     assert.ok(readFileSync(path).subarray(0, 100).equals(model.bytes.subarray(0, 100)));
+  });
+});
+
+test("a restart keeps the other blocks of an open file that may be the only copy", async () => {
+  await withCluster(async (cluster) => {
+    const first = await cluster.startWorker("w1", quick);
+    const catalogue = new Catalogue();
+    first.showModels(catalogue);
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, first, catalogue, model);
+    await first.files?.lease(request);
+    const file = first.cache.get(idsOf(model)[0] ?? assert.fail()) ?? assert.fail();
+    file.setPinned(true);
+    // The index of a `workers://` file records a lost block, as that of a file that is not exported does.
+    file.wasExported = false;
+    cluster.origin.inject({ operation: "read", fault: { kind: "flip", atByte: 1 } });
+    const reader = openSync(join(request.directory, "onnx/model.safetensors"), "r");
+    file.drop(1 as BlockIndex);
+    await first.close();
+    const second = await cluster.addWorker("w1", quick);
+    const found = [second.cache.get(file.id)?.has(0 as BlockIndex), fstatSync(reader).size];
+    closeSync(reader);
+    assert.deepEqual(found, [true, sizeBytes]);
   });
 });
 
