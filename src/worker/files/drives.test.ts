@@ -208,6 +208,31 @@ test("a restart keeps the other blocks of an open file that may be the only copy
   });
 });
 
+test("a restart leaves a leased file alone while its vanished cache file is being fetched again", async () => {
+  await withCluster(async (cluster) => {
+    const first = await cluster.startWorker("w1", quick);
+    const catalogue = new Catalogue();
+    first.showModels(catalogue);
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, first, catalogue, model);
+    await first.files?.lease(request);
+    const lost = first.cache.get(idsOf(model)[0] ?? assert.fail()) ?? assert.fail();
+    const readStore = cluster.origin.read.bind(cluster.origin);
+    cluster.origin.read = (_key, { signal }) => untilAborted(new Promise(() => {}), signal);
+    unlinkSync(lost.dataPath);
+    await lost.inspect();
+    const again = await first.cache.open(lost.descriptor);
+    const block = model.bytes.subarray(0, lost.descriptor.blockSizeBytes);
+    const buffer = alignedBuffer(block.length);
+    buffer.set(block);
+    await again.commit(0 as BlockIndex, buffer, xxh64(block));
+    await first.close();
+    await cluster.addWorker("w1", quick);
+    assert.deepEqual(contentOf(request.directory), rightContent(cluster, model));
+    cluster.origin.read = readStore;
+  });
+});
+
 test("when a failed drive returns, a model that has moved keeps its directory, and is cached once", async () => {
   await withCluster(async (cluster) => {
     const directories = ["a", "b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes: 2 ** 30 }));

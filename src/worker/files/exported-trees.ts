@@ -333,9 +333,13 @@ export class ExportedTrees {
           return this.#add(record, drive, new Map(held.map((file) => [file.id, file])), "recovered");
         });
       for (const { tree, createdMs } of leases) {
-        // A file that is not cached at all has holes only after a reboot. Otherwise its link is the last good copy.
+        // A link to any other file than the cached one has holes only after a reboot. Otherwise it is the last good copy.
         const isOfThisBoot = createdMs >= (boot?.atMs ?? 0);
-        await trees.removeFiles(tree, (id) => !(cache.get(id)?.isComplete ?? isOfThisBoot));
+        await trees.removeFiles(tree, async (id, link) => {
+          const file = cache.get(id);
+          if (file?.isComplete === true) return false;
+          return !isOfThisBoot || (file !== undefined && (await trees.isLinkOf(link, file)));
+        });
       }
       for (const record of outdated) await this.#discardIncomplete(record);
       for (const { name, tree: target } of await trees.names()) {

@@ -120,8 +120,22 @@ export class ModelTrees {
   }
 
   /** Unlinks files that have holes or were truncated from a directory that must stay. */
-  async removeFiles(record: TreeRecord, isBroken: (id: FileVersionId) => boolean): Promise<void> {
-    for (const [name, id] of record.files) if (isBroken(id)) await this.#unlink(`${this.pathOf(record)}/${name}`);
+  async removeFiles(
+    record: TreeRecord,
+    isBroken: (id: FileVersionId, path: string) => boolean | Promise<boolean>,
+  ): Promise<void> {
+    for (const [name, id] of record.files) {
+      const path = `${this.pathOf(record)}/${name}`;
+      if (await isBroken(id, path)) await this.#unlink(path);
+    }
+  }
+
+  /** Whether `path` leads to the file's data file. True if that is unknown. */
+  isLinkOf(path: string, { dataPath, directory }: CachedFile): Promise<boolean> {
+    return Promise.all([this.#disk.stat(path), directory.disk.stat(dataPath)]).then(
+      ([link, data]) => link.inode === data.inode,
+      () => true,
+    );
   }
 
   /** Makes the copies of small files durable. The cache syncs the others. */
