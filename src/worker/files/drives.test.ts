@@ -233,6 +233,34 @@ test("a restart leaves a leased file alone while its vanished cache file is bein
   });
 });
 
+test("a model whose lost file is linked again for a start has no name before the sync, also if it is open", async () => {
+  await withCluster(async (cluster) => {
+    const buffered = { buffersWrites: true, spareMemoryBytes: () => 2 ** 30, boot: { id: "boot", atMs: 0 } };
+    const { worker, files, catalogue, hang } = await setUp(cluster, { worker: buffered });
+    const model = addModel(cluster, "/models/org/name");
+    const request = await exported(cluster, worker, catalogue, model);
+    await files.lease(request);
+    const name = `${request.directory.split("/.versions")[0]}/org/name`;
+    await cluster.until("it has its name", () => existsSync(name));
+    const path = join(request.directory, "onnx/model.safetensors");
+    const reader = openSync(path, "r");
+    const resume = hang("datasync", `${idsOf(model)[0]}.data`);
+    try {
+      await cluster.until("it is in use", () => files.shown()[0]?.inUse === "open");
+      const lost = worker.cache.get(idsOf(model)[0] ?? assert.fail()) ?? assert.fail();
+      unlinkSync(lost.dataPath);
+      await lost.inspect();
+      await cluster.until("it is linked again", () => lstatSync(path).ino !== fstatSync(reader).ino);
+      assert.equal(existsSync(name), false);
+      resume();
+      await cluster.until("it has its name again", () => existsSync(name));
+    } finally {
+      resume();
+      closeSync(reader);
+    }
+  });
+});
+
 test("when a failed drive returns, a model that has moved keeps its directory, and is cached once", async () => {
   await withCluster(async (cluster) => {
     const directories = ["a", "b"].map((name) => ({ path: `${cluster.directory}/${name}`, capacityBytes: 2 ** 30 }));

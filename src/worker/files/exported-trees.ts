@@ -125,6 +125,9 @@ export class ExportedTrees {
       file.wasExported = file.hasDataFile;
     }
     try {
+      // A withdrawn tree has kept its names if a program has it open.
+      const former = this.all.get(keyOf(record));
+      if (former !== undefined && hasUnsyncedFiles(held)) await hideNames({ ...former, use: undefined });
       await trees.make(record, held, { isInPlace, isSynced });
       this.problems.delete(root);
       // A file dropped meanwhile could not release a tree that did not exist yet.
