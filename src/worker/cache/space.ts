@@ -217,8 +217,7 @@ export class CacheSpace {
         const own = files.filter((file) => file.directory === directory);
         const bytes = own.reduce((sum, file) => sum - (this.#reservations.get(file)?.bytes ?? 0), sizeBytes);
         const totalBytes = bytes + (promised.get(directory) ?? 0);
-        // Small files are copied into an export, wherever they are.
-        const heldBytes = own.reduce((sum, file) => sum + (file.hasDataFile && file.isFull ? file.heldBytes : 0), 0);
+        const heldBytes = own.filter(isCostlyToMove).reduce((sum, file) => sum + file.heldBytes, 0);
         const spareBytes = directory.freeBytes - totalBytes;
         const isUsual = spareBytes >= 0 && this.#homes.get(folder) === directory;
         return this.#canHold(directory, totalBytes) ? [{ directory, totalBytes, heldBytes, spareBytes, isUsual }] : [];
@@ -402,4 +401,9 @@ export class CacheSpace {
 
 function isUsed(file: CachedFile): boolean {
   return file.isPinned || file.isOpen || file.isProtected;
+}
+
+/** Small files are copied into an export wherever they are, and a header is cheap to fetch again. */
+function isCostlyToMove({ hasDataFile, isFull, heldBytes, descriptor }: CachedFile): boolean {
+  return hasDataFile && (isFull || heldBytes > 2 * descriptor.blockSizeBytes);
 }

@@ -140,6 +140,23 @@ test("a model goes to the drive that can hold all of it, although another has mo
   });
 });
 
+test("a load that is resumed keeps what has arrived, although another drive has more free space", async () => {
+  await withCluster(async (cluster) => {
+    const directories = [1, 2].map((n) => ({ path: `${cluster.directory}/${n}`, capacityBytes: n * 2 ** 30 }));
+    const { file } = cluster.addFile(sizeBytes, { path: "/models/org/name/model.safetensors" });
+    const first = await cluster.startWorker("w1", { ...quick, directories });
+    const partial = await first.cache.open(file, first.cache.directories[0]);
+    for (const block of [0, 1, 2]) await first.fetcher.start(partial, block as BlockIndex, { priority: 0 }).stored;
+    const other = cluster.addFile(sizeBytes, { path: "/models/org/name/other.safetensors" }).file;
+    const header = await first.cache.open(other, first.cache.directories[1]);
+    await first.fetcher.start(header, 0 as BlockIndex, { priority: 0 }).stored;
+    await first.close();
+    const second = await cluster.addWorker("w1", { ...quick, directories });
+    const homes = [...second.cache.homesOf([file, other]).values()].map(({ path }) => path);
+    assert.deepEqual(homes, [partial.directory.path, partial.directory.path]);
+  });
+});
+
 test("a leased file that cannot be repaired is emptied and unlinked, and its holder is named", async () => {
   await withCluster(async (cluster) => {
     const { worker, files, catalogue } = await setUp(cluster);
