@@ -123,6 +123,20 @@ test("the model of a failed drive is exported from another, and the holder of it
   });
 });
 
+test("a holder that takes its lease again with the same key, on another drive, is no longer named", async () => {
+  await withCluster(async (cluster) => {
+    const { worker, files, catalogue } = await setUp(cluster);
+    const model = addModel(cluster, "/models/org/name");
+    const before = await exported(cluster, worker, catalogue, model);
+    await files.lease(before);
+    worker.cache.directories.find(({ path }) => before.directory.startsWith(path))?.fail(new Error("a test"));
+    assert.match(worker.status().problems.join(), /has lost its files/);
+    catalogue.models.pop();
+    await files.lease({ ...(await exported(cluster, worker, catalogue, model)), key: before.key });
+    assert.doesNotMatch(worker.status().problems.join(), /has lost its files/);
+  });
+});
+
 test("a model goes to the drive that can hold all of it, although another has more free space", async () => {
   await withCluster(async (cluster) => {
     const { worker, files, catalogue } = await setUp(cluster, {}, 3 * largeBytes + 8192);

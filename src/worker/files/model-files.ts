@@ -79,8 +79,8 @@ export class ModelFiles implements CacheExports {
   readonly #deps: ModelFilesDependencies;
   readonly #exports: ExportedTrees;
   readonly #requests: LeaseRequests;
-  /** By lease id: why its holder may have files open that can no longer be read. */
-  readonly #broken = new Map<string, string>();
+  /** By lease id: why its holder may have files open that can no longer be read. A later lease may have the same id. */
+  readonly #broken = new Map<string, { readonly lease: Lease; readonly why: string }>();
   /** Linked elsewhere at the last check. */
   readonly #linkedElsewhere = new Set<FileVersionId>();
   #aliasesTag: string | undefined;
@@ -119,10 +119,7 @@ export class ModelFiles implements CacheExports {
     this.#exports = exports;
     this.#requests = new LeaseRequests({ ...dependencies, exports, leases, isClosed: () => this.#isClosed });
     leases.onChange = () => {
-      if (this.#broken.size > 0) {
-        const ids = new Set(leases.all.map(({ id }) => id));
-        for (const id of this.#broken.keys()) if (!ids.has(id)) this.#broken.delete(id);
-      }
+      for (const [id, { lease }] of this.#broken) if (!leases.has(lease)) this.#broken.delete(id);
       this.#onShown();
       dependencies.cache.freeAgain();
     };
@@ -197,8 +194,9 @@ export class ModelFiles implements CacheExports {
   }
 
   noteFailed(directory: CacheDirectory): void {
-    for (const { id, cacheDirectory } of this.leases.all) {
-      if (cacheDirectory === directory.path) this.#broken.set(id, `${directory.path} is out of service`);
+    const why = `${directory.path} is out of service`;
+    for (const lease of this.leases.all) {
+      if (lease.cacheDirectory === directory.path) this.#broken.set(lease.id, { lease, why });
     }
     this.leases.noteFailed(directory.path);
     this.#exports.noteFailed(directory);
@@ -209,7 +207,7 @@ export class ModelFiles implements CacheExports {
     if (!wasExported || !this.isLeased(id) || !(isDiscarded || directory.state === "failed")) return;
     const why = isDiscarded ? `${descriptor.path} could not be made whole` : `${directory.path} is out of service`;
     for (const lease of this.leases.all)
-      if (lease.tree.files.some((file) => file[1] === id)) this.#broken.set(lease.id, why);
+      if (lease.tree.files.some((file) => file[1] === id)) this.#broken.set(lease.id, { lease, why });
   }
 
   /** A cached file became complete, durable, incomplete or suspect, or was removed. */
@@ -287,7 +285,7 @@ export class ModelFiles implements CacheExports {
       ({ path, id }) => `${path}: the files of lease ${id} are no longer all cached: load the model again`,
     );
     const broken = this.leases.all.flatMap(({ id, path, holder }) => {
-      const why = this.#broken.get(id);
+      const why = this.#broken.get(id)?.why;
       return why === undefined ? [] : `${path}: ${holder} (lease ${id}) has lost its files, because ${why}: restart it`;
     });
     const unverified = this.verifications().map(({ message }) => message);
