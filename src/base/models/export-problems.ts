@@ -21,10 +21,10 @@ export function verifyingProblem(path: string, progress: string, behind = ""): E
   return { code: "verifying", path, message: `${path}${verifyingText}${progress}${behind}`, progress };
 }
 
-/** It has the code of a verification, because that makes clients since 0.9.0 wait while the message changes. */
+/** It has the code and the text of a verification, because those make released clients wait while the message changes. */
 export function syncingProblem(path: string, directory: string, completedRequests: number): ExportProblem {
-  const message = `${path}: waiting for the drive of ${directory}, which has completed ${completedRequests} requests`;
-  return { code: "verifying", path, message };
+  const wait = `waiting for the drive of ${directory}, which has completed ${completedRequests} requests`;
+  return { code: "verifying", path, message: `${path}${verifyingText}${wait}` };
 }
 
 export function exportError({ code, path, message }: ExportProblem): HeadpondError {

@@ -9,6 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { isHeadpondError } from "../../base/errors.ts";
 import type { WorkerId } from "../../base/ids.ts";
+import { exportProblemOf } from "../../base/models/export-problems.ts";
 import { MiB } from "../../base/units.ts";
 import { headpondBin } from "../processes/role-process.ts";
 import { signHead } from "../signed-s3-requests.ts";
@@ -167,7 +168,11 @@ async function readLeased({ worker, file, signal, onLease }: ReadRequest): Promi
     if (poll === exportPollsMax) throw new Error("the model was loaded, but is not exported");
     await sleep(poll * 20);
     // Without a waiting start, the directory would appear only after the sync.
-    if (poll === 1) await client.leases.awaitExport({ worker: worker.id as WorkerId, path, tag: "" }, { signal });
+    if (poll === 1) {
+      await client.leases.awaitExport({ worker: worker.id as WorkerId, path, tag: "" }, { signal }).catch((error) => {
+        if (exportProblemOf(error)?.code !== "verifying") throw error;
+      });
+    }
     const [model] = await client.models({ path, signal });
     directory = model?.places.find((place) => place.worker === worker.id)?.directory;
   }

@@ -21,6 +21,11 @@ export class DriveQueue {
     this.#onCaughtUp = onCaughtUp;
   }
 
+  /** A task takes long, usually in a sync, and further exports wait for it. */
+  get isBehind(): boolean {
+    return this.#overdueCount > 0;
+  }
+
   /** Resolves with undefined if the directory has failed, or fails meanwhile. */
   run<T>(task: () => Promise<T>): Promise<T | undefined> {
     const directory = this.#directory;
@@ -29,7 +34,7 @@ export class DriveQueue {
 
   /** Also resolves with undefined if the drive is behind. The task then ends later, or is left out. */
   runBriefly<T>(task: () => Promise<T>): Promise<T | undefined> {
-    if (this.#overdueCount > 0) return Promise.resolve(undefined);
+    if (this.isBehind) return Promise.resolve(undefined);
     const { promise, resolve, reject } = Promise.withResolvers<T | undefined>();
     let isOverdue = false;
     const timer = this.#clock.timer(briefWaitMs, () => {

@@ -103,6 +103,24 @@ test("a start on a drive that hangs holds up no start on another", async () => {
   });
 });
 
+test("a start that waits behind the sync of another model's name gets the drive's progress", async () => {
+  await withCluster(async (cluster) => {
+    const directories = [{ path: `${cluster.directory}/a`, capacityBytes: 2 ** 30 }];
+    const { worker, files, catalogue, hang } = await setUp(cluster, { directories });
+    const [first, second] = [addModel(cluster, "/models/org/first"), addModel(cluster, "/models/org/second")];
+    for (const model of [first, second]) await load(cluster, worker, model);
+    const resume = hang("datasync", "/files/");
+    try {
+      catalogue.models.push(first, second);
+      await followed(cluster, catalogue);
+      const message = /second: verifying its files: waiting for the drive/;
+      await assert.rejects(files.awaitExport(second.path as Path, ""), { message });
+    } finally {
+      resume();
+    }
+  });
+});
+
 test("the model of a failed drive is exported from another, and the holder of its lease is named", async () => {
   await withCluster(async (cluster) => {
     const { worker, files, catalogue } = await setUp(cluster);

@@ -16,7 +16,7 @@
 import { defined } from "../../base/defined.ts";
 import type { FileVersionId } from "../../base/ids.ts";
 import type { ModelCatalogue } from "../../base/models/catalogue.ts";
-import { type ExportProblem, exportError } from "../../base/models/export-problems.ts";
+import { type ExportProblem, exportError, syncingProblem } from "../../base/models/export-problems.ts";
 import { repositoryOf } from "../../base/models/model-roots.ts";
 import type { ShownModel } from "../../base/models/model-status.ts";
 import { Mutex } from "../../base/mutex.ts";
@@ -322,6 +322,8 @@ export class ModelFiles implements CacheExports {
     if (problem !== undefined) throw exportError(problem);
     const message = this.#exports.problems.get(path);
     if (message !== undefined) throw exportError({ code: "export-failed", path, message });
+    const behind = [...this.#exports.drives.values()].find(({ queue }) => queue.isBehind)?.directory;
+    if (behind !== undefined) throw exportError(syncingProblem(path, behind.path, behind.watchdog.progress));
     return knownTag;
   }
 
