@@ -7,9 +7,9 @@ import { FaultyDisk } from "../../testing/memory/faulty-disk.ts";
 import { ManualClock } from "../../testing/memory/manual-clock.ts";
 import { MemoryDisk } from "../../testing/memory/memory-disk.ts";
 import { BlockCache } from "./block-cache.ts";
-import { driveLimits } from "./drive-watchdog.ts";
+import { DriveWatchdog, driveLimits } from "./drive-watchdog.ts";
 
-const { checkMs, stalledMs, hungMs } = driveLimits;
+const { checkMs, stalledMs, hungMs, hungWithoutCountersMs } = driveLimits;
 
 /** A sync of the first directory waits until `resume`. */
 async function stuck(paths: readonly string[]) {
@@ -59,4 +59,36 @@ test("a worker's only drive is reported while it hangs, and serves again afterwa
   await clock.advance(2 * checkMs);
   assert.deepEqual([await synced, cache.problems()], ["synced", []]);
   await cache.close();
+});
+
+test("without device counters, a drive that completes slow reads is not hung, but one that serves only cached reads is", async () => {
+  const clock = new ManualClock();
+  let isHung = false;
+  const watchdog = new DriveWatchdog(clock, { onHung: () => (isHung = true), probe: () => {} });
+  for (let ms = 0; ms < 2 * hungWithoutCountersMs; ms += checkMs) {
+    void watchdog.watch("read", () => clock.sleep(5 * checkMs));
+    await clock.advance(checkMs);
+    assert.equal(watchdog.isStalled, false, `after ${ms} ms`);
+  }
+  void watchdog.watch("other", () => new Promise(() => {}));
+  for (let ms = 0; ms < 2 * hungWithoutCountersMs; ms += checkMs) {
+    void watchdog.watch("read", () => clock.sleep(checkMs));
+    await clock.advance(checkMs);
+  }
+  assert.ok(isHung);
+  watchdog.stop();
+});
+
+test("an idle drive whose driver counts a request in flight for ever is probed, also between short calls", async () => {
+  const clock = new ManualClock();
+  const counters = { completed: 1, inFlight: 1 };
+  const watchdog = new DriveWatchdog(clock, { onHung: () => {}, probe: () => void counters.completed++ });
+  watchdog.useCounters(() => counters);
+  await clock.advance(checkMs / 2);
+  for (let ms = 0; ms < 2 * hungMs; ms += checkMs) {
+    void watchdog.watch("other", () => clock.sleep(0.75 * checkMs));
+    await clock.advance(checkMs);
+    assert.equal(watchdog.isStalled, false, `after ${ms} ms`);
+  }
+  watchdog.stop();
 });

@@ -36,6 +36,8 @@ export class DriveWatchdog {
   readonly #calls = new Set<Call>();
   #counters: (() => DriveCounters | undefined) | undefined;
   #syncs = 0;
+  /** Calls that have ended after they counted as waiting. */
+  #slowCalls = 0;
   #progress = 0;
   #checks = 0;
   /** A sum of intervals, so that time in which this process did not run does not count. */
@@ -80,6 +82,7 @@ export class DriveWatchdog {
       const end = (): void => {
         this.#calls.delete(call);
         if (kind === "sync") this.#syncs++;
+        if (this.#checks - call.check >= 2) this.#slowCalls++;
       };
       this.#calls.add(call);
       this.#schedule();
@@ -109,9 +112,10 @@ export class DriveWatchdog {
   #check(): void {
     const counters = this.#counters?.();
     const [oldest] = this.#calls;
-    const isWaiting = (oldest !== undefined && oldest.check < this.#checks) || (counters?.inFlight ?? 0) > 0;
+    const isCallWaiting = oldest !== undefined && oldest.check < this.#checks;
+    const isWaiting = isCallWaiting || (counters?.inFlight ?? 0) > 0;
     // A sync with nothing to write may end although the drive hangs.
-    const progress = counters?.completed ?? this.#syncs;
+    const progress = (counters?.completed ?? this.#syncs) + this.#slowCalls;
     this.#idleMs = isWaiting && progress === this.#progress ? this.#idleMs + driveLimits.checkMs : 0;
     this.#progress = progress;
     this.#checks++;
@@ -119,6 +123,6 @@ export class DriveWatchdog {
     this.#schedule();
     const hungMs = counters === undefined ? driveLimits.hungWithoutCountersMs : driveLimits.hungMs;
     if (this.#idleMs >= hungMs) this.#listener.onHung(this.#idleMs);
-    else if (this.#idleMs === driveLimits.probeMs && oldest === undefined) this.#listener.probe();
+    else if (this.#idleMs > 0 && this.#idleMs % driveLimits.probeMs === 0 && !isCallWaiting) this.#listener.probe();
   }
 }
