@@ -28,6 +28,13 @@ test("a file that fails its digest comes from the origin, and after a second tim
   assert.equal(after({ kind: "intact" }), "any");
 });
 
+test("after the origin's copy has failed the digest, peers are asked again", () => {
+  const { time, after } = setUp();
+  after({ kind: "digest-mismatch" }, { kind: "digest-mismatch" });
+  time.nowMs = refusedMs;
+  assert.equal(after(), "any");
+});
+
 test("only the same block twice refuses the origin, and peers are still asked", () => {
   const { time, records, after } = setUp();
   assert.equal(after(differs(1), differs(2)), "any");

@@ -5,7 +5,7 @@
  *     peer-mismatch     any                      has failed
  *     copy-differs      any                      origin only
  *     digest-mismatch   first in a row           has failed, origin only
- *                       second in a row          also: no source for `refusedMs`; then the count starts again
+ *                       second in a row          also: no source for `refusedMs`; then any, and the count starts again
  *     origin-differs    first for this block     the block is remembered
  *                       second for this block    peers only for `refusedMs`; then the blocks are forgotten
  *     dropped           any                      only what the digest has shown remains, and peers are trusted
@@ -140,6 +140,8 @@ export class DamageRecords {
     if (nowMs >= (record.refusedUntilMs ?? Number.POSITIVE_INFINITY)) {
       record.refusedUntilMs = undefined;
       record.mismatches = 0;
+      // The origin's copy has failed too, and a peer may have a verified one by now.
+      record.distrustsPeers = false;
     }
     if (nowMs >= (record.originRefusedUntilMs ?? Number.POSITIVE_INFINITY)) {
       record.originRefusedUntilMs = undefined;
