@@ -52,6 +52,26 @@ test("for a worker of an older release, the masters are polled instead", async (
   await assert.rejects(wait(context, { isOld: true, stopsAtSeconds: 30 }), { message: /30 of 60/ });
 });
 
+test("a start asks the worker again after a failed request, because only that spares it the sync", async (context) => {
+  const clock = new RunningClock();
+  context.after(() => clock.stop());
+  let requests = 0;
+  const client = {
+    stat,
+    models: async () => [
+      { path, version: "1", places: [{ worker, state: "READY", ...(requests > 1 && { directory: "/d" }) }] },
+    ],
+    cluster: async () => ({ workers: [{ id: worker, showsModels: true, problems: [] }] }),
+    leases: {
+      awaitExport: async () => {
+        if (++requests === 1) throw new HeadpondError("unavailable", "the connection was reset");
+        return "a tag";
+      },
+    },
+  } as unknown as DirectoryClient;
+  assert.equal((await new ModelDirectories({ client, clock }).wait({ path } as WantedModel, worker)).directory, "/d");
+});
+
 for (const away of ["masters", "worker"]) {
   test(`a wait for a loaded model outlasts a restart of the ${away}, but not a longer outage`, async (context) => {
     const clock = new RunningClock();

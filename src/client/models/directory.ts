@@ -104,7 +104,7 @@ export class ModelDirectories {
   async wait(wanted: WantedModel, worker: WorkerId): Promise<ModelDirectory> {
     const { client, clock, signal } = this.#parts;
     const deadline = new Deadline(this.#parts);
-    /** Undefined once the worker could not be asked, e.g. because it is older. The masters are then polled. */
+    /** Undefined while the worker cannot be asked, e.g. because it is older. The masters are then polled. */
     let tag: string | undefined = "";
     let problem: ReturnType<typeof exportProblemOf>;
     let askedMs = clock.monotonicMs();
@@ -127,6 +127,8 @@ export class ModelDirectories {
         const status = workers.find(({ id }) => id === worker);
         requireExports(status);
         problem = listedExportProblem(status?.problems ?? [], model.path);
+        // A worker that is not asked offers the directory only after its sync.
+        tag = "";
       }
       if (problem?.code === "verifying") deadline.noteProgress(problem.message);
       if (deadline.isOver) throw new HeadpondError("unavailable", problem?.message ?? notExported(model, worker));
