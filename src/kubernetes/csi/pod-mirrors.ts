@@ -136,6 +136,7 @@ export class PodMirrors {
         worker: await worker(),
         holder: `pod ${pod?.namespace}/${pod?.name}`,
         kind: "permanent",
+        endsWithBoot: true,
       } as const;
       await volume.leaseFetched(id, (key, signal) => client.acquireModel(model, { ...terms, key, signal }));
       this.#countLease("ok");

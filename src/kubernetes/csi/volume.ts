@@ -327,6 +327,7 @@ export class Volume {
       holder,
       ...(pod && { team: pod.namespace }),
       kind: "permanent",
+      endsWithBoot: true,
       timeoutMs: volumeLimits.workerTimeoutMs,
       signal,
     } as const;
