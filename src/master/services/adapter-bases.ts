@@ -4,7 +4,7 @@ import { BoundedMap } from "../../base/bounded-map.ts";
 import { HeadpondError, ignoring, toHeadpondError } from "../../base/errors.ts";
 import type { FileDescriptor } from "../../base/file.ts";
 import { parseModelJson } from "../../base/models/abridged-json.ts";
-import { snapshotOf } from "../../base/models/hub-layout.ts";
+import { repositoryOfDirectory, snapshotOf, versionOfPath } from "../../base/models/hub-layout.ts";
 import { baseName, type Path, parentPath, pathNames } from "../../base/path.ts";
 import { MiB } from "../../base/units.ts";
 import type { Namespace } from "../../namespace/namespace.ts";
@@ -57,6 +57,8 @@ export class AdapterBases {
   #directoriesOf(names: readonly string[], config: Path, series: Path): Path[] {
     const { namespace, hubRoot } = this.#deps;
     if (names.length === 0) return [];
+    // A worker's name for a model outside the Hub root does not show its path, so only the commit tells.
+    if (names[0] === "_local") return [series];
     const adapter = parentPath(config) ?? config;
     const roots = [hubRoot, parentPath(series) ?? series, ...namespace.mounts().map(({ path }) => path), "/" as Path];
     const endings = names.slice(0, -1).map((_, i) => names.slice(i));
@@ -90,7 +92,18 @@ function baseOf(config: unknown): Base | undefined {
     .trim()
     .split(/[/\\]/)
     .filter((name) => name !== "" && name !== ".");
-  return { names, revision: named ?? (typeof revision === "string" ? revision : undefined) };
+  return (
+    exportedBase(names.join("/")) ?? { names, revision: named ?? (typeof revision === "string" ? revision : undefined) }
+  );
+}
+
+/** A worker's directory of a commit, or a snapshot in a cache of Hub clients. */
+function exportedBase(path: string): Base | undefined {
+  const version = versionOfPath(path);
+  if (version !== undefined) return { names: version.name.split("/"), revision: version.commit };
+  const snapshot = snapshotOf(path);
+  const repository = snapshot && repositoryOfDirectory(snapshot.repository.split("/").at(-1) ?? "");
+  return repository && { names: repository.name.split("/"), revision: snapshot?.commit };
 }
 
 function below(root: Path, names: readonly string[]): Path {

@@ -240,6 +240,23 @@ test("the base that a served adapter names stays, however the trainer wrote its 
   assert.deepEqual(await planned(), ["v5"]);
 });
 
+test("a base stays that a trainer has read from a worker's directory or its cache of Hub clients", async (t) => {
+  const { master, planned } = await start(t, ["v1", "v2", "v3", "v4", "v5"]);
+  const commitOf = async (name: string) =>
+    (await master.client.call(methods.revision, { path: `${path}/${name}`, revision: "main" })).commit;
+  const bases = [
+    `/var/cache/files/.versions/m/rl/v1/${await commitOf("v1")}`,
+    `/var/cache/files/.versions/_local/rl/0f3a/${await commitOf("v2")}-0a1b/`,
+    `/root/.cache/huggingface/hub/models--m--rl/snapshots/${await commitOf("v3")}`,
+  ];
+  for (const [i, base_model_name_or_path] of bases.entries()) {
+    master.memory.put(`lora${i}/v1/adapter_config.json`, Buffer.from(JSON.stringify({ base_model_name_or_path })));
+    master.memory.put(`lora${i}/v1/adapter_model.safetensors`, safetensors([10]));
+    await master.client.call(methods.setAlias, { path: `/m/lora${i}@prod`, target: `/m/lora${i}/v1` });
+  }
+  assert.deepEqual(await planned(), ["v4"]);
+});
+
 test("a version stays while a served version of another model links into it, also through another link", async (t) => {
   const root = temporaryDirectory("pruning");
   for (const name of ["v1", "v2", "v3", "v4"]) {
