@@ -8,6 +8,7 @@ import { type WorkloadReportRow, workloadLimits } from "../../base/models/worklo
 import { baseName, type Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
 import { checkRollouts } from "../../base/status/rollouts.ts";
+import { rolloutOf } from "../../client/models/rollout.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { FakeWorker, nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
 
@@ -147,6 +148,18 @@ test("with autoAbort, a version whose pods crash is rejected without a command, 
   publish();
   assert.equal(await settled(), "v3 progressing workloads");
   assert.deepEqual(await doctor(), []);
+});
+
+test("publish --wait does not take a version for rolled out in the moment before it is aborted", async (t) => {
+  const { call, publish, report, settled, master } = await start(t, { autoAbort: true });
+  publish();
+  await settled();
+  await report(crashed);
+  await master.until("v2 is rejected", async () => {
+    const { versions } = await call(methods.versions, { path: model });
+    assert.notEqual(rolloutOf({ model, path: `${model}/v2` as Path }, versions).state, "done");
+    return versions.find(({ isRejected }) => isRejected === true);
+  });
 });
 
 test("a controller that stops reporting fails doctor, and does not hold later versions back", async (t) => {

@@ -5,7 +5,7 @@ import { advance, type Facts } from "./advance.ts";
 import { choose } from "./commands.ts";
 import type { Plan } from "./plan.ts";
 import type { SiteProgress } from "./site-progress.ts";
-import { emptyName, isRestored, type NameState, switched } from "./state.ts";
+import { emptyName, type Gates, isRestored, type NameState, switched } from "./state.ts";
 import { passWaves } from "./waves.ts";
 
 const v1 = { path: "/chat/v1" as Path };
@@ -81,4 +81,19 @@ test("a name leaves a deleted version although a wave awaits promotion, and the 
   assert.equal(advance({ ...inWave, pausedBy: "admin" }, lost).state.serving, v2);
   assert.equal(advance(inWave, { ...lost, epoch: "restored" }).state.serving, v2);
   assert.equal(advance(inWave, { ...lost, isRejected: (version) => version === v1 }).state.serving, v2);
+});
+
+const crashing = { workload: "w", state: "failed", hasMissedDeadline: true, wantedPods: 1, readyPods: 0 } as const;
+
+function finishingWith(gates: Gates): NameState {
+  return { ...switched(first, v2, by, 1), finishing: { to: v2, from: v1, by, gates, sites: ["eu"] } };
+}
+
+test("a version that has just aborted itself is not rolled out again, whatever the policy says by now", () => {
+  const before = finishingWith({ waves: [], autoAbort: true });
+  for (const gates of [{ waves: [] }, { waves: [], autoAbort: true }, { waves: [{ sites: ["eu"] }] }]) {
+    const plan = planWith({ newest: v2, fallback: v2, gates });
+    const { state } = advance(before, { ...facts, plan, workloadsOn: () => [crashing] });
+    assert.deepEqual([state.history.map(({ to }) => to), state.next], [[v1, v2, v1], undefined]);
+  }
 });

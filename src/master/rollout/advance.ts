@@ -47,12 +47,11 @@ export type Facts = {
 
 export function advance(before: NameState, facts: Facts): Step {
   const previous = finish(before, facts);
+  // The facts do not have the new rejection, so the same version would start again.
+  if (previous.state.rejected !== before.rejected) return previous;
   const step = proceed(previous.state, previous.ending, facts);
-  const { state, ending } =
-    step.state.finishing === previous.state.finishing
-      ? { ...step, ending: previous.ending }
-      : finish(step.state, facts);
-  return { state, wait: step.wait, ending };
+  const { state } = step.state.finishing === previous.state.finishing ? step : finish(step.state, facts);
+  return { state, wait: step.wait, ending: previous.ending };
 }
 
 /** Ends the rollout that has already moved this cluster's name, or aborts it. */
@@ -66,7 +65,7 @@ function finish(state: NameState, facts: Facts): Step {
   if (ending === undefined) return { state: withoutFinishing(state) };
   const canReturn = (): boolean => returnOf(state, finishing, isUsable) !== undefined;
   return mustAbort(state, gates, ending) && canReturn()
-    ? aborted(state, finishing.by, ending, facts)
+    ? { ...aborted(state, finishing.by, ending, facts), ending }
     : { state, ending };
 }
 

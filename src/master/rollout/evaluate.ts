@@ -68,12 +68,7 @@ export function evaluate(series: Path, stored: readonly NameState[], loads: Name
 function verdictOf(state: NameState, { state: due, wait, ending }: Step, loads: NameLoads): NameVerdict {
   const to = due.next?.to ?? due.serving;
   const error = loads.facts.errorOf(pathOf(state));
-  const waiting = (shown: Wait | undefined): NameVerdict => ({
-    state,
-    due,
-    wait: shown,
-    ending: due.finishing === state.finishing ? ending : undefined,
-  });
+  const waiting = (shown: Wait | undefined): NameVerdict => ({ state, due, wait: shown, ending });
   if (error !== undefined && to !== undefined) return waiting({ to, cause: "failed", problem: "alias", reason: error });
   // A promotion acts on the journaled wave, and follows its `waiting` event.
   if (wait?.cause === "promotion" && due.next !== state.next)

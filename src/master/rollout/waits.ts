@@ -59,7 +59,7 @@ export type Wait = {
 export type Cause = Omit<Wait, "to">;
 export type LoadWait = Cause & { readonly cause: "loading" | "failed" };
 
-/** `ending` is the wait of `state.finishing`. */
+/** `ending` is the wait of the `finishing` that the step began with, even if the step has aborted or replaced it. */
 export type Step = { readonly state: NameState; readonly wait?: Wait | undefined; readonly ending?: Wait | undefined };
 
 export function isStuck(wait: Cause | undefined): boolean {
