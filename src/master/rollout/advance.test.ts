@@ -97,3 +97,27 @@ test("a version that has just aborted itself is not rolled out again, whatever t
     assert.deepEqual([state.history.map(({ to }) => to), state.next], [[v1, v2, v1], undefined]);
   }
 });
+
+test("a missed deadline counts although its site is still loading further copies, or has fallen silent", () => {
+  for (const fields of [{ state: "loading" }, { state: "silent", isAwaited: false, ageMs: 400_000 }] as const) {
+    const atSites = () => [siteWith({ ...fields, workloads: [crashing] }), siteWith({ site: "us" })];
+    const gates = { waves: [{ sites: ["eu", "us"], pauseMs: 0 }] };
+    const inWave = advance(first, { ...facts, plan: planWith({ gates, atSites, sites: ["eu", "us"] }) });
+    assert.equal(inWave.wait?.hasMissedDeadline, true);
+    const atEnd = advance(finishingWith({ waves: [] }), { ...facts, plan: planWith({ newest: v2, atSites }) });
+    assert.equal(atEnd.ending?.hasMissedDeadline, true);
+  }
+});
+
+test("the next version waits for a silent site only while its workloads may be trying the last one", () => {
+  const causeWith = (fields: Partial<SiteProgress>) => {
+    const atSites = () => [siteWith({ state: "silent", ageMs: 60_000, ...fields })];
+    return advance(finishingWith({ waves: [] }), { ...facts, plan: planWith({ atSites }) }).wait?.cause;
+  };
+  const available = { workload: "w", state: "available", wantedPods: 1, readyPods: 1 } as const;
+  assert.equal(causeWith({ workloads: [{ ...available, state: "progressing" }] }), "queued");
+  assert.equal(causeWith({ workloads: [available], isServing: false }), "queued");
+  assert.equal(causeWith({ workloads: [available], isServing: false, isAwaited: false }), undefined);
+  assert.equal(causeWith({ workloads: [available] }), undefined);
+  assert.equal(causeWith({ isServing: false }), undefined);
+});

@@ -2,7 +2,8 @@
 
 import { isSameVersion } from "../../base/models/aliases.ts";
 import type { RolloutWorkload } from "../../base/models/rollouts.ts";
-import { hasSwitched, type SiteProgress, siteWait } from "./site-progress.ts";
+import { siteReportLimits } from "../../base/status/site-reports.ts";
+import { hasSwitched, hasTried, type SiteProgress, siteWait } from "./site-progress.ts";
 import { type Finishing, type NameState, targetAt } from "./state.ts";
 import type { Wait } from "./waits.ts";
 import { workloadWait } from "./workloads.ts";
@@ -11,7 +12,7 @@ const subject = "the rollout";
 
 /**
  * Undefined once the rollout has ended. The cause is `workloads` for as long as some have yet to try the version, also
- * while their site still loads it. `workloads`: those of this cluster.
+ * while their site still loads it or is silent. `workloads`: those of this cluster.
  */
 export function finishingWait(
   state: NameState,
@@ -23,11 +24,16 @@ export function finishingWait(
   const sites = atSites.filter(
     ({ site }) => joined.includes(site) && isSameVersion(targetAt(state, site), to, state.series),
   );
-  const atWorkloads = workloadWait(subject, [{ workloads }, ...sites.filter(hasSwitched)]);
+  const atWorkloads = workloadWait(subject, [{ workloads }, ...sites.filter(hasTried)]);
   if (atWorkloads !== undefined) return { to, ...atWorkloads };
   const open = sites.filter((each) => each.isAwaited && !hasSwitched(each));
   const wait = siteWait(subject, open, undefined);
   if (wait === undefined) return undefined;
-  const isComing = open.some((each) => each.workloads.length > 0 && each.state !== "silent");
-  return { to, ...wait, ...(wait.cause === "sites" && isComing && { cause: "workloads" }) };
+  return { to, ...wait, ...(wait.cause === "sites" && open.some(mayHaveOpenWorkloads) && { cause: "workloads" }) };
+}
+
+function mayHaveOpenWorkloads({ state, ageMs, isServing, workloads }: SiteProgress): boolean {
+  if (state !== "silent") return workloads.length > 0;
+  const awaitsFirstReport = ageMs < siteReportLimits.silentMs;
+  return awaitsFirstReport || workloads.some((each) => !isServing || each.state !== "available");
 }

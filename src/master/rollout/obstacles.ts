@@ -52,10 +52,11 @@ function fromWait({ cause, problem, reason }: Cause): Problem {
   return { cause: problem ?? meanings[cause].version, reason, wait: cause };
 }
 
-/** Without waves or `--wait-for-sites`, sites follow at their own pace, and report their own obstacles. */
+/** Without waves or `--wait-for-sites`, sites without workloads follow at their own pace, and report their own obstacles. */
 function isAwaited({ state, ending }: Step): boolean {
   const { waves = [], waitForSitesMs } = state.finishing?.gates ?? {};
-  return ending?.detail !== undefined || waves.length > 0 || waitForSitesMs !== undefined;
+  const isForWorkloads = ending?.detail !== undefined || ending?.cause === "workloads";
+  return isForWorkloads || waves.length > 0 || waitForSitesMs !== undefined;
 }
 
 function ofNewest(decision: Decision, version: Version, { state, wait }: Step, loads: NameLoads): Problem | undefined {

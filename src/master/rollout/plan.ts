@@ -2,7 +2,7 @@
 
 import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
 import { drivesSite, type StoredPolicy, waitForSitesMsDefault } from "../../base/models/policies.ts";
-import type { RolloutWorkload } from "../../base/models/rollouts.ts";
+import type { RolloutRow, RolloutWorkload } from "../../base/models/rollouts.ts";
 import { isSameContent } from "./decide-model.ts";
 import type { Decision } from "./decisions.ts";
 import { gatesOf } from "./gates.ts";
@@ -40,6 +40,13 @@ const unreported: RolloutWorkload = {
   wantedPods: 0,
   readyPods: 0,
   reason: "the site has too many unfinished workloads to report them all",
+};
+
+/** The progress of a site that reads on demand, by the state of its row. Otherwise it only has to switch. */
+const stateOnDemand: Partial<Record<RolloutRow["state"], SiteProgress["state"]>> = {
+  loading: "loading",
+  blocked: "blocked",
+  held: "blocked",
 };
 
 /** Undefined if no policy drives the name. */
@@ -98,9 +105,14 @@ function progressAtSites(
       const { workers, row, isIncomplete } = facts.sites.reportOf(progress.site, state);
       // The site's row is newer than its list of versions.
       const isOnIt = row === undefined || isSameVersion(row.serving, version, state.series);
+      const isServing = workers > 0 && isOnIt && progress.aliases.includes(state.name);
+      const isOnDemand = progress.state === "blocked" && progress.wantedWorkers === 0 && workers > 0;
+      // Such a site has no load to wait for, but its pods can try the version only once it has switched.
+      const mustSwitch = isOnDemand && !isServing && row?.workloads !== undefined && row.state !== "skipped";
       return {
         ...progress,
-        isServing: workers > 0 && isOnIt && progress.aliases.includes(state.name),
+        ...(mustSwitch && { isAwaited: true, state: stateOnDemand[row.state] ?? "ready" }),
+        isServing,
         workloads: row?.workloads ?? (isIncomplete ? [unreported] : []),
       };
     });

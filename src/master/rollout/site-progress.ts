@@ -20,6 +20,11 @@ export function hasSwitched({ state, isServing, wantedWorkers }: SiteProgress): 
   return isServing && (state === "ready" || (state === "blocked" && wantedWorkers === 0));
 }
 
+/** Whether the site's workloads count for the version. A missed deadline does even if the site is not READY, or is silent. */
+export function hasTried(site: SiteProgress): boolean {
+  return hasSwitched(site) || (site.isServing && site.workloads.some(({ hasMissedDeadline }) => hasMissedDeadline));
+}
+
 /** `open`: the sites that `subject` waits for. Undefined if there is none. */
 export function siteWait(
   subject: string,

@@ -79,7 +79,7 @@ export function positionOf({ next, finishing }: NameState): Pick<RolloutStatus, 
   return wave > 0 && waves > 1 ? { wave, waves } : {};
 }
 
-/** A silent site keeps a rollout from completing only while it may serve a rejected version. */
+/** A silent site keeps a rollout from completing only while it may serve a rejected version, or `ending` awaits its workloads. */
 function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[]): Summary {
   if (wait !== undefined && wait.cause !== "queued") return summaryOfWait(wait);
   if (state.pausedBy !== undefined)
@@ -91,6 +91,7 @@ function summaryOf({ state, wait, ending }: Step, rows: readonly RolloutRow[]): 
     settled.map(({ site, workloads = [] }) => ({ site, workloads })),
   );
   if (atWorkloads !== undefined && isStuck(atWorkloads)) return summaryOfWait(atWorkloads);
+  if (ending?.hasMissedDeadline === true) return summaryOfWait(ending);
   const open = rows.filter((row) =>
     row.state === "silent" ? mayServeRejected(state, row) : row.state !== "current" && row.state !== "skipped",
   );

@@ -3,7 +3,7 @@
 import type { Wave } from "../../base/models/rollouts.ts";
 import { formatDuration } from "../../base/units.ts";
 import { continued, interrupted, isApproved, isFullyPromoted, wavesOf } from "./gates.ts";
-import { hasSwitched, makingRoom, type SiteProgress, siteWait } from "./site-progress.ts";
+import { hasSwitched, hasTried, makingRoom, type SiteProgress, siteWait } from "./site-progress.ts";
 import { labelOf, type NameState, type Next } from "./state.ts";
 import { type Cause, isStuck, type Step } from "./waits.ts";
 import { workloadWait } from "./workloads.ts";
@@ -68,8 +68,8 @@ function judgeWave(
   const subject = `wave ${next.opened}`;
   const awaited = released.filter(({ isAwaited }) => isAwaited);
   const open = awaited.filter((each) => !hasSwitched(each));
-  // A site that reads on demand is not awaited, but its pods are.
-  const atWorkloads = workloadWait(subject, released.filter(hasSwitched));
+  // A site that reads on demand is no longer awaited once it has switched, but its pods are.
+  const atWorkloads = workloadWait(subject, released.filter(hasTried));
   const atSites = siteWait(subject, open, next.gates?.waitForSitesMs);
   const wait = isStuck(atWorkloads) ? atWorkloads : (atSites ?? atWorkloads);
   if (wait !== undefined) {

@@ -6,6 +6,7 @@ import type { Policy } from "../../base/models/policies.ts";
 import type { RolloutAction, RolloutStatus } from "../../base/models/rollouts.ts";
 import type { Path } from "../../base/path.ts";
 import { checkRollouts } from "../../base/status/rollouts.ts";
+import { rolloutOf } from "../../client/models/rollout.ts";
 import { masterService } from "../../rpc/master-service.ts";
 import { safetensors } from "../fixtures/weight-files.ts";
 import type { MemoryCluster } from "../memory/cluster.ts";
@@ -60,6 +61,20 @@ describe("a rollout with waves", () => {
       });
       return now ?? assert.fail("no rollout");
     };
+    /** The controller of eu reports a workload on the version that is served there. */
+    const report = async (fields: object) => {
+      const { commit = "" } = (await revisionAt(eu)) ?? {};
+      const pods = { wantedPods: 1, readyPods: 1, otherPods: 0 };
+      const row = { workload: "Deployment/ml/chat", model: model as Path, alias: "prod", commit, ...pods };
+      await eu.master.client.call(methods.reportWorkloads, { rows: [{ ...row, state: "available", ...fields }] });
+    };
+    const follow = async () => {
+      await report({});
+      await home.until("home knows the workload, and the first rollout has ended", async () => {
+        const now = await status();
+        return now?.rows[1]?.workloads?.[0]?.state === "available" && now.rollingOut === undefined;
+      });
+    };
     await govern(options);
     put("v1");
     await shows("complete", "v1,v1,v1");
@@ -70,7 +85,8 @@ describe("a rollout with waves", () => {
       put,
       status,
       shows,
-      revisionAt,
+      report,
+      follow,
       steer: (action: RolloutAction, guard = {}) => client.call(methods.changeRollout, { path, action, ...guard }),
     };
   };
@@ -135,28 +151,11 @@ describe("a rollout with waves", () => {
   });
 
   it("stops at a site whose pods crash, names them at home, and takes the canary back", async () => {
-    const { model, put, shows, status, revisionAt } = await begin("crashing", {
+    const { put, shows, status, follow, report } = await begin("crashing", {
       waves: [{ sites: ["eu"], pauseMs: 0 }],
       autoAbort: true,
     });
-    const report = async (fields: object) => {
-      const { commit = "" } = (await revisionAt(eu)) ?? {};
-      const row = {
-        workload: "Deployment/ml/chat",
-        model: model as Path,
-        alias: "prod",
-        commit,
-        wantedPods: 1,
-        readyPods: 1,
-        otherPods: 0,
-      };
-      await eu.master.client.call(methods.reportWorkloads, { rows: [{ ...row, state: "available", ...fields }] });
-    };
-    await report({});
-    await home.until(
-      "home knows the workload",
-      async () => (await status())?.rows[1]?.workloads?.[0]?.state === "available",
-    );
+    await follow();
     put("v2");
     await home.until("the wave waits for it", async () => (await status())?.cause === "workloads");
     await shows("progressing", "v1,v2,v1");
@@ -185,5 +184,43 @@ describe("a rollout with waves", () => {
     await home.until("it is reported", async () => (await status())?.isOverwritten === true);
     await home.master.client.call(methods.setAlias, { path, target: `${model}/v1` });
     assert.equal((await status())?.isOverwritten, undefined);
+  });
+
+  it("waits for the pods of a site that reads the model on demand, and aborts if they crash", async (t) => {
+    const options = { waves: waves.slice(1), siteTo: "label:pool=none", autoAbort: true };
+    const { model, put, shows, steer, follow, report } = await begin("on-demand", options);
+    t.after(() => cut.clear());
+    await follow();
+    put("v2");
+    await shows("awaiting-promotion", "v1,v1,v2");
+    await home.until("eu has said that it loads nothing", async () => {
+      const { versions } = await home.master.client.call(methods.versions, { path: `${model}/v2` });
+      return versions[0]?.sites?.[0]?.cause === "no-workers";
+    });
+    cut.add("eu");
+    await steer("promote");
+    await shows("progressing", "v2,v1,v2");
+    cut.clear();
+    await shows("progressing", "v2,v2,v2");
+    await report({ state: "failed", failure: "deadline", readyPods: 0 });
+    await shows("progressing", "v1,v1,v1");
+  });
+
+  it("has not ended before a site's pods have tried the version, also for publish and a new leader", async (t) => {
+    const { model, put, shows, status, follow, report } = await begin("unheard", {});
+    t.after(() => cut.clear());
+    await follow();
+    cut.add("eu");
+    put("v2");
+    await shows("progressing", "v2,v1,v2");
+    const { versions } = await home.master.client.call(methods.versions, { path: model });
+    assert.equal(rolloutOf({ model: model as Path, path: `${model}/v2` as Path }, versions).state, "running");
+    await home.master.restart({ samePort: true });
+    await home.until("us has reported", async () => (await status())?.rows[2]?.state === "current");
+    assert.equal((await status())?.state, "progressing");
+    cut.clear();
+    await shows("progressing", "v2,v2,v2");
+    await report({});
+    await shows("complete", "v2,v2,v2");
   });
 });
