@@ -85,13 +85,17 @@ function stopped(rollout: RolloutStatus): Omit<RolloutFinding, "check">[] {
       },
     ];
   }
-  // A pod that crashes need not wait for its workload's deadline to be named.
-  const [troubled] = rows.flatMap(({ site, workloads = [] }) =>
-    workloads.flatMap((each) =>
-      each.state === "progressing" && each.reason !== undefined
-        ? `${site === undefined ? "" : `site ${site}: `}${describeWorkload(each)}`
-        : [],
-    ),
+  const all = rows.flatMap(({ site, state: own, workloads = [] }) =>
+    workloads.map((each) => ({
+      ...each,
+      isCurrent: own !== "silent",
+      text: `${site === undefined ? "" : `site ${site}: `}${describeWorkload(each)}`,
+    })),
   );
-  return troubled === undefined ? [] : [{ code: "rollout-workload", state: "warning", message: troubled }];
+  // The state of the whole is that of a pause or of the next version, while the served one may be failing.
+  const failed = all.find((each) => each.isCurrent && (each.state === "failed" || each.state === "unknown"));
+  if (failed !== undefined) return [{ code: "rollout-workload", state: "problem", message: failed.text }];
+  // A pod that crashes need not wait for its workload's deadline to be named.
+  const troubled = all.find((each) => each.state === "progressing" && each.reason !== undefined);
+  return troubled === undefined ? [] : [{ code: "rollout-workload", state: "warning", message: troubled.text }];
 }

@@ -162,6 +162,14 @@ test("publish --wait does not take a version for rolled out in the moment before
   });
 });
 
+test("doctor fails for a workload that has missed its deadline, also while the name is paused", async (t) => {
+  const { call, report, settled, doctor } = await start(t);
+  await call(methods.changeRollout, { path, action: "pause" });
+  await report(crashed);
+  assert.equal(await settled(), "v1 paused paused");
+  assert.deepEqual(await doctor(), ["rollout-workload problem", "rollout-held warning"]);
+});
+
 test("a controller that stops reporting fails doctor, and does not hold later versions back", async (t) => {
   const { publish, pass, settled, doctor } = await start(t, { autoAbort: true });
   publish();
