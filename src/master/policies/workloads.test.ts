@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { ignoring } from "../../base/errors.ts";
 import type { Policy } from "../../base/models/policies.ts";
+import { mainAttribute } from "../../base/models/version-names.ts";
 import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
 import { baseName, type Path } from "../../base/path.ts";
 import { Random } from "../../base/random.ts";
@@ -168,6 +169,28 @@ test("doctor fails for a workload that has missed its deadline, also while the n
   await report(crashed);
   assert.equal(await settled(), "v1 paused paused");
   assert.deepEqual(await doctor(), ["rollout-workload problem", "rollout-held warning"]);
+});
+
+test("the workloads of a main that no policy drives are judged against the latest upload", async (t) => {
+  const { master, call, report, doctor } = await start(t);
+  const other = "/m/other" as Path;
+  const upload = async (name: string): Promise<string> => {
+    for (const file of ["model.safetensors", "checkpoint-5/model.safetensors", ".cache/notes", "log.tmp"])
+      master.memory.put(`other/${name}/${file}`, new Uint8Array(100));
+    await master.clock.sleep(settleMs);
+    const { commit } = await call(methods.revision, { path: `${other}/${name}`, revision: "main" });
+    await call(methods.setAttributes, { path: other, set: { [mainAttribute]: name } });
+    return commit;
+  };
+  const stateAfter = async (fields: Partial<WorkloadReportRow>) => {
+    await report({ model: other, alias: "main", ...fields });
+    return (await call(methods.rollouts, { path: other })).rollouts[0]?.state;
+  };
+  const [old, commit] = [await upload("v1"), await upload("v2")];
+  assert.equal(await stateAfter({ commit: old }), "progressing");
+  assert.equal(await stateAfter({ commit }), "complete");
+  assert.equal(await stateAfter({ commit, ...crashed }), "failed");
+  assert.deepEqual(await doctor(), ["rollout-failed problem"]);
 });
 
 test("a controller that stops reporting fails doctor, and does not hold later versions back", async (t) => {

@@ -281,6 +281,8 @@ export function makeServices(context: MasterContext, parts: Components) {
   const rolloutService = new RolloutService({
     aliases,
     rollouts,
+    finder: parts.models.finder,
+    workloads: parts.workloads,
     versionDirectories: parts.models.versionDirectories,
     leadership,
     access,

@@ -1,5 +1,6 @@
 /** RPC handlers that show rollouts, with one row for each site and name, and that promote, pause, resume or abort them. */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError } from "../../base/errors.ts";
 import { type ModelVersion, mainName, mayHaveAlias, splitAlias } from "../../base/models/aliases.ts";
 import { modelLabel } from "../../base/models/model-label.ts";
@@ -11,6 +12,7 @@ import type { ReplyOf, RequestOf } from "../../rpc/method.ts";
 import type { RequestContext } from "../../rpc/server.ts";
 import type { Access } from "../auth/access.ts";
 import type { Leadership } from "../leader/leadership.ts";
+import type { ModelFinder } from "../models/model-finder.ts";
 import type { VersionDirectories } from "../models/version-directories.ts";
 import { type AliasStore, absent } from "../policies/alias-store.ts";
 import type { Rollouts } from "../policies/make-rollouts.ts";
@@ -21,6 +23,7 @@ import { emptyName, isUnnamed, type NameState, pathOf } from "../rollout/state.t
 import { abortable, positionOf, statusOf } from "../rollout/status.ts";
 import type { Step } from "../rollout/waits.ts";
 import type { TimeSlices } from "../state/time-slices.ts";
+import type { WorkloadTable } from "../workloads/workload-table.ts";
 
 type Request<K extends keyof MasterMethods> = RequestOf<MasterMethods[K]>;
 type Reply<K extends keyof MasterMethods> = ReplyOf<MasterMethods[K]>;
@@ -29,6 +32,8 @@ export type RolloutServiceDependencies = {
   readonly aliases: AliasStore;
   readonly rollouts: Pick<Rollouts, "decider" | "reports" | "restore">;
   readonly versionDirectories: Pick<VersionDirectories, "main">;
+  readonly finder: Pick<ModelFinder, "version">;
+  readonly workloads: Pick<WorkloadTable, "all">;
   readonly leadership: Leadership;
   readonly access: Pick<Access, "nameOf">;
   readonly slices: Pick<TimeSlices, "pauseIfDue">;
@@ -137,7 +142,7 @@ export class RolloutService {
 
   /** One model is decided afresh, so that a version which was just uploaded counts. */
   async #find(path: Path, signal: AbortSignal) {
-    const { rollouts } = this.#deps;
+    const { rollouts, workloads } = this.#deps;
     const { series: within, name } = mayHaveAlias(baseName(path))
       ? splitAlias(path)
       : { series: path, name: undefined };
@@ -148,19 +153,24 @@ export class RolloutService {
       ...fresh.filter(({ series }) => isFresh(series)),
       ...reports.decisions.filter(({ series }) => !isFresh(series)),
     ]);
-    const models = evaluation.models.filter((series) =>
-      name === undefined ? isWithin(series, within) : series === within,
+    // A workload may follow the `main` of a model that has neither a policy nor an alias.
+    const models = [...new Set([...evaluation.models, ...workloads.all().map(({ model }) => model)])].filter(
+      (series) => (name === undefined ? isWithin(series, within) : series === within),
     );
     return { within, name, evaluation, models: models.length === 0 ? [within] : models };
   }
 
   /** The status of a `main` that no policy drives. Empty unless `headpond publish` has made one. */
   async #latestUpload(series: Path, names: readonly NameState[], loads: NameLoads): Promise<RolloutStatus[]> {
-    const { versionDirectories } = this.#deps;
+    const { versionDirectories, finder } = this.#deps;
     const path = await versionDirectories.main(series);
     if (path === undefined) return [];
     const previous = await versionDirectories.main(series, [path]);
-    const status = statusOf({ state: { ...emptyName(series, mainName), serving: { path } } }, names, loads, true);
+    // Without the commit, pods on any version would count.
+    const isFollowed = loads.facts.workloadsOf(series).some(({ alias }) => alias === mainName);
+    const model = isFollowed ? await finder.version(series, baseName(path)) : undefined;
+    const serving = { path, ...defined({ commit: model?.commit }) };
+    const status = statusOf({ state: { ...emptyName(series, mainName), serving } }, names, loads, true);
     return [{ ...status, ...(previous && { previous: { path: previous } }) }];
   }
 }
