@@ -69,7 +69,7 @@ before(async () => {
     ["/models/own/v1@prod", `/models/${secret}/v1`],
     ["/models/own/v1@prod", "/models/own/v1"],
   ] as const) {
-    await client.call(methods.setAlias, { path, target });
+    await client.call(methods.setAlias, { path, target, check: false });
   }
   await client.call(methods.setAttributes, { path: "/models", set: { plan: secret } });
   await client.call(methods.setPolicy, {

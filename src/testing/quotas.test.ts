@@ -189,6 +189,7 @@ test("a team's policies are loaded as far as its quota goes, and the others wait
   assert.match(reason, /policy of .models.acme.a/);
   assert.equal(await protectedBy("search"), 0);
   assert.equal((await root.free(b)).skippedPinned, 0);
+  await eventually("the workers have reported that", async () => (await stateOf(b))?.readyOn.length === 0 || undefined);
   const headers = { authorization: "Bearer hp_root_secret", accept: "text/html" };
   assert.match(await (await fetch(`${cluster.master.http}/teams`, { headers })).text(), /chat.*1 MiB of 1.8 MiB/s);
 

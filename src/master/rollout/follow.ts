@@ -1,31 +1,12 @@
 /** Advances a name at a site. Home says what it should serve, and the site decides when it can. */
 
 import { isSameVersion, type ModelVersion } from "../../base/models/aliases.ts";
-import { type Rejection, rolloutLimits } from "../../base/models/rollouts.ts";
+import { rolloutLimits } from "../../base/models/rollouts.ts";
 import { goesBack } from "./commands.ts";
 import { isNewer } from "./holds.ts";
+import type { Order } from "./orders.ts";
 import { isAmong, isRestored, labelOf, type NameState, type Next, switched, withoutNext } from "./state.ts";
 import { type LoadWait, pauseWait, restoreWait, type Step } from "./waits.ts";
-
-/** Home's order for one name at one site. */
-export type Order = {
-  readonly to: ModelVersion;
-  readonly by: string;
-  /** Whether an operator chose `to`, and when one last chose any version. */
-  readonly isManual: boolean;
-  readonly chosenMs: number;
-  /** When home last moved the name. */
-  readonly changedMs: number;
-  /** Of the whole model: what operators have chosen for its names, and what they have rejected. */
-  readonly chosen: readonly ModelVersion[];
-  readonly rejected: readonly Rejection[];
-  /** Changes when home is restored. */
-  readonly epoch: string;
-  /** `to` comes from a backup, and no operator has confirmed it. */
-  readonly isRestored: boolean;
-  /** An operator has paused the name at home. */
-  readonly isPaused: boolean;
-};
 
 export type SiteFacts = {
   readonly nowMs: number;

@@ -11,10 +11,30 @@ import {
   splitAlias,
 } from "../../base/models/aliases.ts";
 import { type HomeModel, homeStateLimits } from "../../base/models/home-state.ts";
+import type { Rejection } from "../../base/models/rollouts.ts";
 import { digestHex } from "../../io/hash/hash.ts";
-import type { Order } from "./follow.ts";
 import { isManual, isNewer } from "./holds.ts";
 import { isAmong, type NameState, pathOf, targetAt } from "./state.ts";
+
+/** Home's order for one name at one site. */
+export type Order = {
+  readonly to: ModelVersion;
+  readonly by: string;
+  /** Whether an operator chose `to`, and when one last chose any version. */
+  readonly isManual: boolean;
+  readonly chosenMs: number;
+  /** When home last moved the name. */
+  readonly changedMs: number;
+  /** Of the whole model: what operators have chosen for its names, and what they have rejected. */
+  readonly chosen: readonly ModelVersion[];
+  readonly rejected: readonly Rejection[];
+  /** Changes when home is restored. */
+  readonly epoch: string;
+  /** `to` comes from a backup, and no operator has confirmed it. */
+  readonly isRestored: boolean;
+  /** An operator has paused the name at home. */
+  readonly isPaused: boolean;
+};
 
 const nameCharactersMax = 63;
 const digestCharacters = 12;

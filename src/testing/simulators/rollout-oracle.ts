@@ -7,24 +7,13 @@ import { getOrCreate } from "../../base/maps.ts";
 import type { Wave } from "../../base/models/rollouts.ts";
 import { type SimulatedCluster, tickMs } from "./rollout-cluster.ts";
 import type { Home } from "./rollout-home.ts";
-import type { Site } from "./rollout-site.ts";
+import type { HomeTruth, Site } from "./rollout-site.ts";
 
 export class Violation extends Error {}
 
 export function check(condition: boolean, message: string): void {
   if (!condition) throw new Violation(message);
 }
-
-/** What was true at home when it sent a message. */
-export type HomeTruth = {
-  readonly restores: number;
-  readonly rejected: ReadonlySet<number>;
-  /** While a restore holds the name: the last version that was published before it. */
-  readonly heldUpTo: number | undefined;
-  readonly isPaused: boolean;
-  /** The last version that was uploaded while the policy had no waves, or the name no version. */
-  readonly ungatedUpTo: number;
-};
 
 /** A rollout whose start the operator was told, with the waves that the policy had then. */
 type Rollout = {
@@ -211,7 +200,8 @@ export class RolloutOracle {
       `rule 4: after its own restore, ${who} moves to v${to} by itself`,
     );
     const isLoaded = caches.hasOnDisk(to) || site.rule === undefined || site.message?.model?.policies.length === 0;
-    const isGone = !site.world.store.includes(from) && !caches.hasOnDisk(from);
+    // The site has no copy to lose, and the version is deleted or was skipped by a return.
+    const isGone = (to < from || !site.world.store.includes(from)) && !caches.hasOnDisk(from);
     check(
       isLoaded || isGone || (caches.readyOn(from).length === 0 && isFromRejected),
       `rule 1: ${who} leaves v${from} for v${to}, which it lacks`,

@@ -22,8 +22,8 @@ import {
 } from "./rollout-cluster.ts";
 import { type RolloutCore, realCore } from "./rollout-core.ts";
 import { Home } from "./rollout-home.ts";
-import { check, type HomeTruth, RolloutOracle, Violation } from "./rollout-oracle.ts";
-import { Site } from "./rollout-site.ts";
+import { check, RolloutOracle, Violation } from "./rollout-oracle.ts";
+import { type HomeTruth, Site } from "./rollout-site.ts";
 
 const faultTicks = 100;
 /** Enough for two rollouts through all waves on the slowest links. */

@@ -9,7 +9,17 @@ import type { Evaluation } from "../../master/rollout/evaluation.ts";
 import { mirroredName } from "../../master/rollout/orders.ts";
 import type { Rule } from "../../master/rollout/versions.ts";
 import { numberOf, ruleOf, SimulatedCluster, series, versionOf } from "./rollout-cluster.ts";
-import type { HomeTruth } from "./rollout-oracle.ts";
+
+/** What was true at home when it sent a message. */
+export type HomeTruth = {
+  readonly restores: number;
+  readonly rejected: ReadonlySet<number>;
+  /** While a restore holds the name: the last version that was published before it. */
+  readonly heldUpTo: number | undefined;
+  readonly isPaused: boolean;
+  /** The last version that was uploaded while the policy had no waves, or the name no version. */
+  readonly ungatedUpTo: number;
+};
 
 export type Message = {
   readonly model: HomeModel | undefined;

@@ -68,7 +68,14 @@ const bugs: readonly (readonly [string, string, string, string, RegExp, number])
     /rule 2/,
     1583,
   ],
-  ["a preloaded version displaces the served one", "demands", "served.includes(version)", "false", /doctor/, 4910],
+  [
+    "a site hides that its served version fails to load",
+    "site-report",
+    "aliases.length > 0 ?",
+    "false ?",
+    /doctor/,
+    6272,
+  ],
   ["a rollout waits for nodes that join", "targets", "fixed?.has(id) ?? true", "true", /rule 2/, 1],
   ["a rollout does not wait for its targets", "targets", "fixed?.has(id) ?? true", "false", /before its targets/, 5],
   [

@@ -2,16 +2,16 @@
 
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { ignoring } from "../../base/errors.ts";
-import type { Policy } from "../../base/models/policies.ts";
-import { mainAttribute } from "../../base/models/version-names.ts";
-import { type WorkloadReportRow, workloadLimits } from "../../base/models/workload-report.ts";
-import { baseName, type Path } from "../../base/path.ts";
-import { Random } from "../../base/random.ts";
-import { checkRollouts } from "../../base/status/rollouts.ts";
-import { rolloutOf } from "../../client/models/rollout.ts";
-import { masterService } from "../../rpc/master-service.ts";
-import { FakeWorker, nodeToken, TestMaster } from "../../testing/fixtures/master.ts";
+import { ignoring } from "../base/errors.ts";
+import type { Policy } from "../base/models/policies.ts";
+import { mainAttribute } from "../base/models/version-names.ts";
+import { type WorkloadReportRow, workloadLimits } from "../base/models/workload-report.ts";
+import { baseName, type Path } from "../base/path.ts";
+import { Random } from "../base/random.ts";
+import { checkRollouts } from "../base/status/rollouts.ts";
+import { rolloutOf } from "../client/models/rollout.ts";
+import { masterService } from "../rpc/master-service.ts";
+import { FakeWorker, nodeToken, TestMaster } from "./fixtures/master.ts";
 
 const { methods } = masterService;
 const model = "/m/chat" as Path;
