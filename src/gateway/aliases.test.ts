@@ -175,9 +175,9 @@ test("only callers that may read an alias's target may read through it", async (
           ask(`${hub}/acme/chat/resolve/prod/model.safetensors`, token),
         ]),
       );
-    await client.aliases.set(alias, `${chat}/v1`);
+    await client.aliases.set(alias, `${chat}/v1`, { check: false });
     assert.deepEqual(await answers(), ["v1", "v1", "v1", "404"]);
-    await client.aliases.set(alias, `${chat}/v2`);
+    await client.aliases.set(alias, `${chat}/v2`, { check: false });
     assert.deepEqual(await answers(), ["v2", "v2", "404", "404"]);
     assert.equal(await ask(`${files}${alias}/`, "hp_b"), "404");
   } finally {

@@ -26,7 +26,7 @@ test("only sets of versions that can no longer be requested are outdated", async
     const outdated = async (sets: readonly ArtifactSet[], beforeMs = savedMs + 1): Promise<readonly string[]> =>
       (await outdatedSets(client, sets, beforeMs, signal)).map(({ commit }) => commit);
     const first = await write("chat", "first");
-    await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat");
+    await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat", { check: false });
     const second = await write("chat", "second");
     const third = await write("chat", "third");
     const sets = [first, second, third].map((commit) => setOf("chat", commit));

@@ -362,7 +362,7 @@ test("writable mounts", options, (t) =>
       await client.write(`${path}/model.safetensors`, Buffer.from("weights"));
       const { directory } = await stage.mount(path, "-o", "live", ...servedBy(stage, 0));
       assert.equal(await stage.reader().call("create", `${directory}/new`), "EROFS");
-      await client.aliases.set(`${path}@prod`, path);
+      await client.aliases.set(`${path}@prod`, path, { check: false });
       const refused = await stage.fuse([
         "mount",
         await stage.directory(),

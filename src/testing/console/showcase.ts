@@ -37,7 +37,7 @@ export async function startShowcase() {
   for await (const _ of client.sync("/models", { recursive: true }));
   for (const path of ["/models/acme/chat", "/models/lab/secret", hostilePath]) await (await client.load(path)).done();
   for (const version of ["v1", "v2"])
-    await client.aliases.set("/models/acme/chat@prod", `/models/acme/chat/${version}`);
+    await client.aliases.set("/models/acme/chat@prod", `/models/acme/chat/${version}`, { check: false });
   const budget = {
     name: "all",
     path: "/" as Path,

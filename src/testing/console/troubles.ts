@@ -252,7 +252,7 @@ function rollout(cause: WaitCause, policy: object, prepare: (troubles: Troubles,
     await troubles.until("the alias exists", async () =>
       (await aliases.list()).some((each) => each.path === `${path}@prod`),
     );
-    await aliases.set(`${path}@prod`, `${path}/v1`);
+    await aliases.set(`${path}@prod`, `${path}/v1`, { check: false });
   };
   return { cause, kind: "rollout", stage };
 }
