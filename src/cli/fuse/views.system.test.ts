@@ -30,7 +30,7 @@ test("what a mount shows, and to whom", options, async (t) => {
     const reader = stage.reader();
 
     await t.test("names and aliases link to commits, and a working directory stays on its commit", step, async () => {
-      await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat");
+      await client.aliases.set("/models/acme/chat@prod", "/models/acme/chat", { check: false });
       await (await client.load("/models/acme/chat")).done();
       const { commit } = await client.revision("/models/acme/chat");
       const { directory } = await stage.mount("/models");
