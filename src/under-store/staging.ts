@@ -32,9 +32,15 @@ export type PublishOptions = CallOptions & {
   readonly ifEtag?: string | undefined;
 };
 
+/** What is known of a write when it begins. A store may choose how to stage it by that. */
+export type BeginOptions = CallOptions & {
+  readonly ifAbsent?: boolean | undefined;
+  readonly sizeBytes?: number | undefined;
+};
+
 export interface ObjectStaging {
   /** Returns the handle that names the staged object in the other calls. May throw `denied` or `read-only`. */
-  begin(key: string, options?: CallOptions): Promise<string>;
+  begin(key: string, options?: BeginOptions): Promise<string>;
   /** Changes nothing that `list`, `head` or `read` can observe. */
   stage(key: string, handle: string, options: StageOptions): Promise<StagedObject>;
   /**

@@ -9,6 +9,7 @@ import { NodeClock } from "../../io/node-clock.ts";
 import { bodyOf, fileAt, holdsUnderStoreContract, listAll, rejectsWith } from "../../testing/contracts/under-store.ts";
 import { type AzureServer, startAzureServer } from "../../testing/processes/azure-server.ts";
 import { openUnderStore, type UnderStoreOptions } from "../open.ts";
+import type { BeginOptions } from "../staging.ts";
 import { entryOrderKey, type UnderStore } from "../under-store.ts";
 import { type AzureCredentials, authenticateToAzure } from "./credentials.ts";
 
@@ -53,6 +54,32 @@ function holdsAgainst(server: AzureServer): void {
       },
     });
   }
+
+  test("az: a new or large blob is staged without a second one, and published once", async () => {
+    const container = await newContainer();
+    const store = await open(`az://${container}`);
+    const staging = store.staging ?? assert.fail("no staging");
+    const stage = async (key: string, sizeBytes: number, known: BeginOptions) => {
+      const handle = await staging.begin(key, known);
+      const { receipt } = await staging.stage(key, handle, { body: bodyOf(new Uint8Array(sizeBytes), MiB) });
+      await assert.rejects(ask("HEAD", `${container}/${handle}`), /404/);
+      return () => staging.publish(key, handle, { receipt, ifAbsent: known.ifAbsent });
+    };
+    for (const sizeBytes of [0, 1, 200 * KiB]) {
+      const key = `dir/${sizeBytes}`;
+      const first = await stage(key, sizeBytes, { ifAbsent: true });
+      const second = await stage(key, 5, { ifAbsent: true });
+      assert.equal(await store.head(key), undefined);
+      const { etag } = await first();
+      assert.equal((await first()).etag, etag);
+      await rejectsWith("already-exists", second());
+      assert.partialDeepStrictEqual(await fileAt(store, key), { etag, sizeBytes });
+    }
+    const overtaken = await stage("large", 5, { sizeBytes: 100 * MiB });
+    await (await stage("large", 6, { sizeBytes: 100 * MiB }))();
+    await rejectsWith("not-found", overtaken());
+    await store.close();
+  });
 
   test("az: names that Azure would change are refused", async () => {
     const store = await open(`az://${await newContainer()}`);

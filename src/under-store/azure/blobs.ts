@@ -19,6 +19,7 @@ import type { ObjectRequest, ObjectRequests, ObjectRequestsDependencies, ObjectR
 import { httpDateMs } from "../requests/http-headers.ts";
 import type { HttpHeaders } from "../requests/range-reader.ts";
 import type { WriteOptions } from "../under-store.ts";
+import { blockStaging } from "./block-staging.ts";
 import { type AzureAccess, type AzureCredentials, authenticateToAzure } from "./credentials.ts";
 import { azureCodeOf, azureError } from "./errors.ts";
 import { azureEtag, listInOrder, parseBlobPage } from "./listing.ts";
@@ -30,6 +31,8 @@ export type AzureSettings = {
   /** The account's blob endpoint, without a trailing slash. */
   readonly endpoint: string;
   readonly access: AzureAccess;
+  /** Names the key that encrypts new blobs. */
+  readonly encryptionScope?: string | undefined;
 };
 
 export type AzureBlobsDependencies = {
@@ -125,6 +128,14 @@ export class AzureBlobs implements ObjectProtocol {
     { ifAbsent, ifEtag }: CopyCondition = {},
   ): Promise<void> {
     checkAzureName(targetKey);
+    if (this.#settings.encryptionScope !== undefined) {
+      const remedy =
+        "write the file again, or make the scope the container's default and remove option encryptionScope";
+      throw new HeadpondError(
+        "unsupported",
+        `Azure cannot copy ${source.objectKey} into an encryption scope: ${remedy}`,
+      );
+    }
     const credentials = await this.#settings.access();
     const from = `${this.#urlOf(source.objectKey)}${credentials.kind === "sas" ? `?${credentials.query}` : ""}`;
     const headers = {
@@ -154,12 +165,8 @@ export class AzureBlobs implements ObjectProtocol {
   }
 
   staging(rootKey: (name: string) => string): ProtocolStaging {
-    const staging = copyStaging(this, rootKey);
-    const begin: ProtocolStaging["begin"] = (objectKey, signal) => {
-      checkAzureName(objectKey);
-      return staging.begin(objectKey, signal);
-    };
-    return { ...staging, begin };
+    const mayCopy = this.#settings.encryptionScope === undefined;
+    return blockStaging({ blobs: this, upload: this.#upload, copying: copyStaging(this, rootKey), mayCopy });
   }
 
   async remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {
@@ -254,14 +261,15 @@ export class AzureBlobs implements ObjectProtocol {
 
 /** Request authentication and error translation for a container. */
 export function azureRequestHooks(
-  { container, access }: AzureSettings,
+  { container, access, encryptionScope }: AzureSettings,
   clock: Clock,
 ): Pick<ObjectRequestsDependencies, "authenticate" | "error"> {
   let credentials: AzureCredentials | undefined;
   return {
     authenticate: async (request) => {
       credentials = await access();
-      return authenticateToAzure(request, credentials, clock);
+      const scope = defined({ "x-ms-encryption-scope": request.method === "PUT" ? encryptionScope : undefined });
+      return authenticateToAzure({ ...request, headers: { ...request.headers, ...scope } }, credentials, clock);
     },
     error: (answer: ObjectResponse, key: string, sent: ObjectRequest): HeadpondError => {
       const what = `container ${container}${key === "" ? "" : `, blob ${JSON.stringify(key)}`}`;

@@ -1,5 +1,6 @@
 /** The URI and the options of `az://` mounts. */
 
+import { HeadpondError } from "../../base/errors.ts";
 import { KiB, MiB } from "../../base/units.ts";
 import { openObjectStore } from "../object/open-object-store.ts";
 import type { Opening, Scheme } from "../scheme.ts";
@@ -12,7 +13,7 @@ const azurePartSizeBytesMax = 4000 * MiB;
 const azurePartSizeBytesMin = 64 * KiB;
 
 export const azureScheme: Scheme = {
-  options: { ...azureOptions, partSize: "size", ...requestOptions },
+  options: { ...azureOptions, partSize: "size", encryptionScope: "text", ...requestOptions },
   normalise: (uri) => formatAzureUri(parseAzureUri(uri)),
   open: openAzure,
 };
@@ -29,7 +30,12 @@ async function openAzure(opening: Opening): Promise<UnderStore> {
   );
   const { AzureBlobs, azureRequestHooks } = await import("./blobs.ts");
   const { readAzureSettings } = await import("./settings.ts");
-  const settings = await readAzureSettings(place, options, endpointOf(options.text("endpoint")), environment, clock);
+  const encryptionScope = options.text("encryptionScope");
+  if (encryptionScope !== undefined && !/^[a-z0-9-]{3,63}$/i.test(encryptionScope)) {
+    throw new HeadpondError("invalid", "option encryptionScope must be a name of 3 to 63 letters, digits and hyphens");
+  }
+  const account = await readAzureSettings(place, options, endpointOf(options.text("endpoint")), environment, clock);
+  const settings = { ...account, encryptionScope };
   return openObjectStore(opening, {
     uri: formatAzureUri(place),
     prefix: place.prefix,

@@ -3,13 +3,15 @@
  * commits. The blob appears atomically; Azure deletes uncommitted blocks after a week.
  */
 
+import { defined } from "../../base/defined.ts";
 import { HeadpondError, isHeadpondError } from "../../base/errors.ts";
 import { smallOrParts } from "../object/body-parts.ts";
 import { alreadyExists, commitObject } from "../object/commit.ts";
 import type { StoredObject } from "../object/object-store.ts";
-import { partSizeFor, type SendPart } from "../object/part-uploads.ts";
+import { type PartedBody, partSizeFor, type SendPart } from "../object/part-uploads.ts";
 import type { Attempts, ObjectRequest, ObjectRequests, ObjectResponse } from "../object/requests.ts";
 import { httpDateMs } from "../requests/http-headers.ts";
+import type { PublishOptions } from "../staging.ts";
 import type { WriteOptions } from "../under-store.ts";
 import { azureCodeOf } from "./errors.ts";
 import { azureEtag } from "./listing.ts";
@@ -23,10 +25,15 @@ export type AzureUploadDependencies = {
   readonly find: (objectKey: string, signal: AbortSignal | undefined) => Promise<ObjectResponse | undefined>;
 };
 
+type Condition = Pick<PublishOptions, "ifAbsent" | "ifEtag" | "signal">;
+/** Uncommitted blocks. Their ids follow from the write's mark and their numbers. */
+export type StagedBlocks = { readonly mark: string; readonly count: number; readonly sizeBytes: number };
+
 type Commit = {
   readonly objectKey: string;
   readonly sizeBytes: number;
-  readonly options: WriteOptions;
+  readonly mark: string;
+  readonly options: Condition;
   readonly operation: string;
   /** Without the precondition and the write marker. */
   readonly request: ObjectRequest;
@@ -46,23 +53,39 @@ export class AzureUpload {
 
   async write(objectKey: string, options: WriteOptions): Promise<StoredObject> {
     checkAzureName(objectKey);
-    const { requests, partSizeBytes, urlOf } = this.#deps;
-    await using parted = requests.uploads.split(
-      objectKey,
-      options,
-      partSizeFor(options.sizeBytes, partSizeBytes, blocksMax),
-    );
-    const url = urlOf(objectKey);
-    const commit = (operation: string, request: ObjectRequest) =>
-      this.#commit({ objectKey, sizeBytes: parted.sizeBytes(), options, operation, request });
+    await using parted = this.#split(objectKey, options);
     const body = await smallOrParts(parted.parts);
-    if ("whole" in body) {
-      const headers = { "x-ms-blob-type": "BlockBlob", "content-md5": await this.#md5Of(body.whole) };
-      return await commit("put", { method: "PUT", url, headers, body: body.whole });
+    if (!("whole" in body)) {
+      return await this.commitBlocks(objectKey, await this.#send(objectKey, { ...parted, parts: body.parts }), options);
     }
-    const ids = await parted.send(body.parts, this.#blockSender(objectKey, url));
-    const list = `<BlockList>${ids.map((id) => `<Uncommitted>${id}</Uncommitted>`).join("")}</BlockList>`;
-    return await commit("complete-upload", { method: "PUT", url: `${url}?comp=blocklist`, body: Buffer.from(list) });
+    const headers = { "x-ms-blob-type": "BlockBlob", "content-md5": await this.#md5Of(body.whole) };
+    const request = { method: "PUT", url: this.#deps.urlOf(objectKey), headers, body: body.whole };
+    const mark = crypto.randomUUID();
+    return await this.#commit({ objectKey, sizeBytes: parted.sizeBytes(), mark, options, operation: "put", request });
+  }
+
+  /** No listing or read shows the blocks. Any process can commit them. */
+  async stageBlocks(objectKey: string, options: WriteOptions): Promise<StagedBlocks> {
+    await using parted = this.#split(objectKey, options);
+    return await this.#send(objectKey, parted);
+  }
+
+  commitBlocks(objectKey: string, { mark, count, sizeBytes }: StagedBlocks, options: Condition): Promise<StoredObject> {
+    const blocks = Array.from({ length: count }, (_, i) => `<Uncommitted>${blockId(mark, i + 1)}</Uncommitted>`);
+    const body = Buffer.from(`<BlockList>${blocks.join("")}</BlockList>`);
+    const request = { method: "PUT", url: `${this.#deps.urlOf(objectKey)}?comp=blocklist`, body };
+    return this.#commit({ objectKey, sizeBytes, mark, options, operation: "complete-upload", request });
+  }
+
+  #split(objectKey: string, options: WriteOptions): PartedBody {
+    const { requests, partSizeBytes } = this.#deps;
+    return requests.uploads.split(objectKey, options, partSizeFor(options.sizeBytes, partSizeBytes, blocksMax));
+  }
+
+  async #send(objectKey: string, body: PartedBody): Promise<StagedBlocks> {
+    const mark = crypto.randomUUID();
+    const ids = await body.send(body.parts, this.#blockSender(objectKey, mark));
+    return { mark, count: ids.length, sizeBytes: body.sizeBytes() };
   }
 
   /** Azure verifies the received bytes against it. */
@@ -71,8 +94,8 @@ export class AzureUpload {
   }
 
   /** The sender returns the block's id. */
-  #blockSender(objectKey: string, url: string): SendPart<string> {
-    const upload = crypto.randomUUID();
+  #blockSender(objectKey: string, mark: string): SendPart<string> {
+    const url = this.#deps.urlOf(objectKey);
     let discarding: Promise<void> | undefined;
     return async (body, number, blockSignal) => {
       if (number > blocksMax) {
@@ -81,8 +104,7 @@ export class AzureUpload {
           `${objectKey} is longer than ${blocksMax} blocks: announce its size or raise partSize`,
         );
       }
-      // All block ids of a blob must be equally long, also those of other writers. Azure's SDKs use this length.
-      const id = Buffer.from(`${upload}${String(number).padStart(12, "0")}`).toString("base64");
+      const id = blockId(mark, number);
       const request = {
         method: "PUT",
         url: `${url}?comp=block&blockid=${encodeURIComponent(id)}`,
@@ -114,10 +136,14 @@ export class AzureUpload {
     await requests.call("delete", objectKey, () => request, signal, [202, 400, 404, 409, 412]);
   }
 
-  #commit({ objectKey, sizeBytes, options, operation, request }: Commit): Promise<StoredObject> {
+  #commit({ objectKey, sizeBytes, mark, options, operation, request }: Commit): Promise<StoredObject> {
     const { ifAbsent = false, signal } = options;
-    const mark = crypto.randomUUID();
-    const headers = { ...request.headers, [markHeader]: mark, ...(ifAbsent ? { "if-none-match": "*" } : {}) };
+    const headers = {
+      ...request.headers,
+      [markHeader]: mark,
+      ...defined({ "if-match": options.ifEtag }),
+      ...(ifAbsent ? { "if-none-match": "*" } : {}),
+    };
     const written = (answer: Pick<ObjectResponse, "headers">): StoredObject => ({
       objectKey,
       sizeBytes,
@@ -134,7 +160,7 @@ export class AzureUpload {
         // Another write of the blob committed first, and Azure discarded all blocks that were not in its list.
         if (ifAbsent && (await this.#deps.find(objectKey, signal)) !== undefined) throw alreadyExists(objectKey);
         const message = `another write of ${objectKey} finished first: write it again`;
-        throw new HeadpondError("under-store", message, { cause: error });
+        throw new HeadpondError("under-store", message, { cause: error, details: { problem: "lost-upload" } });
       }
     };
     const find = async (): Promise<{ readonly isOurs: boolean; readonly object: StoredObject } | undefined> => {
@@ -145,4 +171,9 @@ export class AzureUpload {
     };
     return commitObject({ gate: this.#deps.requests.gate, operation, key: objectKey, ifAbsent, signal, send, find });
   }
+}
+
+/** All block ids of a blob must be equally long, also those of other writers. Azure's SDKs use this length. */
+function blockId(mark: string, number: number): string {
+  return Buffer.from(`${mark}${String(number).padStart(12, "0")}`).toString("base64");
 }

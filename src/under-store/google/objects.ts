@@ -39,6 +39,8 @@ export type GoogleSettings = {
   readonly tokens?: AccessTokens;
   /** The project to bill for a Requester Pays bucket. */
   readonly userProject?: string;
+  /** The Cloud KMS key that encrypts new objects. */
+  readonly kmsKey?: string;
   /** The bucket has a hierarchical namespace, in which folders exist apart from objects. */
   readonly isHierarchical?: boolean;
 };
@@ -145,14 +147,47 @@ export class GoogleObjects implements ObjectProtocol {
     }
   }
 
+  /** "Objects: move". */
+  async move(
+    source: ListedKey,
+    targetKey: string,
+    signal: AbortSignal | undefined,
+    { ifAbsent, ifEtag }: CopyCondition,
+  ): Promise<boolean> {
+    const query = new URLSearchParams({
+      ifSourceGenerationMatch: source.etag ?? "",
+      ...defined({ ifGenerationMatch: ifAbsent === true ? "0" : ifEtag }),
+    });
+    const url = `${this.#urlOf(source.objectKey)}/moveTo/o/${encodeURIComponent(targetKey)}?${query}`;
+    // Emulators refuse it with one of these. If a 404 meant the source, the copy that follows finds that too.
+    const statuses = [200, 400, 404, 405, 501];
+    const { status } = await this.#requests.call(
+      "move",
+      source.objectKey,
+      () => ({ method: "POST", url }),
+      signal,
+      statuses,
+    );
+    return status === 200;
+  }
+
   staging(rootKey: (name: string) => string): ProtocolStaging {
-    return copyStaging(this, rootKey, {
+    const staging = copyStaging(this, rootKey, {
       write: async (stagedKey, options) => storedObject(await this.#upload.write(stagedKey, options, this.#composite)),
       remove: async (stagedKey, signal) => {
         await this.#composite.removeParts(stagedKey, signal);
         await this.remove(stagedKey, signal);
       },
     });
+    let mayDelete = false;
+    const begin: ProtocolStaging["begin"] = async (objectKey, options) => {
+      const handle = await staging.begin(objectKey, options);
+      // Composing and moving delete their sources. An account that may not is refused now, and writes directly.
+      if (!mayDelete) await this.remove(rootKey(handle), options.signal);
+      mayDelete = true;
+      return handle;
+    };
+    return { ...staging, begin };
   }
 
   async remove(objectKey: string, signal: AbortSignal | undefined, etag?: string): Promise<void> {
@@ -234,7 +269,7 @@ export class GoogleObjects implements ObjectProtocol {
 
 /** Request authentication and error translation for a bucket. */
 export function googleRequestHooks(
-  { bucket, tokens, userProject }: GoogleSettings,
+  { bucket, tokens, userProject, kmsKey }: GoogleSettings,
   clock: Clock,
 ): Pick<ObjectRequestsDependencies, "authenticate" | "error"> {
   return {
@@ -245,7 +280,7 @@ export function googleRequestHooks(
         ...(token === undefined ? {} : { authorization: `Bearer ${token}` }),
         ...defined({ "x-goog-user-project": userProject }),
       };
-      return { ...request, headers };
+      return { ...request, headers, url: kmsKey === undefined ? request.url : urlWithKey(request, kmsKey) };
     },
     error: ({ status, headers, body }: ObjectResponse, key: string, sent: ObjectRequest): HeadpondError => {
       const failure = googleFailure(status, body);
@@ -258,6 +293,13 @@ export function googleRequestHooks(
       return new HeadpondError("under-store", ours.message, { cause: ours });
     },
   };
+}
+
+/** Every request that stores new bytes names the key: an upload, a composition or a copy. */
+function urlWithKey(request: ObjectRequest, kmsKey: string): string {
+  const url = String(request.url);
+  if (request.method !== "POST" || url.includes("/moveTo/o/")) return url;
+  return `${url}&${url.includes("/rewriteTo/b/") ? "destinationKmsKeyName" : "kmsKeyName"}=${encodeURIComponent(kmsKey)}`;
 }
 
 /** The bucket exists but the object does not. */

@@ -14,6 +14,7 @@ const googleOptions: OptionTable = {
   credentials: "secret",
   anonymous: "boolean",
   userProject: "text",
+  kmsKey: "text",
   hierarchical: "boolean",
   partSize: "size",
   ...requestOptions,
@@ -40,6 +41,13 @@ async function openGoogle(opening: Opening): Promise<UnderStore> {
     throw new HeadpondError("invalid", "options anonymous and credentials exclude each other: give one of them");
   }
   const userProject = options.text("userProject");
+  const kmsKey = options.text("kmsKey");
+  if (kmsKey !== undefined && !/^projects\/[^/]+\/locations\/[^/]+\/keyRings\/[^/]+\/cryptoKeys\/[^/]+$/.test(kmsKey)) {
+    throw new HeadpondError(
+      "invalid",
+      "option kmsKey must have the form projects/P/locations/L/keyRings/R/cryptoKeys/K",
+    );
+  }
   const partSizeBytes = options.sizeBytes(
     "partSize",
     partSizeBytesDefault,
@@ -53,7 +61,7 @@ async function openGoogle(opening: Opening): Promise<UnderStore> {
     ...place,
     endpoint,
     ...(isAnonymous ? {} : { tokens: await googleTokens(clock, outbound, () => options.secret("credentials")) }),
-    ...defined({ userProject }),
+    ...defined({ userProject, kmsKey }),
     isHierarchical: options.boolean("hierarchical", false),
   };
   return openObjectStore(opening, {

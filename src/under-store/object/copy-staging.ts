@@ -1,7 +1,7 @@
 /**
  * Staging for object stores whose uploads cannot wait for another process to complete them (Google Cloud Storage,
- * Azure). The worker writes a hidden object at the root of the mount. The leader copies it to its key inside the store,
- * with the write's conditions, and then deletes it. The write's mark in the metadata identifies the copy.
+ * Azure). The worker writes a hidden object at the root of the mount. The leader moves it to its key with the write's
+ * conditions, or else copies and deletes it. The write's mark in the metadata identifies the result.
  */
 
 import { HeadpondError, isHeadpondError, toHeadpondError } from "../../base/errors.ts";
@@ -16,7 +16,7 @@ import {
 import { alreadyExists } from "./commit.ts";
 import type { ObjectProtocol, ProtocolStaging, StoredObject } from "./object-store.ts";
 
-function conditionFailure(
+export function conditionFailure(
   objectKey: string,
   current: StoredObject | undefined,
   { ifAbsent, ifEtag }: PublishOptions,
@@ -51,7 +51,8 @@ export function copyStaging(
     options: PublishOptions,
   ): Promise<HeadpondError | undefined> => {
     try {
-      await protocol.copy(source, objectKey, options.signal, options);
+      const isMoved = await protocol.move?.(source, objectKey, options.signal, options);
+      if (isMoved !== true) await protocol.copy(source, objectKey, options.signal, options);
       return undefined;
     } catch (error) {
       const isConditionFailed = isHeadpondError(error, "version-mismatch", "already-exists");

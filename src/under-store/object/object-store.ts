@@ -14,6 +14,7 @@ import type { UnderStoreMetrics } from "../metrics.ts";
 import type { RequestGate } from "../requests/gate.ts";
 import { type HttpHeaders, readRange } from "../requests/range-reader.ts";
 import {
+  type BeginOptions,
   checkNotReserved,
   isStagedName,
   type ObjectStaging,
@@ -44,7 +45,7 @@ export type StoredObject = ListedKey & { readonly etag: string; readonly mark?: 
 
 /** `ObjectStaging` in terms of whole object keys. */
 export type ProtocolStaging = {
-  begin(objectKey: string, signal: AbortSignal | undefined): Promise<string>;
+  begin(objectKey: string, options: BeginOptions): Promise<string>;
   stage(objectKey: string, handle: string, options: StageOptions): Promise<StagedObject>;
   stageCopy(
     objectKey: string,
@@ -100,6 +101,13 @@ export interface ObjectProtocol {
   write(objectKey: string, options: WriteOptions): Promise<StoredObject>;
   /** Copies exactly this version of the source, replacing the target. */
   copy(source: ListedKey, targetKey: string, signal: AbortSignal | undefined, condition?: CopyCondition): Promise<void>;
+  /** Like `copy`, and consumes the source, which soft delete then does not retain. False if the store lacks the request. */
+  move?(
+    source: ListedKey,
+    targetKey: string,
+    signal: AbortSignal | undefined,
+    condition: CopyCondition,
+  ): Promise<boolean>;
   /** `rootKey` turns a name at the root of the mount into an object key. */
   staging(rootKey: (name: string) => string): ProtocolStaging;
   /** Succeeds if the object is absent. With `etag` it also succeeds, and removes nothing, if it has another version. */
@@ -249,7 +257,7 @@ export class ObjectUnderStore implements UnderStore {
     return {
       begin: async (key, options) => {
         checkNotReserved(key);
-        return staging.begin(objectKey(key), options?.signal);
+        return staging.begin(objectKey(key), options ?? {});
       },
       stage: async (key, handle, options) =>
         staging.stage(objectKey(key), handle, options).catch((error: unknown) => Promise.reject(unwrapCaller(error))),

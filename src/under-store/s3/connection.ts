@@ -34,6 +34,8 @@ type BucketEndpoint = {
   readonly signer?: SignatureV4;
 };
 
+/** S3 refuses the encryption headers on other requests. */
+const creatingCommands = new Set(["PutObjectCommand", "CreateMultipartUploadCommand", "CopyObjectCommand"]);
 const regionDefault = "us-east-1";
 /** S3 tolerates 15 minutes of clock skew. */
 const clockErrorMsMax = 60_000;
@@ -100,6 +102,15 @@ export class S3Connection {
           : { credentials: typeof credentials === "function" ? uncached(credentials) : credentials }),
     };
     this.client = new S3Client(config);
+    this.client.middlewareStack.add(
+      (next, { commandName = "" }) =>
+        (args) => {
+          const { headers } = args.request as { readonly headers: Record<string, string> };
+          if (creatingCommands.has(commandName)) Object.assign(headers, settings.encryptionHeaders);
+          return next(args);
+        },
+      { step: "build" },
+    );
     this.client.middlewareStack.add(
       (next) => (args) => {
         const { request } = args as {

@@ -117,7 +117,7 @@ function errorOfStatus(failure: S3Failure, what: string, detail: string, clock: 
   if (status === 401 || status === 403) {
     return make(
       "denied",
-      `access denied (${detail}): check that the key may list, read and, unless mounted read-only, write`,
+      `access denied (${detail}): check that the key may list, read and, unless mounted read-only, write. If the bucket requires encryption headers, set option serverSideEncryption or kmsKey`,
     );
   }
   // A 409 is a conflict with a concurrent write of the key, so a retry can succeed.

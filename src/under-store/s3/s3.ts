@@ -196,7 +196,7 @@ class S3Objects implements ObjectProtocol {
   staging(): ProtocolStaging {
     const upload = this.#upload;
     return {
-      begin: (objectKey, signal) => upload.begin(objectKey, signal),
+      begin: (objectKey, { signal }) => upload.begin(objectKey, signal),
       stage: (objectKey, handle, options) => upload.stage(objectKey, handle, options),
       stageCopy: (objectKey, handle, { etag, ...source }, signal) =>
         upload.stageCopy(objectKey, handle, { ...source, etag: isOfS3(etag) ? etag : undefined }, signal),

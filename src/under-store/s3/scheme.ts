@@ -29,6 +29,8 @@ export const s3Options: OptionTable = {
   pathStyle: "boolean",
   partSize: "size",
   checksums: "boolean",
+  serverSideEncryption: "text",
+  kmsKey: "text",
   ...requestOptions,
 };
 
@@ -85,9 +87,29 @@ export async function readS3Settings(
     anonymous: options.boolean("anonymous", false),
     checksums: options.boolean("checksums", true),
     requestTimeoutMs: options.durationMs("requestTimeout", requestTimeoutMs),
+    encryptionHeaders: encryptionHeadersOf(options),
     requestsMax: requestsMaxOf(options),
     outbound: withAuthority(await options.outbound(), "AWS_CA_BUNDLE", environment["AWS_CA_BUNDLE"]),
   };
+}
+
+function encryptionHeadersOf(options: OptionReader): Record<string, string> {
+  const key = options.text("kmsKey");
+  const given = options.text("serverSideEncryption");
+  if (key === undefined && given === undefined) return {};
+  const allowed = ["aws:kms", "aws:kms:dsse", ...(key === undefined ? ["AES256"] : [])];
+  const method = allowed.find((each) => each.toLowerCase() === (given ?? "aws:kms").toLowerCase());
+  if (method === undefined) {
+    const context = key === undefined ? "" : "with kmsKey, ";
+    throw new HeadpondError(
+      "invalid",
+      `${context}option serverSideEncryption must be ${allowed.join(" or ")}, not ${JSON.stringify(given)}`,
+    );
+  }
+  if (key !== undefined && !/^[!-~]+$/.test(key)) {
+    throw new HeadpondError("invalid", "option kmsKey must be the id, alias or ARN of a KMS key");
+  }
+  return { "x-amz-server-side-encryption": method, ...defined({ "x-amz-server-side-encryption-aws-kms-key-id": key }) };
 }
 
 function parseS3Uri(uri: string): { readonly bucket: string; readonly prefix: string } {

@@ -25,6 +25,8 @@ export type S3Settings = {
   readonly anonymous: boolean;
   /** Send body checksums, which some S3-compatible stores do not support. */
   readonly checksums: boolean;
+  /** Headers of every request that creates an object. */
+  readonly encryptionHeaders?: Readonly<Record<string, string>>;
   readonly requestTimeoutMs: number;
   readonly requestsMax: number;
   /** Default: no proxy, and the system's CAs. */
